@@ -1,5 +1,9 @@
-"""Schedules: tasks that the cluster submits at each due time, exactly once.
+"""Schedules in the state machine. A schedule submits a task exactly once at each due time.
 
-The record holds the next due time. The leader computes the one after it (`planner.py`) and
-proposes a `Fire`, which counts only if the record is still as the leader saw it (`firing.py`).
+Due times depend on time zone tables, which may differ between nodes. Only the leader therefore
+computes them (`planner.py`). It proposes the result in a `Fire` command, which all nodes apply
+(`firing.py`). The command has no effect if the schedule has changed in the meantime.
+
+Clients manage schedules directly (`changes.py`), or workers declare the schedules that they find in
+an app's code (`release.py`).
 """

@@ -1,7 +1,13 @@
-"""What the leader checks before a request about schedules goes on: what `apply` cannot know.
+"""Checks requests about schedules on the leader, before they are written to the log.
 
-A schedule belongs to the queue of its task. For a key that is limited to other queues it does not
-exist, but its name is taken.
+The replicated state machine cannot make these two kinds of checks:
+
+- `admitted` validates timings. That needs time zone tables, which may differ between nodes.
+- The `by_*` functions check an API key's *scope*, the pattern of queue names that it may use. Each
+  returns a refusal, or None if the request is allowed.
+
+A schedule belongs to the queue of its task. An API key cannot see schedules outside its scope, and
+cannot reuse their names. A *declaration* is a command with all schedules of an app's code.
 """
 
 from __future__ import annotations
@@ -26,80 +32,100 @@ from taskq.messages.schedules import (
     check_schedule,
 )
 
-# The commands that `admitted` is for.
+# The commands that must pass through `admitted`.
 WITH_TIMINGS = (PutSchedule, DeclareSchedules, DeclareRelease, DeclareWorker)
-# After this many steps of an `Effort`, further schedules of a declaration are only read, and not
-# searched for a due time. It is enough for 1,000 usual expressions.
+# Bounds the search for due times in one command, in the steps that `Effort` counts. It is enough
+# for 1,000 typical cron expressions. Any further schedules are only checked for their syntax.
 STEPS_MAX = 32_000
 
 
 def puts_in(command: PutSchedule | Declaration) -> list[PutSchedule]:
-    """The schedules of a command."""
+    """Returns the schedules that a command contains."""
     return [command] if isinstance(command, PutSchedule) else puts_of(command)
 
 
 def admitted(
     state: State, command: PutSchedule | Declaration, wall: int
 ) -> PutSchedule | Declaration | Refusal:
-    """The command as it is proposed: with cron lines that every version of a node reads. Refuses a
-    line or a time zone that this node cannot read, and a new timing that is never due. A declared
-    schedule may have ended, because it must not keep the others of its app out."""
-    effort, puts = Effort(), []
-    for written in puts_in(command):
+    """Validates a command's schedules, and returns the command to propose, or a refusal.
+
+    Cron expressions are rewritten to a form that nodes of all versions understand. The command is
+    refused for an invalid expression, an unknown time zone, or a new timing that is never due.
+    `wall` is the current wall-clock time.
+    """
+    # One schedule whose end date has passed must not make an app's whole declaration fail.
+    is_declaration = not isinstance(command, PutSchedule)
+    effort = Effort()
+    puts = []
+    for original in puts_in(command):
         try:
-            put = canonical(written)
-            _check(state, put, wall, effort, may_have_ended=written is not command)
+            put = canonical(original)
+            _check(state, put, wall, effort, may_have_ended=is_declaration)
         except ValueError as error:
-            return invalid(written, error)
+            return invalid(original, error)
         puts.append(put)
-    return puts[0] if isinstance(command, PutSchedule) else command._replace(schedules=puts)
+    if isinstance(command, PutSchedule):
+        return puts[0]
+    return command._replace(schedules=puts)
 
 
 def _check(
     state: State, put: PutSchedule, wall: int, effort: Effort, *, may_have_ended: bool
 ) -> None:
+    """Raises `ValueError` if a schedule is invalid, or if its new timing is never due."""
     check_schedule(put)
     zone_of(put.timezone)
     if put.cron:
         expression_of(put.cron)
-    timing, known = timing_of(put, wall), state.memory(Schedules).by_name.get(put.name)
-    if known is not None and known.timing._replace(anchor=timing.anchor) == timing:
-        return
+    timing = timing_of(put, wall)
+    existing = state.memory(Schedules).by_name.get(put.name)
+    if existing is not None and existing.timing._replace(anchor=timing.anchor) == timing:
+        return  # The timing is unchanged.
     if effort.steps >= STEPS_MAX or timing.following(wall, effort):
         return
-    if why := timing.why_never(wall, effort):
-        raise ValueError(why)
+    reason = timing.why_never(wall, effort)
+    if reason:
+        raise ValueError(reason)
     if not may_have_ended:
         raise ValueError("end: the schedule is never due between now and its end. Give a later end")
 
 
 def by_name(state: State, message: Any, scope: KeyScope) -> Refusal | None:
-    """The rule of messages about a schedule that exists."""
+    """Allows a request about an existing schedule if the scope covers the schedule's queue."""
     schedule = state.memory(Schedules).by_name.get(message.name)
-    return None if schedule and scope.covers(schedule.queue) else not_found(message.name)
+    if schedule is None or not scope.covers(schedule.queue):
+        return not_found(message.name)
+    return None
 
 
 def by_filter(_: State, question: ListSchedules, scope: KeyScope) -> Refusal | None:
-    """A listing leaves out the schedules of other queues."""
+    """Allows a listing unless it names a queue outside the scope. The handler filters the rest."""
     return None if question.queue is None else _uncovered(question.queue, scope)
 
 
 def by_put(state: State, command: PutSchedule, scope: KeyScope) -> Refusal | None:
-    """The key must cover the schedule as it is, and as it will be."""
-    known = state.memory(Schedules).by_name.get(command.name)
-    if known is not None and not scope.covers(known.queue):
+    """Allows storing a schedule if the scope covers both its old and its new queue."""
+    existing = state.memory(Schedules).by_name.get(command.name)
+    if existing is not None and not scope.covers(existing.queue):
         return _in_use(command.name)
     return _uncovered(command.queue, scope)
 
 
 def by_declaration(state: State, command: Declaration, scope: KeyScope) -> Refusal | None:
-    """The key must cover all schedules of the app, old and new, and one of its known queues."""
-    known = load_app(state, command.app)
-    if known is not None and known.queues and not any(map(scope.covers, known.queues)):
+    """Allows a declaration if the scope covers all old and new schedules of the app.
+
+    If the app has declared queues before, the scope must also cover at least one of them.
+    """
+    existing = load_app(state, command.app)
+    if existing is not None and existing.queues and not any(map(scope.covers, existing.queues)):
         return _in_use(command.app)
-    if not all(scope.covers(one.queue) for one in schedules_of(state, command.app)):
+    if not all(scope.covers(schedule.queue) for schedule in schedules_of(state, command.app)):
         return _in_use(command.app)
-    return next(filter(None, (by_put(state, put, scope) for put in puts_of(command))), None)
+    for put in puts_of(command):
+        refusal = by_put(state, put, scope)
+        if refusal is not None:
+            return refusal
+    return None
 
 
 def _uncovered(queue: str, scope: KeyScope) -> Refusal | None:

@@ -1,4 +1,7 @@
-"""What schedules add to the machine, and the check of their records."""
+"""Registers schedules with the state machine, and checks their stored records for consistency.
+
+`live/feature.py` documents the fields of `Feature`. `memory.py` describes the records.
+"""
 
 from __future__ import annotations
 
@@ -26,32 +29,38 @@ _DECLARATIONS = (schedules.DeclareSchedules, schedules.DeclareRelease, schedules
 
 
 class _ScheduleTally(Tally):
-    """Checks the counts of schedules and apps, and that each schedule has its task."""
+    """Checks the counts of schedules and apps, and that each schedule has its task template."""
 
     def __init__(self) -> None:
-        self._counted = [0, 0]  # schedules, apps
-        self._found = [0, 0]
-        self._templates_left = 0  # what schedules ask for, less what is there
+        self._stored_counts = [0, 0]  # The expected numbers of schedules and of apps.
+        self._schedule_count = 0
+        self._app_count = 0
+        # Each schedule adds a hash of its name and template size, and each template subtracts the
+        # same value. The total is 0 if they match.
+        self._template_checksum = 0
 
     def take(self, key: bytes, record: bytes) -> None:
-        """The next record."""
+        """Counts one stored record."""
         if key.startswith(ROSTER):
-            return  # running workers fill in a missing one
+            return  # Rosters need no check, because running workers recreate a missing roster.
+        name = key[1:]
         if key == COUNTS:
-            self._counted = unpack(record)[:2]
+            self._stored_counts = unpack(record)[:2]
         elif key.startswith(APP):
-            self._found[1] += 1
+            self._app_count += 1
         elif key.startswith(TEMPLATE):
-            self._templates_left -= hash(key[1:]) * len(record)
+            self._template_checksum -= hash(name) * len(record)
         else:
-            self._found[0] += 1
-            self._templates_left += hash(key[1:]) * Schedule.decode(record).size
+            self._schedule_count += 1
+            self._template_checksum += hash(name) * Schedule.decode(record).size
 
     def mistakes(self) -> Iterator[str]:
-        """What does not add up."""
-        if self._counted != self._found:
-            yield f"the state counts {self._counted} schedules and apps, but contains {self._found}"
-        if self._templates_left:
+        """Yields a message for each inconsistency."""
+        expected = self._stored_counts
+        actual = [self._schedule_count, self._app_count]
+        if expected != actual:
+            yield f"the state counts {expected} schedules and apps, but contains {actual}"
+        if self._template_checksum:
             yield "the tasks to submit do not match its schedules"
 
 

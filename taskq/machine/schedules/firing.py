@@ -1,4 +1,12 @@
-"""How a schedule makes tasks: at a due time, by a trigger, in a backfill."""
+"""Submits the tasks of schedules: at a due time, on a manual trigger, or in a backfill.
+
+The leader computes due times (`planner.py`), and proposes a `Fire` command with one `Firing` for
+each schedule that needs attention. A firing names the due time to run now, if any, and the next due
+time. Every node applies the command here.
+
+A task's id is derived from the schedule's name and the due time, so a repeated submit does not
+create a second task. All times are wall-clock milliseconds.
+"""
 
 from __future__ import annotations
 
@@ -34,51 +42,56 @@ from taskq.messages.schedules import (
 from taskq.primitives.shaped import shaped
 from taskq.results import BatchReply, Done
 
-# A due time that found no room, or could not be computed, is tried again after this.
+# The delay before retrying a due time that could not be submitted or computed.
 RETRY_MS = 2_000
-# Refusals that may pass: no room, or a missing limit. After any other the due time is skipped.
-_PASSING = (ErrorCode.QUEUE_FULL, ErrorCode.TOO_MANY_QUEUES, ErrorCode.NOT_FOUND)
+# A submit is retried after these refusals, which mean a lack of capacity or a missing limit. After
+# any other refusal, the due time is skipped.
+_TEMPORARY_ERRORS = (ErrorCode.QUEUE_FULL, ErrorCode.TOO_MANY_QUEUES, ErrorCode.NOT_FOUND)
 _FIELD_COUNT = len(Firing._fields)
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def fire(state: State, command: Fire) -> Done:
-    """Carries out the firings that still fit their schedules."""
+    """Applies the firings of a command, and ignores those that are out of date."""
     schedules = state.memory(Schedules)
     for fields in command.firings:
         firing: Firing = shaped(Firing, _FIELD_COUNT, fields)
         schedule = schedules.by_name.get(firing.name)
         if schedule is not None and fits(schedule, firing):
-            _step(state, schedule, firing)
+            _apply_firing(state, schedule, firing)
             schedules.save(schedule)
             schedules.fired += 1
     return Done()
 
 
 def fits(schedule: Schedule, firing: Firing) -> bool:
-    """Whether the schedule is still as the leader saw it."""
+    """Returns whether the schedule is unchanged since the leader planned the firing."""
     return schedule.revision == firing.revision and schedule.due == firing.due_wall_ms
 
 
-def _step(state: State, schedule: Schedule, firing: Firing) -> None:
-    schedule.rests_until, schedule.waits = 0, firing.problem
+def _apply_firing(state: State, schedule: Schedule, firing: Firing) -> None:
+    """Runs the firing's due time. Unless that must be retried, advances to the next due time."""
+    schedule.rests_until = 0
+    schedule.waits = firing.problem
     if firing.problem:
         schedule.rests_until = state.wall + RETRY_MS
     elif firing.run_wall_ms > state.wall:
-        return  # wall time was set back after the leader had computed it
+        return  # The clock was set back after the leader planned this firing.
     elif firing.run_wall_ms:
         _run(state, schedule, firing.run_wall_ms)
     if not schedule.rests_until:
-        schedule.since, schedule.offset_ms = firing.since_wall_ms, firing.offset_ms
-        schedule.due, schedule.jitter_ms = firing.following_wall_ms, firing.jitter_ms
+        schedule.since = firing.since_wall_ms
+        schedule.offset_ms = firing.offset_ms
+        schedule.due = firing.following_wall_ms
+        schedule.jitter_ms = firing.jitter_ms
         schedule.missed += firing.missed
         schedule.planned = True
 
 
 def _run(state: State, schedule: Schedule, due: int) -> None:
-    """Submits the task of a due time, skips it, or sets `rests_until` to come back to it."""
+    """Submits the task for a due time, skips it, or sets `rests_until` to try again later."""
     previous = schedule.previous
-    overlaps = schedule.overlap != "all" and _is_under_way(state, previous)
+    overlaps = schedule.overlap != "all" and _is_in_progress(state, previous)
     if overlaps and schedule.overlap == "queue":
         schedule.rests_until = NEVER
         schedule.waits = f"waits for the run before, task {shown(previous)}"
@@ -87,8 +100,9 @@ def _run(state: State, schedule: Schedule, due: int) -> None:
     if overlaps and schedule.overlap == "skip":
         _skip(schedule, f"the run before, task {shown(previous)}, had not ended")
         return
-    task_id = _own_id(state, schedule, run_id(schedule.name, due))
+    task_id = _available_id(state, schedule, run_id(schedule.name, due))
     if overlaps and not state.tasks.knows(task_id):
+        # Under the remaining overlap policy, the new task replaces the previous task.
         cancel_task(state, CancelTask(previous))
     answer = _submit(state, schedule, task_id, due)
     if isinstance(answer, Triggered):
@@ -96,102 +110,116 @@ def _run(state: State, schedule: Schedule, due: int) -> None:
             schedule.previous = task_id
         else:
             _skip(schedule, f"task {shown(answer.task_id)} was there already")
-    elif answer.code in _PASSING:  # so the texts of a submit's refusals are part of the state
+    elif answer.code in _TEMPORARY_ERRORS:
+        # The refusal's message is stored, so its wording is part of the replicated state.
         schedule.rests_until = state.wall + RETRY_MS
         schedule.waits = f"waits: {answer.message}"
     else:
         _skip(schedule, answer.message)
 
 
-def _skip(schedule: Schedule, why: str) -> None:
+def _skip(schedule: Schedule, reason: str) -> None:
     schedule.skipped += 1
-    schedule.waits = f"skipped: {why}"
+    schedule.waits = f"skipped: {reason}"
 
 
-def _is_under_way(state: State, task_id: bytes) -> bool:
+def _is_in_progress(state: State, task_id: bytes) -> bool:
     task = state.tasks.load(task_id) if task_id else None
     return task is not None and task.state < COMPLETED
 
 
 def wake_waiting(state: State) -> None:
-    """After each entry: schedules that waited for a task which has ended go on."""
+    """Resumes the schedules that were waiting for a task that ended in this log entry."""
     schedules = state.memory(Schedules)
     if not schedules.awaited:
         return
     for task_id in state.ended:
-        schedule = schedules.by_name.get(schedules.awaited.pop(task_id, ""))
-        if schedule is not None and (schedule.rests_until, schedule.previous) == (NEVER, task_id):
+        name = schedules.awaited.pop(task_id, "")
+        schedule = schedules.by_name.get(name)
+        if schedule is not None and schedule.rests_until == NEVER and schedule.previous == task_id:
             schedule.rests_until = 0
             schedules.save(schedule)
 
 
 def trigger_schedule(state: State, command: TriggerSchedule) -> Triggered | Refusal:
-    """Refused: NOT_FOUND, and as a submit."""
+    """Submits a schedule's task now. May refuse with `NOT_FOUND`, or like any other submit."""
     schedule = state.memory(Schedules).by_name.get(command.name)
     if schedule is None:
         return not_found(command.name)
-    # No name has a space, so this is not the id of a due time.
+    # Schedule names contain no spaces, so this id cannot collide with the id of a due time.
     task_id = command.id or run_id(f"{schedule.name} {state.sequence}", state.wall)
-    task_id = _own_id(state, schedule, task_id)
+    task_id = _available_id(state, schedule, task_id)
     answer = _submit(state, schedule, task_id, state.wall)
     if isinstance(answer, Triggered) and answer.made:
-        schedule.previous, schedule.rests_until = task_id, 0
+        schedule.previous = task_id
+        schedule.rests_until = 0
         state.memory(Schedules).save(schedule)
     return answer
 
 
 def backfill_schedule(state: State, command: BackfillSchedule) -> BatchReply | Refusal:
-    """Refused: NOT_FOUND. Each due time: WRONG_STATE, and as a submit."""
+    """Submits a schedule's task for past due times, and returns an answer for each.
+
+    An unknown schedule is refused with `NOT_FOUND`, and a future due time with `WRONG_STATE`.
+    """
     schedule = state.memory(Schedules).by_name.get(command.name)
     if schedule is None:
         return not_found(command.name)
-    answers = [
-        _submit(state, schedule, _own_id(state, schedule, run_id(schedule.name, due)), due)
-        if due <= state.wall
-        else refuse(ErrorCode.WRONG_STATE, f"the due time {_date_text(due)} is in the future")
-        for due in command.due_wall_ms
-    ]
+    answers: list[Triggered | Refusal] = []
+    for due in command.due_wall_ms:
+        if due <= state.wall:
+            task_id = _available_id(state, schedule, run_id(schedule.name, due))
+            answers.append(_submit(state, schedule, task_id, due))
+        else:
+            text = f"the due time {_date_text(due)} is in the future"
+            answers.append(refuse(ErrorCode.WRONG_STATE, text))
     state.memory(Schedules).save(schedule)
     return BatchReply([[type(answer) is Triggered, answer] for answer in answers])
 
 
-def _own_id(state: State, schedule: Schedule, task_id: bytes) -> bytes:
-    """The id, or the keyed id in its place if a task of another queue has taken it. A run from
-    before the schedule moved to its queue is still its own."""
+def _available_id(state: State, schedule: Schedule, task_id: bytes) -> bytes:
+    """Returns `task_id`, or a fallback id if an unrelated task in another queue has that id."""
     if state.lacks(levels.KEYED_IDS):
         return task_id
-    own = keyed_id(f"/schedules/{schedule.name}", task_id)
-    if state.tasks.knows(own):
-        return own
+    fallback_id = keyed_id(f"/schedules/{schedule.name}", task_id)
+    if state.tasks.knows(fallback_id):
+        return fallback_id
     other = task_behind(state, task_id) if state.tasks.knows(task_id) else None
     is_taken = other is not None and other.queue != schedule.queue
-    return own if is_taken and task_id not in schedule.recent else task_id
+    # The other task may be this schedule's own run, from before the schedule changed its queue.
+    if is_taken and task_id not in schedule.recent:
+        return fallback_id
+    return task_id
 
 
 def _submit(state: State, schedule: Schedule, task_id: bytes, due: int) -> Triggered | Refusal:
-    """The caller saves the schedule."""
-    options = dict(
-        zip(TEMPLATE_FIELDS, unpack(state.memory(Schedules).template(schedule.name)), strict=True)
-    )
-    headers, terms = options["headers"], options.pop("terms")
-    headers[SCHEDULE_HEADER], headers[DUE_HEADER] = schedule.name, _date_text(due)
+    """Submits the schedule's task and records the run. The caller must save the schedule."""
+    template = state.memory(Schedules).template(schedule.name)
+    options = dict(zip(TEMPLATE_FIELDS, unpack(template), strict=True))
+    terms = options.pop("terms")  # The options for flow control, such as a unique key.
+    headers = options["headers"]
+    headers[SCHEDULE_HEADER] = schedule.name
+    headers[DUE_HEADER] = _date_text(due)
     if "debounce_ms" in terms and state.runs(levels.SCHEDULE_DEBOUNCE_BOUNDED):
-        # Otherwise each due time could put the task off again.
+        # Without a maximum, each due time could postpone the task again, forever.
         terms["debounce_max_ms"] = terms.get("debounce_max_ms") or terms["debounce_ms"]
-    before = state.counters.submitted
+    submitted_before = state.counters.submitted
     draft = Draft(list(SubmitTask(task_id, schedule.queue, schedule.task, **options)))
     answer = enqueue_one(state, draft, terms) if terms else submit(state, draft)
     if isinstance(answer, Refusal):
         return answer
-    made = state.counters.submitted > before
-    if made:
+    is_created = state.counters.submitted > submitted_before
+    if is_created:
         schedule.runs += 1
-        schedule.recent = task_id + keys.u64(due) + schedule.recent[: RUN_SIZE * (RECENT_COUNT - 1)]
-    return tuple.__new__(Triggered, (task_id if answer is None else answer.task_id, made))
+        earlier_runs = schedule.recent[: RUN_SIZE * (RECENT_COUNT - 1)]
+        schedule.recent = task_id + keys.u64(due) + earlier_runs
+    if answer is not None:
+        task_id = answer.task_id  # This may be an existing task with the same unique key.
+    return tuple.__new__(Triggered, (task_id, is_created))  # Faster than calling `Triggered`.
 
 
 def run_id(name: str, due: int) -> bytes:
-    """The id of the task of a due time."""
+    """Returns the task id for a due time of the schedule `name`."""
     return made_id(due, name.encode())
 
 

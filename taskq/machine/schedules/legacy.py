@@ -1,7 +1,10 @@
-"""`DeclareSchedules`: how workers of version 0.2.0 declare their schedules, and how all workers do
-at feature level 2. The others use `DeclareRelease` (`release.py`).
+"""Handles `DeclareSchedules`, the older command with which a worker reports its app's schedules.
 
-Here an app has one declaration that counts: that with the highest version, or the newest files.
+Workers of taskq 0.2.0 send this command, and so do all workers while the cluster is at feature
+level 2. `release.py` handles the newer commands.
+
+Under the older rules, one declaration defines all schedules of an app. The declaration with the
+highest app version wins. If the versions are equal, the one with the newest source files wins.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from taskq.machine.schedules.programs import (
     is_another_program,
     is_taken,
     load_app,
+    no_changes,
     puts_of,
     save_app,
     schedules_of,
@@ -27,49 +31,77 @@ from taskq.messages.schedules import Declared, DeclareSchedules
 
 
 def declare_schedules(state: State, command: DeclareSchedules) -> Declared | Refusal:
-    """Refused as a put, and with ALREADY_EXISTS if another program has the app's name."""
-    app, known = command.app, load_app(state, command.app)
-    foreign = known is not None and not command.force and is_another_program(known, command)
-    had_none = known is None or bool(known.programs and not known.queues)
-    if not command.schedules and (had_none or foreign):
-        return Declared(False, command.version, [], [], [])
-    if foreign:
+    """Replaces an app's schedules with the declared ones, unless the declaration is outdated.
+
+    Refuses with `ALREADY_EXISTS` if an unrelated app has the same name. The refusals of
+    `PutSchedule` also apply.
+    """
+    app = command.app
+    existing = load_app(state, app)
+    is_foreign = (
+        existing is not None and not command.force and is_another_program(existing, command)
+    )
+    # The newer commands also store a record for an app without schedules. It has no queues.
+    had_no_schedules = existing is None or bool(existing.programs and not existing.queues)
+    if not command.schedules and (had_no_schedules or is_foreign):
+        return no_changes(command.version)
+    if is_foreign:
         text = f"another app, with other queues, has the name {app}: use another name"
         return refuse(ErrorCode.ALREADY_EXISTS, text)
-    if refusal := why_no_app(state, known, command):
+    refusal = why_no_app(state, existing, command)
+    if refusal:
         return refusal
-    wanted = {one.name: one for one in puts_of(command)}
-    taken = [name for name in wanted if is_taken(state, name, command)]
-    puts = [one for one in wanted.values() if one.name not in taken]
-    dropped = [one.name for one in schedules_of(state, app) if one.name not in wanted]
-    # A file with a date in the future must not keep all later code out.
-    written = min(command.written_wall_ms, state.wall)
-    record = AppRecord(command.version, written, command.queues, list(wanted))
-    if known is not None and not command.force and _is_older(state, record, known):
-        differs = bool(dropped) or any(changed(state, one, app) for one in puts)
-        return Declared(differs, known.version, [], [], [])
+
+    declared = {put.name: put for put in puts_of(command)}
+    taken = [name for name in declared if is_taken(state, name, command)]
+    puts = [put for put in declared.values() if put.name not in taken]
+    dropped = [old.name for old in schedules_of(state, app) if old.name not in declared]
+    # A source file that is dated in the future must not make all later code look outdated.
+    file_time = min(command.written_wall_ms, state.wall)
+    record = AppRecord(command.version, file_time, command.queues, list(declared))
+    if existing is not None and not command.force and _is_older(state, record, existing):
+        differs = bool(dropped) or any(changed(state, put, app) for put in puts)
+        return no_changes(existing.version, outdated=differs)
     refusal = why_not(state, puts)
     if refusal is not None:
         return refusal
+
     for name in dropped:
         state.memory(Schedules).remove(name)
-    stored = [one.name for one in puts if store(state, one, app)]
-    if known is not None and not (stored or dropped or command.force):
-        record = record._replace(programs=known.programs)
-    save_app(state, app, record, is_new=known is None)
-    return Declared(False, command.version, stored, dropped, taken, [], warnings_of(state, puts))
+    stored = []
+    for put in puts:
+        if store(state, put, app):
+            stored.append(put.name)
+    if existing is not None and not (stored or dropped or command.force):
+        # Nothing has changed, so keep the release history that the newer commands have recorded.
+        record = record._replace(programs=existing.programs)
+    save_app(state, app, record, is_new=existing is None)
+    return Declared(
+        outdated=False,
+        version=command.version,
+        changed=stored,
+        dropped=dropped,
+        taken=taken,
+        warnings=warnings_of(state, puts),
+    )
 
 
-def _is_older(state: State, record: AppRecord, known: AppRecord) -> bool:
-    """A date in the future is from clocks that were corrected since, and says nothing."""
-    written = record.written_wall_ms
-    known_written = known.written_wall_ms if known.written_wall_ms <= state.wall else 0
+def _is_older(state: State, record: AppRecord, existing: AppRecord) -> bool:
+    """Returns whether `record` comes from older code than `existing`."""
+    file_time = record.written_wall_ms
+    existing_time = existing.written_wall_ms
+    if existing_time > state.wall:
+        existing_time = 0  # The time came from a wrong clock, so ignore it.
     if state.lacks(levels.PEP_440_VERSIONS):
-        return (plain_rank(record.version), written) < (plain_rank(known.version), known_written)
-    order = compare(record.version, known.version) or bool(record.version) - bool(known.version)
+        rank = (plain_rank(record.version), file_time)
+        existing_rank = (plain_rank(existing.version), existing_time)
+        return rank < existing_rank
+    order = compare(record.version, existing.version)
     if order:
         return order < 0
-    # With equal dates, the code that has the newer version of taskq is the newer.
-    return written < known_written or (
-        written == known_written and bool(known.programs and known.queues)
-    )
+    if bool(record.version) != bool(existing.version):
+        return not record.version  # Code without a version is older than code with a version.
+    if file_time != existing_time:
+        return file_time < existing_time
+    # In a tie, the existing schedules win if they came from a newer version of taskq.
+    return bool(existing.programs and existing.queues)

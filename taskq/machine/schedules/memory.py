@@ -1,14 +1,16 @@
-"""The records of schedules, and their order in memory.
+"""Stores schedules, and keeps them in memory, sorted by when the leader must next act on them.
 
-S            how many schedules and apps there are, the last revision, runs of deleted ones
-S <name>     a schedule             T <name>   the task that it submits
-U <app>      the version of an app that has declared schedules
-U ff <app>   its running workers (`roster.py`)
+These keys are used:
 
-put, resume --> unplanned --Fire--> planned --Fire--> planned ... --Fire--> ended
-                                     |   ^
-                                     v   |  the run before has ended, or there is room again
-                                    waiting
+    S            the numbers of schedules and apps, the latest revision, and totals for metrics
+    S <name>     a `Schedule`
+    T <name>     the schedule's template, which has the payload and options of its task
+    U <app>      the releases of an app that declares schedules in its code (`programs.py`)
+    U ff <app>   the app's running workers (`roster.py`)
+
+A new or resumed schedule is *unplanned* until the leader has computed its first due time. Each
+`Fire` command then advances it to its next due time, until none is left. A schedule that cannot
+submit its task *rests* until the previous task has ended, or until it is time to retry.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from collections import deque
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, fields
 from operator import attrgetter
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from taskq.cron.due_times import Timing
 from taskq.machine.records.due import NEVER
@@ -26,23 +28,27 @@ from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View, pairs_of
 from taskq.machine.schedules.roster import Rosters
 
-SCHEDULE, TEMPLATE, APP = b"S", b"T", b"U"
-# The key of the counts. No schedule has an empty name.
+SCHEDULE = b"S"
+TEMPLATE = b"T"
+APP = b"U"
+# The key of the counters. It cannot collide with a schedule, because names are never empty.
 COUNTS = SCHEDULE
-# One of `Schedule.recent`: the id of a task, and its due time in 8 bytes.
+# The size of a run in `Schedule.recent`: a task id of 16 bytes, and a due time of 8 bytes.
 RUN_SIZE = 24
-# Every run is some milliseconds late, and about a second during a change of leader.
+# Metrics count a schedule as late after this delay. Shorter delays are normal: a change of leader
+# takes about a second.
 LATE_MS = 5_000
-# Records that are read at once at a start.
+# The number of records that are read at a time during startup.
 _SCAN_COUNT = 1_000
-# Tasks up to this size stay in memory; the schedule itself takes more.
+# Templates up to this size are cached. They take less memory than the `Schedule` itself.
 _KEPT_SIZE_MAX = 256
 
 
 @dataclass(slots=True)
 class Schedule:
-    """A schedule. All times are wall times."""
+    """A stored schedule. The record has the fields in this order. Times are wall-clock time."""
 
+    # The definition. `PutSchedule` documents the options.
     timing: Timing
     name: str
     queue: str = ""
@@ -51,147 +57,172 @@ class Schedule:
     overlap: str = ""
     catch_up: str = ""
     grace_ms: int = 0
-    app: str = ""  # empty: it was made at run time
-    size: int = 0  # of the record of its task
-    revision: int = 0  # new with each change by a client; no two schedules ever share one
+    app: str = ""  # The app that declares the schedule. Empty if a client created it directly.
+    size: int = 0  # The size of the template.
+    revision: int = 0  # Changes with each change by a client. It is unique across schedules.
     paused: bool = False
-    note: str = ""
-    since: int = 0  # all due times up to here are dealt with
-    offset_ms: int = 0  # `timing.offset_ms(since)`, by the tables of the leader that planned
-    planned: bool = False  # whether a leader has computed `due`
-    due: int = 0  # the first due time after `since`; 0: there is none
-    jitter_ms: int = 0  # its task is submitted this much later
-    rests_until: int = 0  # no try before then; NEVER: until `previous` has ended
-    waits: str = ""  # why the last due time has no task
-    previous: bytes = b""  # the task that `overlap` is about
-    runs: int = 0
-    skipped: int = 0
-    missed: int = 0
-    recent: bytes = b""  # the newest run first
+    note: str = ""  # The reason for the pause.
+
+    # The progress through the due times.
+    since: int = 0  # All due times up to this time have been handled.
+    offset_ms: int = 0  # The UTC offset at `since`, according to the leader that planned `due`.
+    planned: bool = False  # Whether a leader has computed `due`.
+    due: int = 0  # The first due time after `since`, or 0 if there is none.
+    jitter_ms: int = 0  # The task is submitted this long after `due`.
+    rests_until: int = 0  # The time of the next retry. `NEVER` means when `previous` has ended.
+    waits: str = ""  # Explains to users why the last due time has no task.
+    previous: bytes = b""  # The id of the previous task, to which `overlap` applies.
+
+    # The history.
+    runs: int = 0  # The number of tasks created.
+    skipped: int = 0  # Due times without a task because of an overlap, duplicate or refusal.
+    missed: int = 0  # Due times without a task because they were too long overdue.
+    recent: bytes = b""  # The latest runs, newest first (see `RUN_SIZE`).
 
     @property
     def wake(self) -> int:
-        """When the leader has to act on it next, or NEVER."""
+        """The time at which the leader must next act on this schedule, or `NEVER`."""
         if self.paused or (self.planned and not self.due):
             return NEVER
         return max(self.due + self.jitter_ms, self.rests_until)
 
     def late_ms(self, wall: int) -> int:
-        """How long its next run is overdue."""
-        return max(wall - self.due - self.jitter_ms, 0) if self.due else 0
+        """Returns how long the next run is overdue at the time `wall`."""
+        if not self.due:
+            return 0
+        return max(wall - self.due - self.jitter_ms, 0)
 
     def begin_anew(self, wall: int) -> None:
-        """Forgets its next due time. The leader will compute the first one after now."""
-        self.since, self.planned, self.waits = max(self.since, wall), False, ""
-        self.due = self.jitter_ms = self.rests_until = 0
+        """Makes the schedule unplanned. The leader will compute the first due time after `wall`."""
+        self.since = max(self.since, wall)
+        self.planned = False
+        self.waits = ""
+        self.due = 0
+        self.jitter_ms = 0
+        self.rests_until = 0
 
     @classmethod
     def decode(cls, record: bytes) -> Schedule:
-        """The schedule of a record."""
+        """Returns the schedule that a record contains."""
         timing, *rest = unpack(record)
         return cls(Timing(*timing), *rest)
 
 
+# Returns the values of all fields of a `Schedule`, in order.
 _values = attrgetter(*(field.name for field in fields(Schedule)))
 
 
 class Figures(NamedTuple):
-    """For metrics. `late`: schedules whose next run is overdue by more than `LATE_MS`. The last
-    three are totals since the cluster was made."""
+    """The metrics of all schedules."""
 
     schedules: int
     paused: int
-    late: int
+    late: int  # The number of schedules whose next run is overdue by more than `LATE_MS`.
     late_ms_max: int
+    # These are totals since the cluster was created.
     runs: int
     skipped: int
     missed: int
 
 
 class Schedules:
-    """All schedules. Callers that change one must `save` it."""
+    """All schedules, with their indexes. Code that changes a schedule must call `save`."""
 
     def __init__(self, view: View) -> None:
         self._view = view
         record = view.get(COUNTS)
-        counts: list[Any] = [0, 0, 0, [0, 0, 0]] if record is None else unpack(record)
-        self.app_count: int = counts[1]
-        self.revision: int = counts[2]
-        # Runs, skipped and missed due times of deleted schedules: totals must never fall.
-        self._of_deleted: list[int] = counts[3]
-        pairs = [] if record is None else pairs_of(view, SCHEDULE, COUNTS, _SCAN_COUNT)
-        found = [Schedule.decode(one) for _, one in pairs]
-        self.by_name = {one.name: one for one in found}
-        # Sorted. Names are ASCII, so this is the order of their keys.
+        self.app_count: int = 0
+        self.revision: int = 0  # The latest revision of any schedule.
+        # The totals of `runs`, `skipped` and `missed` of all deleted schedules. They are kept
+        # because the totals in the metrics must never decrease.
+        self._deleted_totals: list[int] = [0, 0, 0]
+        schedules: list[Schedule] = []
+        if record is not None:
+            _, self.app_count, self.revision, self._deleted_totals = unpack(record)[:4]
+            pairs = pairs_of(view, SCHEDULE, COUNTS, _SCAN_COUNT)
+            schedules = [Schedule.decode(value) for _, value in pairs]
+        self.by_name = {schedule.name: schedule for schedule in schedules}
+        # The sorted names. Names are ASCII, so the scan has returned them in this order.
         self.names = list(self.by_name)
-        # (queue, name), sorted.
-        self.by_queue = sorted([(one.queue, one.name) for one in found])
-        # Bytes of their tasks.
-        self.size = sum(one.size for one in found)
-        # Task -> the schedule that waits for its end. It may have stopped waiting since.
-        self.awaited = {one.previous: one.name for one in found if one.rests_until == NEVER}
-        # Firings that counted since this node started. No part of the state.
+        self.by_queue = sorted([(schedule.queue, schedule.name) for schedule in schedules])
+        self.size = sum(schedule.size for schedule in schedules)  # The size of all templates.
+        # Task id -> the name of the schedule that waits for the task to end. Items may be stale.
+        self.awaited = {
+            schedule.previous: schedule.name
+            for schedule in schedules
+            if schedule.rests_until == NEVER
+        }
+        # The number of firings applied since this node started. It is not replicated.
         self.fired = 0
-        self._wakes = {one.name: one.wake for one in found}
-        self._order = deque(sorted([(one.wake, one.name) for one in found]))
-        self._templates: dict[str, bytes] = {}  # small ones, by name
+        # `_wakes` has the time under which each schedule is currently listed in `_order`.
+        self._wakes = {schedule.name: schedule.wake for schedule in schedules}
+        self._order = deque(sorted([(schedule.wake, schedule.name) for schedule in schedules]))
+        self._templates: dict[str, bytes] = {}  # The cached templates, by schedule name.
         self.rosters = Rosters(view)
 
     def template(self, name: str) -> bytes:
-        """The record of a schedule's task."""
+        """Returns the encoded template of the schedule `name`."""
         record = self._templates.get(name) or self._view.get(TEMPLATE + name.encode())
         assert record is not None, "a schedule without its task"
-        self._keep(name, record)
+        self._cache_template(name, record)
         return record
 
     def put_template(self, name: str, record: bytes) -> None:
-        """Writes that record."""
+        """Stores the encoded template of the schedule `name`."""
         self._view.put(TEMPLATE + name.encode(), record)
-        self._keep(name, record)
+        self._cache_template(name, record)
 
-    def _keep(self, name: str, record: bytes) -> None:
+    def _cache_template(self, name: str, record: bytes) -> None:
         if len(record) <= _KEPT_SIZE_MAX:
             self._templates[name] = record
         else:
             self._templates.pop(name, None)
 
     def next_wake(self) -> int:
-        """When the leader has to act next, or NEVER."""
-        return self._order[0][0] if self._order else NEVER
+        """Returns the time at which the leader must next act on any schedule, or `NEVER`."""
+        if not self._order:
+            return NEVER
+        wake, _ = self._order[0]
+        return wake
 
     def awake(self, wall: int) -> Iterator[Schedule]:
-        """Those that the leader has to act on now, the earliest first."""
+        """Yields the schedules on which the leader must act by the time `wall`, earliest first."""
         for wake, name in self._order:
             if wake > wall:
                 return
             yield self.by_name[name]
 
     def figures(self, wall: int) -> Figures:
-        """Looks at all schedules, but reads no record and computes no due time."""
-        found = self.by_name.values()
-        late = [one.late_ms(wall) for one in found if 0 < one.due < wall]
-        runs, skipped, missed = self._totals(found)
+        """Returns the metrics. This visits every schedule, but uses only data in memory."""
+        schedules = self.by_name.values()
+        delays = [schedule.late_ms(wall) for schedule in schedules if 0 < schedule.due < wall]
+        runs, skipped, missed = self._totals(schedules)
         return Figures(
-            schedules=len(found),
-            paused=sum(one.paused for one in found),
-            late=sum(ms > LATE_MS for ms in late),
-            late_ms_max=max(late, default=0),
+            schedules=len(schedules),
+            paused=sum(1 for schedule in schedules if schedule.paused),
+            late=sum(1 for delay in delays if delay > LATE_MS),
+            late_ms_max=max(delays, default=0),
             runs=runs,
             skipped=skipped,
             missed=missed,
         )
 
-    def _totals(self, found: Collection[Schedule]) -> list[int]:
-        counted = zip(("runs", "skipped", "missed"), self._of_deleted, strict=True)
-        return [before + sum(map(attrgetter(name), found)) for name, before in counted]
+    def _totals(self, schedules: Collection[Schedule]) -> list[int]:
+        """Returns the totals of `runs`, `skipped` and `missed`, including deleted schedules."""
+        runs, skipped, missed = self._deleted_totals
+        for schedule in schedules:
+            runs += schedule.runs
+            skipped += schedule.skipped
+            missed += schedule.missed
+        return [runs, skipped, missed]
 
     def revise(self, schedule: Schedule) -> None:
-        """Saves a schedule that a client made or changed. Firings under way no longer count."""
-        known = self.by_name.get(schedule.name)
-        if known is None:
+        """Saves a schedule under a new revision, which invalidates pending firings."""
+        existing = self.by_name.get(schedule.name)
+        if existing is None:
             insort(self.names, schedule.name)
         else:
-            del self.by_queue[bisect_left(self.by_queue, (known.queue, known.name))]
+            del self.by_queue[bisect_left(self.by_queue, (existing.queue, existing.name))]
         insort(self.by_queue, (schedule.queue, schedule.name))
         self.by_name[schedule.name] = schedule
         self.revision += 1
@@ -200,11 +231,12 @@ class Schedules:
         self.save_counts()
 
     def save(self, schedule: Schedule) -> None:
-        """Writes a schedule, and gives it its place in the order."""
+        """Writes a schedule's record, and updates its position in the order of wake times."""
         name = schedule.name
         self._leave_order(name)
-        wake = self._wakes[name] = schedule.wake
-        # Schedules that are due together leave the order at its front, and join it at its end.
+        wake = schedule.wake
+        self._wakes[name] = wake
+        # A schedule that has just fired often belongs at the end, which needs no search.
         if self._order and (wake, name) < self._order[-1]:
             insort(self._order, (wake, name))
         else:
@@ -212,11 +244,11 @@ class Schedules:
         self._view.put(SCHEDULE + name.encode(), pack(*_values(schedule)))
 
     def remove(self, name: str) -> None:
-        """Deletes a schedule with its task."""
+        """Deletes a schedule and its template."""
         schedule = self.by_name.pop(name)
         self._templates.pop(name, None)
         self.size -= schedule.size
-        self._of_deleted = self._totals([schedule])
+        self._deleted_totals = self._totals([schedule])
         del self.names[bisect_left(self.names, name)]
         del self.by_queue[bisect_left(self.by_queue, (schedule.queue, name))]
         self._leave_order(name)
@@ -225,12 +257,15 @@ class Schedules:
         self.save_counts()
 
     def save_counts(self) -> None:
-        """Writes the counts."""
+        """Writes the record `COUNTS`."""
         self._view.put(
-            COUNTS, pack(len(self.by_name), self.app_count, self.revision, self._of_deleted)
+            COUNTS, pack(len(self.by_name), self.app_count, self.revision, self._deleted_totals)
         )
 
     def _leave_order(self, name: str) -> None:
         if name in self._wakes:
-            place = self._wakes.pop(name), name
-            del self._order[0 if place == self._order[0] else bisect_left(self._order, place)]
+            item = (self._wakes.pop(name), name)
+            if item == self._order[0]:
+                self._order.popleft()
+            else:
+                del self._order[bisect_left(self._order, item)]

@@ -1,4 +1,9 @@
-"""Keeps the pause of a schedule that a deploy deletes, for a rollback or for its new name."""
+"""Preserves an operator's pause when a deploy deletes or renames a schedule.
+
+Workers *declare* the schedules in their app's code, and the cluster deletes those that are no
+longer declared (`release.py`). A deleted schedule may return after a rollback, or under a new name.
+If it was paused, it must then still be paused. The pauses are stored in the app's `Roster`.
+"""
 
 from __future__ import annotations
 
@@ -8,24 +13,24 @@ from taskq.limits import BATCH_COUNT_MAX
 from taskq.machine.schedules.memory import Schedules
 from taskq.machine.schedules.roster import Roster
 
-# The pauses of deleted schedules that are remembered for one app: as many as it can have.
+# The number of pauses that are remembered for one app. An app cannot have more schedules than this.
 PAUSE_COUNT_MAX = BATCH_COUNT_MAX
 
 
 class _Work(NamedTuple):
-    """What a schedule submits. A schedule that is only renamed keeps it."""
+    """The task that a schedule submits, by which a renamed schedule is recognised."""
 
     queue: str
     task: str
-    template: bytes
+    template: bytes  # The task's encoded payload and options.
 
 
 class Pauses:
-    """The pauses that one declaration moves."""
+    """Transfers pauses from deleted schedules to new schedules during one declaration."""
 
     def __init__(self, schedules: Schedules, roster: Roster) -> None:
         self._schedules = schedules
-        self._notes = roster.pauses
+        self._notes = roster.pauses  # The operator's note for each remembered pause, oldest first.
         # The names of the paused schedules that this declaration deletes.
         self._deleted: dict[_Work, str] = {}
 
@@ -37,15 +42,17 @@ class Pauses:
             if schedule.paused:
                 self._notes[name] = schedule.note
                 self._deleted[self._work_of(name)] = name
+        # Forget all pauses except the newest `PAUSE_COUNT_MAX`.
         for name in list(self._notes)[:-PAUSE_COUNT_MAX]:
             del self._notes[name]
 
     def restore(self, names: list[str]) -> list[str]:
-        """Pauses those of the new schedules that were paused before, and returns their names."""
+        """Pauses each new schedule in `names` that was paused before. Returns the paused names."""
         paused = []
         for name in names:
             note = self._notes.pop(name, None)
             if self._deleted and self._work_of(name) in self._deleted:
+                # The schedule was renamed.
                 former_name = self._deleted.pop(self._work_of(name))
                 note = self._notes.pop(former_name, "")
             if note is not None:
@@ -57,7 +64,7 @@ class Pauses:
         return paused
 
     def left_behind(self) -> list[str]:
-        """Returns the names of the deleted schedules whose pause no new schedule has taken."""
+        """Returns the names of the deleted schedules whose pauses were not transferred."""
         return list(self._deleted.values())
 
     def _work_of(self, name: str) -> _Work:

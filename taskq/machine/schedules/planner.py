@@ -1,7 +1,14 @@
-"""The leader's part: computes the `Fire` that moves schedules on. It only reads the state.
+"""Computes the due times of schedules on the leader, and builds the `Fire` commands to propose.
 
-A next due time can become wrong while it waits: a zone gets other rules, or wall time is set back.
-So all schedules are reviewed when a node begins to lead, and whenever wall time has moved.
+A `Fire` contains one `Firing` for each schedule that needs attention. A firing names the due time
+to run now, if any, and the next due time. This module only reads the state. `firing.py` applies the
+command on every node.
+
+A stored due time can become wrong if a time zone's rules change, or if the clock is set back. The
+planner therefore *reviews* all schedules when its node becomes the leader, and after each
+adjustment of the clock.
+
+All times are wall-clock milliseconds, and `wall` is the current time.
 """
 
 from __future__ import annotations
@@ -18,51 +25,57 @@ from taskq.machine.schedules.firing import RETRY_MS, run_id
 from taskq.machine.schedules.memory import Schedule, Schedules
 from taskq.messages.schedules import Fire, Firing
 
-# A greater move of wall time is a jump. If it goes back by less, schedules wait for it.
+# A larger change of the clock is a jump. If the clock goes back by less, schedules simply wait.
 JUMP_MS = 60_000
-# The longest time between two looks of a leader while there are schedules.
+# The leader polls the planner at least this often while any schedule exists.
 LOOK_MS = 1_000
-# A greater step between two looks is taken for a move of wall time.
+# A longer gap between two polls is taken to mean that the clock was set forward.
 LOOK_GAP_MS = 5 * LOOK_MS
-# Missed due times of a cron expression are counted one by one: at most this many of one outage.
+# The missed due times of a cron expression must be counted one by one. Counting stops here.
 MISSED_COUNT_MAX = 1_000
-# Schedules that are reviewed at once, at most.
+# The maximum number of schedules that one call of `plan` reviews.
 REVIEW_COUNT = 200
-# A plan ends after this many steps of an `Effort`: enough for a full entry of usual expressions.
+# Bounds the search for due times in one call of `plan`, in the steps that `Effort` counts. It is
+# enough for a full batch of typical cron expressions.
 STEPS_MAX = 32_000
 
 
 class Planner:
-    """Plans for one leader."""
+    """Decides when the leader proposes a `Fire`, and what the command contains."""
 
     def __init__(self) -> None:
-        # The name up to which the review has come; None: it is done.
+        # The name of the last reviewed schedule. "" starts a review, and None means it is finished.
         self._reviewed: str | None = ""
-        # The last revision that was made under another leader.
+        # The latest revision of any schedule when this node became the leader.
         self._inherited = 0
-        # Wall time at the last look, and its last move that the log knows.
+        # The time of the last poll.
         self._wall = 0
+        # The latest clock adjustment that the state had recorded at the last poll.
         self._wall_moved: tuple[int, int] | None = None
-        # How far wall time has at least moved, when it last moved forward.
+        # A lower bound for the size of the clock's latest forward jump.
         self._jump_ms = 0
 
     def begin(self, state: State) -> None:
-        """This node leads from now on."""
-        self._reviewed, self._inherited = "", state.memory(Schedules).revision
+        """Starts a review of all schedules. Called when this node becomes the leader."""
+        self._reviewed = ""
+        self._inherited = state.memory(Schedules).revision
 
     def next_wake(self, state: State, wall: int) -> int:
-        """The wall time at which `plan` has something to do, or NEVER."""
+        """Checks for changes of the clock, and returns when `plan` next has work, or `NEVER`."""
         if wall < self._wall or state.wall_moved != self._wall_moved:
             self._reviewed = ""
         if wall - self._wall > LOOK_GAP_MS:
             self._jump_ms = wall - self._wall - LOOK_MS
-        self._wall, self._wall_moved = wall, state.wall_moved
+        self._wall = wall
+        self._wall_moved = state.wall_moved
         if not state.memory(Schedules).names:
             self._reviewed = None
-        return state.memory(Schedules).next_wake() if self._reviewed is None else wall
+        if self._reviewed is not None:
+            return wall
+        return state.memory(Schedules).next_wake()
 
     def plan(self, state: State, wall: int) -> Fire | None:
-        """What has to be proposed now, at most as much as one entry should do."""
+        """Returns the command to propose now, or None. The command is sized for one log entry."""
         if self.next_wake(state, wall) > wall:
             return None
         batch = _Batch(wall, self._inherited, self._jump_ms)
@@ -75,43 +88,47 @@ class Planner:
         return Fire(batch.firings) if batch.firings else None
 
     def _review_some(self, state: State, after: str, batch: _Batch) -> None:
+        """Continues the review with the schedules whose names follow `after`."""
         first = bisect_right(state.memory(Schedules).names, after)
         names = state.memory(Schedules).names[first : first + REVIEW_COUNT]
         for name in names:
             schedule = state.memory(Schedules).by_name[name]
             if not schedule.paused and schedule.wake > batch.wall:
                 batch.add(schedule)
-            if 2 * batch.effort.steps >= STEPS_MAX:  # the other half is for those that are due
+            if 2 * batch.effort.steps >= STEPS_MAX:  # Leave half for the schedules that are due.
                 self._reviewed = name
                 return
         self._reviewed = names[-1] if len(names) == REVIEW_COUNT else None
 
 
 class _Batch:
-    """The firings of one entry."""
+    """Collects the firings of one command. `Planner` explains `inherited` and `jump_ms`."""
 
     def __init__(self, wall: int, inherited: int, jump_ms: int) -> None:
         self.wall = wall
         self._inherited = inherited
         self._jump_ms = jump_ms
         self.firings: list[Firing] = []
-        self._size = 0  # bytes of the tasks
+        self._size = 0  # The bytes of the tasks to submit.
         self.effort = Effort()
+        # The cached results of `_outage`, by its arguments.
         self._outages: dict[tuple[Timing, int, int], tuple[int, int]] = {}
 
     @property
     def is_full(self) -> bool:
-        return len(self.firings) >= BATCH_COUNT_MAX or (
-            self.effort.steps >= STEPS_MAX or self._size >= ENTRY_SIZE_MAX
+        return (
+            len(self.firings) >= BATCH_COUNT_MAX
+            or self.effort.steps >= STEPS_MAX
+            or self._size >= ENTRY_SIZE_MAX
         )
 
     def add(self, schedule: Schedule) -> None:
-        """Adds the next step of a schedule, if it needs one."""
+        """Adds a firing if the schedule needs its first due time, a correction, or a run."""
         try:
             if schedule.planned:
                 firing = _correction(schedule, self.effort, self.wall)
             else:
-                firing = _firing(schedule, self.effort, since=self._made_at(schedule))
+                firing = _firing(schedule, self.effort, since=self._created_at(schedule))
             if firing is None and schedule.wake <= self.wall:
                 firing = self._next_run(schedule)
         except ValueError as error:
@@ -121,30 +138,41 @@ class _Batch:
             self.firings.append(firing)
             self._size += schedule.size
 
-    def _made_at(self, schedule: Schedule) -> int:
-        """When a schedule was put or resumed. If that was under this leader and seems long ago,
-        wall time had yet to follow the clocks, as after a restart. Then the time is corrected by
-        that jump: only the due times of the wait for the clocks have passed."""
-        ago = self.wall - schedule.since
-        jumped = ago > JUMP_MS and schedule.revision > self._inherited
-        if jumped and 0 <= ago - self._jump_ms <= JUMP_MS:
+    def _created_at(self, schedule: Schedule) -> int:
+        """Returns when a schedule was created or resumed, corrected for jumps of the clock.
+
+        A leader plans a new schedule at once. If a schedule from its own term seems old, the
+        cluster's clock must have jumped forward since, as it can after a restart. The due times
+        within that jump must not count as overdue.
+        """
+        age_ms = self.wall - schedule.since
+        jumped_forward = age_ms > JUMP_MS and schedule.revision > self._inherited
+        jumped_back = age_ms < -JUMP_MS
+        if jumped_forward and 0 <= age_ms - self._jump_ms <= JUMP_MS:
             return schedule.since + self._jump_ms
-        return self.wall if jumped or ago < -JUMP_MS else schedule.since
+        if jumped_forward or jumped_back:
+            return self.wall
+        return schedule.since
 
     def _next_run(self, schedule: Schedule) -> Firing:
-        due, wall, effort = schedule.due, self.wall, self.effort
+        """Returns the firing for a due schedule. If it is late, its `catch_up` policy applies."""
+        due = schedule.due
+        wall = self.wall
+        effort = self.effort
         if schedule.catch_up == "all" or schedule.late_ms(wall) <= schedule.grace_ms:
             return _firing(schedule, effort, since=due, run=due)
         if schedule.catch_up == "last":
             last, count = self._outage(schedule.timing, due, wall)
             return _firing(schedule, effort, since=last, run=last, missed=count - 1)
+        # Otherwise, drop all due times whose grace period is over.
         last, count = self._outage(schedule.timing, due, wall - schedule.grace_ms - 1)
         return _firing(schedule, effort, since=last, missed=count)
 
     def _outage(self, timing: Timing, first: int, until: int) -> tuple[int, int]:
-        """The last of the due times from `first` to `until`, and how many they are."""
+        """Returns the last due time between `first` and `until`, and the number of due times."""
         if timing.every_ms is not None:
-            steps = (min(until, timing.end or until) - first) // timing.every_ms
+            end = min(until, timing.end or until)
+            steps = (end - first) // timing.every_ms
             return first + steps * timing.every_ms, steps + 1
         key = timing, first, until
         if key not in self._outages:
@@ -158,18 +186,22 @@ class _Batch:
 
 
 def _correction(schedule: Schedule, effort: Effort, wall: int) -> Firing | None:
-    """A step without a run, if the next due time is wrong."""
+    """Returns a firing that corrects a wrong due time, or None. The firing submits no task."""
     if schedule.since > wall + JUMP_MS:
         return _firing(schedule, effort, since=wall)
-    timing, since = schedule.timing, schedule.since
-    # If the zone's rules have changed, `since` stays the same time of day. Otherwise the 02:30 that
-    # ran by the old rules would run again by the new.
-    following = timing.following(since + schedule.offset_ms - timing.offset_ms(since), effort)
+    timing = schedule.timing
+    since = schedule.since
+    # If the zone's rules have changed, shift `since` to the same local time. Otherwise, a 02:30
+    # that has run under the old rules would run again under the new rules.
+    shifted_since = since + schedule.offset_ms - timing.offset_ms(since)
+    following = timing.following(shifted_since, effort)
     if 0 < following <= since:
-        following = since + 1  # each run needs a due time of its own
+        following = since + 1  # Each run needs a distinct due time.
+    # The time of a retry can be this far ahead only if the clock was set back.
     rests_too_long = wall + RETRY_MS + JUMP_MS < schedule.rests_until < NEVER
-    # A schedule has a reason to wait before its due time only if a leader could not compute it.
-    computable_again = schedule.rests_until and not schedule.late_ms(wall + 1)
+    # A retry is pending before the due time only if a leader failed to compute that time.
+    is_due = schedule.late_ms(wall + 1) > 0
+    computable_again = schedule.rests_until != 0 and not is_due
     if following == schedule.due and not rests_too_long and not computable_again:
         return None
     return _firing(schedule, effort, since=since)._replace(
@@ -182,6 +214,7 @@ def _correction(schedule: Schedule, effort: Effort, wall: int) -> Firing | None:
 def _firing(
     schedule: Schedule, effort: Effort, *, since: int, run: int = 0, missed: int = 0
 ) -> Firing:
+    """Returns a firing that runs the due time `run`, if given, and advances past `since`."""
     following = schedule.timing.following(since, effort)
     return Firing(
         name=schedule.name,
@@ -197,8 +230,13 @@ def _firing(
 
 
 def _jitter_ms(schedule: Schedule, due: int, effort: Effort) -> int:
-    """The same on every leader. It ends before the due time after this one."""
+    """Returns a pseudo-random delay for a due time, which is the same on every leader.
+
+    The delay always ends before the following due time.
+    """
     if not (due and schedule.jitter_max_ms):
         return 0
-    span = min(schedule.jitter_max_ms, (schedule.timing.following(due, effort) or NEVER) - due)
-    return int.from_bytes(run_id(schedule.name, due)[-7:]) % span
+    following = schedule.timing.following(due, effort) or NEVER
+    span = min(schedule.jitter_max_ms, following - due)
+    hash_bytes = run_id(schedule.name, due)[-7:]
+    return int.from_bytes(hash_bytes) % span

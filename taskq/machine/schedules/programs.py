@@ -1,18 +1,26 @@
-"""What the cluster remembers of the apps that have schedules in their code.
+"""Tracks the releases of each app, and decides which release's schedules apply.
 
-    app name --> programs --> releases, in the order in which they were deployed
-                          --> for each schedule, the module and the release that declared it
+Each worker *declares* the schedules in its app's code. During a deploy, old and new workers run
+side by side, so the cluster must choose between their declarations. It uses these terms:
 
-An app's name usually has one program. It has several if unrelated apps share the name. Programs
-came with feature level 3; before, an app's record has only the declaration that counts. The
-catalogue follows deploys by the same classes, with functions in the place of schedules.
+- A *program* is one app across all its releases. An app name has several programs if unrelated apps
+  happen to share the name.
+- A *release* is one state of a program's code, together with its version. The schedules of the
+  *current* release apply.
+- A *mark* is a four-byte hash that is stored in place of a name.
+- The *roster* lists an app's running workers (`roster.py`).
+
+A declaration whose worker id is all zeros comes from the command line, not from a worker.
+
+Programs exist from feature level 3 on. The catalogue uses the same classes to track published
+functions instead of schedules.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Set
 from dataclasses import dataclass, field
-from enum import Enum
+from enum import Enum, auto
 from hashlib import sha256
 from itertools import accumulate, islice
 from typing import Any, NamedTuple
@@ -29,196 +37,229 @@ from taskq.machine.schedules.versions import compare
 from taskq.messages.catalogue import PublishFunctions
 from taskq.messages.schedules import (
     WARNING_COUNT_MAX,
+    Declared,
     DeclareRelease,
     DeclareSchedules,
     DeclareWorker,
     PutSchedule,
 )
 
-# An app's record stays without schedules, so that older code cannot put them back.
+# The maximum number of app records. A record stays after the app's last schedule is deleted, so
+# that older code cannot bring the schedules back.
 APP_COUNT_MAX = 10_000
 
 Declaration = DeclareSchedules | DeclareRelease | DeclareWorker
-# What a process says of its release.
+# A command in which a process describes the release that it runs.
 Deploy = DeclareWorker | PublishFunctions
 
-# A release from before so many others is taken for a new one.
+# The number of releases that a program remembers. A forgotten release is treated as new.
 RELEASE_COUNT_MAX = 50
-# The workers of a release that are remembered: those that started last.
+# The number of workers that are remembered for the current release. The latest are kept.
 WORKER_COUNT_MAX = 100
-# Enough for the tasks and schedules of two declarations.
+# The number of marks that a program remembers. It is enough for two declarations of maximum size.
 MARK_COUNT_MAX = 6_000
-# The queues, and the modules with schedules, that are remembered of a release.
+# The number of queues, and also of modules, that are remembered for each release.
 PART_COUNT_MAX = 200
 # A return to an earlier release is a rollback once it has lasted this long. Until then, the workers
 # of the later release may only be restarting.
 ROLLBACK_MS = 300_000
-# Packages that a module is inside: more than any project has.
+# The maximum nesting of packages that is examined. No real project is this deep.
 _DEPTH_MAX = 20
 
 
 class AppRecord(NamedTuple):
-    """The declaration that counts; see `DeclareSchedules`."""
+    """The stored record of an app name."""
 
-    version: str
-    written_wall_ms: int
-    queues: list[str]
-    names: list[str]  # some may have been deleted or taken over since
-    programs: list[Any] = []  # noqa: RUF012  # each an encoded `Program`
+    version: str  # The app version whose schedules apply.
+    written_wall_ms: int  # When the app's source files were last modified.
+    queues: list[str]  # The queues that the app has declared.
+    names: list[str]  # The app's schedules. Some may since have been deleted, or changed owner.
+    programs: list[Any] = []  # noqa: RUF012  # The results of `Program.encode`.
+
+
+def no_changes(version: str, *, outdated: bool = False) -> Declared:
+    """Returns the answer to a declaration that has changed no schedule."""
+    return Declared(outdated, version, changed=[], dropped=[], taken=[])
 
 
 def why_no_app(state: State, known: AppRecord | None, command: Declaration) -> Refusal | None:
-    """Refuses an app for which there is no room, or that has a schedule's name twice."""
+    """Returns a refusal if there are too many apps, or if two declared schedules share a name."""
     if known is None and state.memory(Schedules).app_count >= APP_COUNT_MAX:
         return refuse(ErrorCode.WRONG_STATE, f"at most {APP_COUNT_MAX} apps can have schedules")
-    if len({one.name for one in puts_of(command)}) < len(command.schedules):
+    if len({put.name for put in puts_of(command)}) < len(command.schedules):
         return refuse(ErrorCode.INVALID_REQUEST, "schedules: two of them have the same name")
     return None
 
 
 def remembers_empty_apps(state: State) -> bool:
-    """Whether a new app without schedules gets a record, because its next release may have some.
-    Such apps leave half of the capacity to the others."""
+    """Returns whether a new app without schedules gets a record.
+
+    The record is useful because the app's next release may have schedules. Half of the capacity is
+    reserved for apps that do have schedules.
+    """
     return 2 * state.memory(Schedules).app_count < APP_COUNT_MAX
 
 
 def warnings_of(state: State, puts: Iterable[PutSchedule]) -> list[str]:
-    """The warnings about the timings of declared schedules."""
+    """Returns up to `WARNING_COUNT_MAX` warnings about the timings of declared schedules."""
 
     def warnings(put: PutSchedule) -> Iterator[str]:
         yield from timing_warnings(timing_of(put, 0))
-        if (put.end_wall_ms or state.wall) < state.wall:
+        if put.end_wall_ms and put.end_wall_ms < state.wall:
             yield "Its end has passed, so it is not due again. Remove it from the code."
 
-    found = (f"Schedule {put.name}: {text}" for put in puts for text in warnings(put))
-    return list(islice(found, WARNING_COUNT_MAX))
+    messages = (f"Schedule {put.name}: {text}" for put in puts for text in warnings(put))
+    return list(islice(messages, WARNING_COUNT_MAX))
 
 
 def save_app(state: State, app: str, record: AppRecord, *, is_new: bool) -> None:
-    """Writes an app's record. Without programs it has the bytes of feature level 2."""
-    state.view.put(APP + app.encode(), pack(*(record if record.programs else record[:-1])))
-    state.memory(Schedules).app_count += is_new
+    """Writes an app's record. An empty `programs` is omitted, as feature level 2 requires."""
+    fields = record if record.programs else record[:-1]
+    state.view.put(APP + app.encode(), pack(*fields))
+    if is_new:
+        state.memory(Schedules).app_count += 1
     state.memory(Schedules).save_counts()
 
 
 def puts_of(command: Declaration) -> list[PutSchedule]:
-    """Its schedules. They arrive as lists of fields."""
+    """Returns the schedules of a declaration, which arrive as lists of fields."""
     return [PutSchedule(*fields) for fields in command.schedules]
 
 
 def load_app(state: State, app: str) -> AppRecord | None:
-    """What an app declared last, or None."""
+    """Returns an app's record, or None if the app is unknown."""
     record = state.view.get(APP + app.encode())
     return None if record is None else AppRecord(*unpack(record))
 
 
 def schedules_of(state: State, app: str) -> list[Schedule]:
-    """The schedules that belong to an app."""
-    known = load_app(state, app)
-    found = map(state.memory(Schedules).by_name.get, [] if known is None else known.names)
-    return [one for one in found if one is not None and one.app == app]
+    """Returns the schedules that currently belong to an app."""
+    record = load_app(state, app)
+    if record is None:
+        return []
+    schedules = map(state.memory(Schedules).by_name.get, record.names)
+    return [schedule for schedule in schedules if schedule is not None and schedule.app == app]
 
 
 def is_another_program(known: AppRecord, command: Declaration) -> bool:
-    """Whether the two have no queue in common."""
+    """Returns whether the stored app and the declaring app both have queues, but share none."""
     return bool(known.queues and command.queues) and set(known.queues).isdisjoint(command.queues)
 
 
 def is_taken(state: State, name: str, command: Declaration) -> bool:
-    """Whether a schedule of this name belongs to another app, or was made at run time."""
-    known = state.memory(Schedules).by_name.get(name)
-    return known is not None and known.app != command.app and not (command.force and known.app)
+    """Returns whether a schedule name belongs to another app, or to a client's own schedule."""
+    schedule = state.memory(Schedules).by_name.get(name)
+    if schedule is None or schedule.app == command.app:
+        return False
+    if not schedule.app:
+        return True  # Even `force` does not take over a schedule that a client created directly.
+    return not command.force
 
 
 class Release(NamedTuple):
-    """One state of a program's code, with one version."""
+    """One state of a program's code, together with its version."""
 
-    id: bytes
+    id: bytes  # See `release_id`.
     version: str
-    written_wall_ms: int = 0
-    queues: list[int] = []  # noqa: RUF012  # marks of the queues that its workers named
-    modules: list[int] = []  # noqa: RUF012  # marks of the modules that declared schedules
+    written_wall_ms: int = 0  # When the source files were last modified.
+    queues: list[int] = []  # noqa: RUF012  # Marks of the queues that its workers declared.
+    modules: list[int] = []  # noqa: RUF012  # Marks of the modules that contain schedules.
 
 
 class Owner(NamedTuple):
-    """Where a schedule was declared last."""
+    """The module and release that last declared a schedule."""
 
     module: str
-    release: bytes  # empty if a `DeclareSchedules` did
+    release: bytes  # Empty if the schedule came from the older command `DeclareSchedules`.
 
 
 class Standing(Enum):
-    """What a declaration is, compared with the release that counts."""
+    """How the release of a declaration relates to the current release."""
 
-    NEW = "deployed later"
-    RETURNED = "deployed earlier, but it applies: the workers of the current release have stopped"
-    UNCERTAIN = "below level 5, probably deployed later: it applies, but deletes nothing"
-    CURRENT = "the same release"
-    EARLIER = "deployed earlier: it applies if the workers of the current release stop"
-    OLD = "a lower version; below level 5, also a worker from before the current release"
+    # It was deployed later.
+    NEW = auto()
+    # It was deployed earlier, but applies because the current release has no workers left.
+    RETURNED = auto()
+    # It was probably deployed later, so it applies but deletes nothing. Only below feature level 5.
+    UNCERTAIN = auto()
+    # It is the current release.
+    CURRENT = auto()
+    # It was deployed earlier, and will apply only if the workers of the current release stop.
+    EARLIER = auto()
+    # It has a lower version. Below feature level 5, this also covers a worker that was started
+    # before the current release.
+    OLD = auto()
 
 
-# With these, the declaration's release becomes the one that counts.
+# With these standings, the release of the declaration becomes the current release.
 TAKING_OVER = (Standing.NEW, Standing.RETURNED, Standing.UNCERTAIN)
 
 
 @dataclass
 class Program:
-    """An app through all its releases."""
+    """One app across all its releases."""
 
-    version: str = ""
-    marks: list[int] = field(default_factory=list)  # of its tasks and schedules, the latest first
-    releases: list[Release] = field(default_factory=list)
-    owners: dict[str, Owner] = field(default_factory=dict)  # by the schedule's name
-    current: bytes = b""  # the release that counts
-    started: int = 0  # wall time at which its first worker started, or at which it returned
-    certain: bool = True  # false if it came as `Standing.UNCERTAIN`
-    workers: list[bytes] = field(default_factory=list)  # they run it, or did
+    version: str = ""  # The version of the current release.
+    marks: list[int] = field(default_factory=list)  # Marks of tasks and schedules, newest first.
+    releases: list[Release] = field(default_factory=list)  # In the order of deployment.
+    owners: dict[str, Owner] = field(default_factory=dict)  # By schedule name.
+    current: bytes = b""  # The id of the current release. The remaining fields describe it.
+    started: int = 0  # The wall-clock time when its first worker started, or when it returned.
+    certain: bool = True  # False if it became current with `Standing.UNCERTAIN`.
+    workers: list[bytes] = field(default_factory=list)  # Its workers. Some may have stopped.
 
     def encode(self) -> list[Any]:
-        """Its part of the app's record."""
+        """Returns the fields that are stored in `AppRecord.programs`."""
         owners = [[name, *self.owners[name]] for name in sorted(self.owners)]
         current = [self.current, self.started, self.certain, self.workers]
         return [self.version, self.marks, self.releases, owners, *current]
 
     @classmethod
     def decode(cls, fields: list[Any]) -> Program:
-        """The reverse."""
+        """Returns the program for the fields that `encode` wrote."""
         version, marks, releases, owners, *current = fields
         by_name = {name: Owner(*owner) for name, *owner in owners}
-        return cls(version, marks, [Release(*one) for one in releases], by_name, *current)
+        return cls(version, marks, [Release(*release) for release in releases], by_name, *current)
 
     def release(self, release_id: bytes) -> Release | None:
-        """The release of this id, if it is remembered."""
-        return next((one for one in self.releases if one.id == release_id), None)
+        """Returns the release with this id, or None if it is not remembered."""
+        return next((release for release in self.releases if release.id == release_id), None)
 
     def resembles(self, marks: list[int]) -> bool:
-        """Whether it shares at least half of the smaller set of tasks and schedules. Of a
-        `DeclareSchedules` only the schedules are known, so one is enough."""
-        shared = len(set(marks).intersection(self.marks))
-        return 2 * shared >= min(len(marks), len(self.marks)) or bool(shared and not self.current)
+        """Returns whether a declaration's tasks and schedules look like those of this program.
+
+        The two must share at least half of the smaller set of marks.
+        """
+        shared_count = len(set(marks).intersection(self.marks))
+        if shared_count and not self.current:
+            # The program came from `DeclareSchedules`, which lists no tasks. One match is enough.
+            return True
+        return 2 * shared_count >= min(len(marks), len(self.marks))
 
     def is_continued_by(self, version: str, names: Set[str]) -> bool:
-        """Whether a higher version declares all its schedules, as after a queue was renamed."""
+        """Returns whether `version` is higher, and `names` includes all the program's schedules.
+
+        This recognises a program after its queue was renamed, which changes all its marks.
+        """
         is_higher = compare(version, self.version) > 0
         return is_higher and bool(self.owners) and self.owners.keys() <= names
 
     def absorb(self, other: Program) -> None:
-        """Takes over a program that has turned out to be the same."""
+        """Merges in another program that has turned out to be the same app."""
         self.owners |= other.owners
         self.add_marks(other.marks)
-        earlier = [one for one in other.releases if self.release(one.id) is None]
+        earlier = [release for release in other.releases if self.release(release.id) is None]
         self.releases = [*earlier, *self.releases][-RELEASE_COUNT_MAX:]
 
     def add_marks(self, marks: list[int]) -> None:
-        """Remembers tasks and schedules."""
+        """Remembers these marks as the newest, and forgets the oldest if there are too many."""
         self.marks = list(dict.fromkeys([*marks, *self.marks]))[:MARK_COUNT_MAX]
 
     def standing(self, state: State, command: Deploy, roster: Roster) -> Standing:
-        """Compares a declaration with the release that counts.
+        """Compares the release of a declaration with the current release.
 
-        That is the latest release with a declaring worker, but never a lower version. If versions
-        do not decide, code that the cluster has not seen is the latest.
+        The latest release that has a running worker should be current, but a lower version never
+        replaces a higher one. If the versions do not decide, unknown code counts as the latest.
         """
         if state.lacks(levels.RUNNING_CODE):
             return self._standing_below_level_5(state, command)
@@ -249,111 +290,138 @@ class Program:
         return Standing.NEW if is_later else Standing.RETURNED
 
     def _was_running_before(self, state: State, command: Deploy) -> bool:
-        """Whether the process is older than the deploy of the release that counts."""
+        """Returns whether the declaring process started before the current release was deployed."""
         if isinstance(command, PublishFunctions) and command.again:
             return True
-        # A time in the future is from clocks that were corrected since, and says nothing.
-        return state.wall - command.age_ms < self.started <= state.wall
+        process_started = state.wall - command.age_ms
+        # If `self.started` is in the future, it came from a wrong clock and is ignored.
+        return process_started < self.started <= state.wall
 
     def _standing_below_level_5(self, state: State, command: Deploy) -> Standing:
-        order = 1 if command.force else compare(command.version, self.version)
+        """Implements `standing` for the feature levels that have no roster."""
+        if command.force:
+            return Standing.NEW
+        order = compare(command.version, self.version)
         if order:
             return Standing.NEW if order > 0 else Standing.OLD
-        known, current = self.release(release_id(command)), self.release(self.current)
+        known = self.release(release_id(command))
+        current = self.release(self.current)
         if current is None:
             return Standing.UNCERTAIN if command.age_ms else Standing.NEW
         if known is current:
             return Standing.CURRENT
-        if state.wall - command.age_ms < self.started <= state.wall:
+        process_started = state.wall - command.age_ms
+        if process_started < self.started <= state.wall:
             return Standing.OLD
         if known is not None and self.releases.index(known) > self.releases.index(current):
             return Standing.NEW
         if _is_new_code(state, command, known, current):
             return Standing.NEW
-        has_ended = self.workers and not any(map(state.workers.find, self.workers))
-        return Standing.UNCERTAIN if has_ended and any(command.worker_id) else Standing.EARLIER
+        workers_are_gone = bool(self.workers) and not any(map(state.workers.find, self.workers))
+        if workers_are_gone and any(command.worker_id):
+            return Standing.UNCERTAIN
+        return Standing.EARLIER
 
     def note(self, state: State, command: Deploy, standing: Standing) -> None:
-        """Remembers a declaration, whether it counts or not."""
-        this = release_id(command)
-        known = self.release(this) or Release(this, command.version)
-        place = self.releases.index(known) if known in self.releases else 0
-        self.releases = [one for one in self.releases if one.id != this][1 - RELEASE_COUNT_MAX :]
+        """Records a declaration's release and worker. The release may become the current one."""
+        declared_id = release_id(command)
+        known = self.release(declared_id) or Release(declared_id, command.version)
+        # Unless it is NEW, a known release keeps its position, and an unknown release goes first.
+        position = self.releases.index(known) if known in self.releases else 0
+        other_releases = [other for other in self.releases if other.id != declared_id]
+        self.releases = other_releases[-(RELEASE_COUNT_MAX - 1) :]
         release = known._replace(
             written_wall_ms=max(known.written_wall_ms, command.written_wall_ms),
             queues=sorted({*known.queues, *map(mark, command.queues)})[:PART_COUNT_MAX],
             modules=sorted({*known.modules, *map(mark, command.modules)})[:PART_COUNT_MAX],
         )
-        self.releases.insert(len(self.releases) if standing is Standing.NEW else place, release)
+        if standing is Standing.NEW:
+            self.releases.append(release)
+        else:
+            self.releases.insert(position, release)
         if standing in TAKING_OVER:
-            if this != self.current:
+            if declared_id != self.current:
                 self.workers = []
                 self.started = state.wall
                 if standing is not Standing.RETURNED:
                     self.started -= command.age_ms
-            self.current = this
+            self.current = declared_id
             self.version = command.version
             self.certain = standing is not Standing.UNCERTAIN
-        if this == self.current and any(command.worker_id):
-            others = [one for one in self.workers if one != command.worker_id]
-            alive = [one for one in others if state.workers.find(one)]
+        if declared_id == self.current and any(command.worker_id):
+            others = [worker_id for worker_id in self.workers if worker_id != command.worker_id]
+            alive = [worker_id for worker_id in others if state.workers.find(worker_id)]
             self.workers = [*alive, command.worker_id][-WORKER_COUNT_MAX:]
 
 
 def _is_new_code(state: State, command: Deploy, known: Release | None, current: Release) -> bool:
-    """Whether the code is unknown, or is known code in newer files: a change was reverted."""
+    """Returns whether the code is unknown, or is known code in newer files, as after a revert."""
     if known is None:
         return True
-    written = max(known.written_wall_ms, min(current.written_wall_ms, state.wall))
-    return command.written_wall_ms > written
+    current_file_time = min(current.written_wall_ms, state.wall)
+    return command.written_wall_ms > max(known.written_wall_ms, current_file_time)
 
 
 def merged(programs: list[Program]) -> Program:
-    """One program for all that have turned out to be the same; a new one if there are none."""
-    program = max(programs, key=lambda one: one.started, default=Program())
-    for one in programs:
-        if one is not program:
-            program.absorb(one)
-    return program
+    """Merges programs into the most recently deployed one. An empty list gives a new program."""
+    latest = max(programs, key=lambda program: program.started, default=Program())
+    for program in programs:
+        if program is not latest:
+            latest.absorb(program)
+    return latest
 
 
 class Process:
-    """The process that declares. It may lack things that its release has."""
+    """Describes the declaring process, which may have only a part of its release's code.
+
+    A schedule that such a process does not declare has not necessarily been removed from the app.
+    """
 
     def __init__(self, command: Deploy) -> None:
         self._version = command.version
-        self._imported, self._unloaded = set(command.imported), set(command.unloaded)
+        self._imported = set(command.imported)
+        # The modules and packages that exist but were not imported. "*" stands for any module.
+        self._unloaded = set(command.unloaded)
         self._queues = set(map(mark, command.queues))
         self._modules = set(map(mark, command.modules))
 
     def is_unloaded(self, module: str) -> bool:
-        """Whether the module exists, or may exist, and the process has not imported it."""
-        packages = accumulate(
-            module.split(".", _DEPTH_MAX), lambda package, name: f"{package}.{name}"
-        )
-        return module not in self._imported and not self._unloaded.isdisjoint(["*", *packages])
-
-    def is_part(
-        self, module: str, queue: str, release: Release | None, known: Iterable[str] = ()
-    ) -> bool:
-        """Whether it may have only a part of the code, as in an image for one service. It lacks a
-        `module` of `release`, and has something that this release lacked: a queue instead of
-        `queue`, or another module under the same version. `known` stands for the queues of a
-        release that is forgotten."""
+        """Returns whether a module may exist although the process has not imported it."""
         if module in self._imported:
             return False
-        is_same_version = release and release.version == self._version != ""
-        if release and is_same_version and not self._modules.issubset(release.modules):
-            return True
-        queues = release.queues if release else map(mark, known)
+        parts = module.split(".", _DEPTH_MAX)
+        # For "a.b.c", these are "a", "a.b" and "a.b.c".
+        prefixes = accumulate(parts, lambda package, name: f"{package}.{name}")
+        return "*" in self._unloaded or not self._unloaded.isdisjoint(prefixes)
+
+    def is_part(
+        self, module: str, queue: str, release: Release | None, known_queues: Iterable[str] = ()
+    ) -> bool:
+        """Returns whether `module` may be missing only because the process is another service.
+
+        An app may be split into one image per service. `release` has declared a schedule for
+        `queue` in `module`. The process counts as another service in two cases:
+
+        - It has that release's version, but has schedules in a module that the release lacks.
+        - It does not use `queue`, but uses a queue that the release lacks.
+
+        If the release is no longer remembered, `known_queues` stands in for its queues.
+        """
+        if module in self._imported:
+            return False
+        if release is not None and self._version:
+            has_other_modules = not self._modules.issubset(release.modules)
+            if release.version == self._version and has_other_modules:
+                return True
+        queues = release.queues if release else map(mark, known_queues)
         return mark(queue) not in self._queues and not self._queues.issubset(queues)
 
 
 def release_id(command: Deploy) -> bytes:
-    """The same for the same code with the same version."""
+    """Returns a hash of the code's fingerprint and version, which identifies the release."""
     return sha256(command.fingerprint + b"\0" + command.version.encode()).digest()[:8]
 
 
 def mark(name: str) -> int:
-    """A name in four bytes."""
+    """Returns a four-byte hash of a name."""
     return crc32(name.encode())

@@ -1,4 +1,8 @@
-"""What is told of schedules. Due times after the next are computed by the node that answers."""
+"""Answers the queries that list and describe schedules.
+
+Only a schedule's next due time is stored. The answering node computes the later due times. A
+*scope* is the pattern of queue names to which the caller's API key is limited, or None.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +16,7 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.live.scope import BEHIND, KeyScope, asked_queue, covers, prefix_of
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
+from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.schedules.changes import not_found
 from taskq.machine.schedules.memory import RUN_SIZE, Schedule, Schedules
 from taskq.messages.schedules import (
@@ -22,72 +27,95 @@ from taskq.messages.schedules import (
     ScheduleView,
 )
 
-# Ten tasks are read for each schedule of a page: about 15 ms in all.
+# The maximum page size. Ten tasks are read for each schedule, so a full page takes about 15 ms.
 PAGE_COUNT_MAX = 100
+# The number of upcoming due times that a listing shows for each schedule.
 LISTED_TIME_COUNT = 3
-# After this many steps of an `Effort`, the rest of a page shows only the due time that is stored.
+# Bounds the search for due times in one page, in the steps that `Effort` counts. The remaining
+# schedules of the page show only their stored due time.
 STEPS_MAX = 16_000
 
 
 def list_schedules(state: State, command: ListSchedules, scope: KeyScope | None) -> SchedulePage:
-    """Schedules in the order of their names."""
+    """Returns a page of schedules, sorted by name."""
     after = (command.after or b"").decode("utf-8", "replace")
     count = min(command.limit, PAGE_COUNT_MAX)
     names = _names_after(state.memory(Schedules), command.queue, after, scope, count + 1)
-    found = [state.memory(Schedules).by_name[name] for name in names[:count]]
     effort = Effort()
-    views = [_view(state, one, _next_times(one, LISTED_TIME_COUNT, effort)) for one in found]
-    return SchedulePage(views, views[-1].name.encode() if len(names) > count else None)
+    views = []
+    for name in names[:count]:
+        schedule = state.memory(Schedules).by_name[name]
+        times = _next_times(schedule, LISTED_TIME_COUNT, effort)
+        views.append(_view(state, schedule, times))
+    cursor = views[-1].name.encode() if len(names) > count else None
+    return SchedulePage(views, cursor)
 
 
 def _names_after(
     schedules: Schedules, queue: str | None, after: str, scope: KeyScope | None, count: int
 ) -> list[str]:
-    """The first `count` names of schedules of a queue, or of all that the asker may know of."""
-    names, by_queue = schedules.names, schedules.by_queue
+    """Returns up to `count` schedule names that follow `after`, within the queue and scope."""
+    names = schedules.names
+    by_queue = schedules.by_queue
     if queue is None and scope is None:
         start = bisect_right(names, after)
         return names[start : start + count]
     queue = asked_queue(queue, scope)
-    first, last = (prefix_of(scope), prefix_of(scope) + BEHIND) if queue is None else (queue, queue)
-    found: list[str] = []
-    position = bisect_left(by_queue, (first, ""))
-    while position < len(by_queue) and by_queue[position][0] <= last:
-        one = by_queue[position][0]
-        start = bisect_right(by_queue, (one, after), position)
-        position = bisect_right(by_queue, (one, BEHIND), position)
-        if covers(scope, one):
-            found += [name for _, name in by_queue[start : min(start + count, position)]]
-    return nsmallest(count, found)
+    if queue is None:
+        first_queue = prefix_of(scope)
+        last_queue = first_queue + BEHIND  # `BEHIND` sorts after every character of a name.
+    else:
+        first_queue = queue
+        last_queue = queue
+    # `by_queue` has sorted pairs of queue and name. Take up to `count` names from each queue.
+    candidates: list[str] = []
+    position = bisect_left(by_queue, (first_queue, ""))
+    while position < len(by_queue):
+        current_queue, _ = by_queue[position]
+        if current_queue > last_queue:
+            break
+        start = bisect_right(by_queue, (current_queue, after), position)
+        end = bisect_right(by_queue, (current_queue, BEHIND), position)
+        if covers(scope, current_queue):
+            candidates += [name for _, name in by_queue[start : min(start + count, end)]]
+        position = end
+    return nsmallest(count, candidates)
 
 
 def get_schedule(state: State, command: GetSchedule, _: KeyScope | None) -> ScheduleView | Refusal:
-    """Refused: NOT_FOUND; WRONG_STATE if this node cannot compute the due times of a backfill."""
+    """Returns one schedule with its upcoming due times. May refuse with `NOT_FOUND`.
+
+    A backfill sets `since_wall_ms` to get the due times from then on. That query is refused with
+    `WRONG_STATE` if this node cannot compute the times.
+    """
     schedule = state.memory(Schedules).by_name.get(command.name)
     if schedule is None:
         return not_found(command.name)
     if command.since_wall_ms is None:
         return _view(state, schedule, _next_times(schedule, command.time_count, Effort()))
     try:
-        times = schedule.timing.times(schedule.timing.following(command.since_wall_ms - 1))
+        first = schedule.timing.following(command.since_wall_ms - 1)
+        times = schedule.timing.times(first)
         return _view(state, schedule, list(islice(times, command.time_count)))
     except ValueError as error:
         return refuse(ErrorCode.WRONG_STATE, str(error))
 
 
 def _next_times(schedule: Schedule, count: int, effort: Effort) -> list[int]:
-    timing, stored = schedule.timing, [schedule.due][:count] if schedule.due else []
+    """Returns up to `count` upcoming due times. Falls back to the stored due time alone."""
+    timing = schedule.timing
+    stored = [schedule.due] if schedule.due and count else []
     if schedule.paused or effort.steps >= STEPS_MAX:
         return stored
     try:
         first = schedule.due if schedule.planned else timing.following(schedule.since, effort)
         return list(islice(timing.times(first, effort), count))
-    except ValueError:  # this node lacks the zone
+    except ValueError:  # This node does not know the time zone.
         return stored
 
 
 def _view(state: State, schedule: Schedule, times: list[int]) -> ScheduleView:
-    timing, recent = schedule.timing, schedule.recent
+    timing = schedule.timing
     return ScheduleView(
         name=schedule.name,
         queue=schedule.queue,
@@ -110,12 +138,18 @@ def _view(state: State, schedule: Schedule, times: list[int]) -> ScheduleView:
         runs=schedule.runs,
         skipped=schedule.skipped,
         missed=schedule.missed,
-        recent=[_run(state, recent[at : at + RUN_SIZE]) for at in range(0, len(recent), RUN_SIZE)],
+        recent=_recent_runs(state, schedule),
         warnings=timing_warnings(timing),
     )
 
 
-def _run(state: State, run: bytes) -> ScheduleRun:
-    task_id, due = run[:-8], keys.from_u64(run[-8:])
-    task = state.tasks.load(task_id)
-    return ScheduleRun(task_id, due, None if task is None else task.state)
+def _recent_runs(state: State, schedule: Schedule) -> list[ScheduleRun]:
+    """Decodes `schedule.recent`, and adds the state of each task that still exists."""
+    runs = []
+    for offset in range(0, len(schedule.recent), RUN_SIZE):
+        encoded = schedule.recent[offset : offset + RUN_SIZE]
+        task_id = encoded[:ID_SIZE]
+        due = keys.from_u64(encoded[ID_SIZE:])
+        task = state.tasks.load(task_id)
+        runs.append(ScheduleRun(task_id, due, None if task is None else task.state))
+    return runs

@@ -1,12 +1,16 @@
-"""`DeclareRelease` and `DeclareWorker`: the schedules that one process found in an app's code.
+"""Updates an app's schedules when a process *declares* the schedules that it found in the code.
 
-An app has the schedules of its latest release that is running (`Program.standing`). A worker of
-that release deletes a schedule that it lacks, unless another worker of the release declares it
-(`roster.py`), or the schedule's module is out of its sight. Workers declare again when others have
-come or gone, so the order in which they start and stop does not matter in the end.
+A *program* is one app across all its releases. Its schedules are those of the latest release that
+has running workers (`programs.py`). The *roster* lists the running workers, in *groups* with
+identical declarations (`roster.py`). Both store names as *marks*, which are short hashes.
 
-Below feature level 5, and for `taskq schedules sync`, nobody declares again. There, a schedule is
-kept whenever it is in doubt.
+When a worker of that release declares, its schedules are stored. A schedule that the worker lacks
+is deleted, unless another worker of the release declares it, or this worker may simply not have
+loaded its module. Workers declare again whenever a group appears or disappears. The final result
+therefore does not depend on the order in which workers start and stop.
+
+Declarations are not repeated below feature level 5, or by `taskq schedules sync`, which sends a
+worker id of all zeros. In these cases, a schedule is kept whenever there is doubt.
 """
 
 from __future__ import annotations
@@ -36,6 +40,7 @@ from taskq.machine.schedules.programs import (
     load_app,
     mark,
     merged,
+    no_changes,
     puts_of,
     release_id,
     remembers_empty_apps,
@@ -53,14 +58,18 @@ from taskq.messages.schedules import (
     PutSchedule,
 )
 
-# Unrelated apps that share one name.
+# The maximum number of unrelated apps that may share one name.
 PROGRAM_COUNT_MAX = 8
-# Schedules that a warning names.
+# The maximum number of schedule names in one warning.
 _NAMED_COUNT = 10
 
 
 class Fate(Enum):
-    """What becomes of a schedule that a declaration lacks. The value is the warning."""
+    """What happens to a stored schedule that a declaration lacks.
+
+    All fates except `DELETED` keep the schedule. Values that begin with "Kept" are warnings for the
+    user.
+    """
 
     DELETED = "deleted"
     ELSEWHERE = "another worker of this release has declared it"
@@ -101,20 +110,24 @@ _PAUSE_NOT_MOVED = (
 
 
 def declare_release(state: State, command: DeclareRelease) -> Declared | Refusal:
-    """Refused as a put, and with WRONG_STATE if there are too many apps or schedules."""
+    """Handles `DeclareRelease`, which is an older form of `DeclareWorker` with fewer fields."""
     return declare_worker(state, DeclareWorker(*command))
 
 
 def declare_worker(state: State, command: DeclareWorker) -> Declared | Refusal:
-    """Refused as `declare_release`."""
-    unchanged = Declared(False, command.version, [], [], [])
+    """Applies a declaration, or records that its worker is stopping.
+
+    Refuses with `WRONG_STATE` if there are too many apps or schedules. The refusals of
+    `PutSchedule` also apply.
+    """
+    unchanged = no_changes(command.version)
     if command.probe:
         return unchanged
     known = load_app(state, command.app)
     rosters = state.memory(Schedules).rosters
     roster = rosters.load(command.app)
     if any(command.worker_id) and command.worker_id in roster.withdrawn:
-        return unchanged  # it was sent before the worker began to stop
+        return unchanged  # This delayed command was sent before the worker began to stop.
     if command.stopping:
         if known is not None:
             roster.withdraw(state, command.worker_id)
@@ -125,41 +138,44 @@ def declare_worker(state: State, command: DeclareWorker) -> Declared | Refusal:
         return refuse(ErrorCode.INVALID_REQUEST, "modules: give one for each schedule")
     if known is None and not command.schedules and not remembers_empty_apps(state):
         return unchanged
-    if refusal := why_no_app(state, known, command):
+    refusal = why_no_app(state, known, command)
+    if refusal:
         return refusal
     return _Declaration(state, command, known, roster).carry_out()
 
 
 class _Declaration:
-    """One command, and the program that it is about."""
+    """The working state while one declaration is applied."""
 
     def __init__(
         self, state: State, command: DeclareWorker, known: AppRecord | None, roster: Roster
     ) -> None:
         self._state = state
         self._command = command
-        self._known = known
+        self._known = known  # The app's stored record, or None for a new app.
         self._schedules = state.memory(Schedules)
         self._release = release_id(command)
         self._puts = puts_of(command)
+        # Schedule name -> the module that defines the schedule.
         self._modules = dict(zip((put.name for put in self._puts), command.modules, strict=True))
         self._process = Process(command)
         self._marks = sorted({*map(mark, command.tasks), *_marks_of(self._puts)})
         self._roster = roster
-        # The worker's group. None below level 5, and if no worker declares.
+        # The worker's group. It is None below feature level 5, and if the sender is not a worker.
         self._group: Group | None = None
-        # Marks of the schedules that running workers of this release declare.
+        # Marks of the schedules that the other groups of this release declare.
         self._declared: set[int] = set()
-        # Those of them for which workers with newer settings decide.
+        # The marks in `_declared` that come from newer groups, whose definitions take precedence.
         self._overruled: set[int] = set()
         if state.runs(levels.RUNNING_CODE) and any(command.worker_id):
             self._join()
+        # The releases that `taskq up` has run, if it started this worker.
         self._replaced_releases = self._roster.replaced_releases(command.worker_id)
         self._program, self._others = self._choose(_programs(state, command, known))
         self._standing = self._program.standing(state, command, self._roster)
 
     def _join(self) -> None:
-        """Enters the worker into the roster, and notes what the others of its release declare."""
+        """Adds the worker to the roster, and fills `_declared` and `_overruled`."""
         command = self._command
         if command.is_local:
             self._roster.add_local(LocalWorker(command.worker_id, self._release))
@@ -168,23 +184,27 @@ class _Declaration:
         is_newer = False
         for group in self._roster.groups:
             if group is self._group:
-                is_newer = True
+                is_newer = True  # All groups that follow have appeared later than this group.
             elif group.release == self._release:
                 self._declared.update(group.schedules)
                 if is_newer:
                     self._overruled.update(group.schedules)
 
     def _choose(self, programs: list[Program]) -> tuple[Program, list[Program]]:
-        """The program that declares, and the other programs of its name."""
+        """Returns the program that is declaring, and the other programs with the same app name."""
         own: list[Program] = []
         others: list[Program] = []
         for program in programs:
-            (own if self._is_own(program) else others).append(program)
+            if self._is_own(program):
+                own.append(program)
+            else:
+                others.append(program)
         if len(others) >= PROGRAM_COUNT_MAX:
             others = [program for program in others if program.owners]
         return merged(own), others
 
     def _is_own(self, program: Program) -> bool:
+        """Returns whether the declaration comes from this program."""
         return (
             self._command.force
             or any(map(program.release, [self._release, *self._replaced_releases]))
@@ -193,18 +213,24 @@ class _Declaration:
         )
 
     def carry_out(self) -> Declared | Refusal:
+        """Applies the declaration, saves the app's record, and returns the answer."""
         program = self._program
         taken = [put.name for put in self._puts if self._is_taken(put)]
         puts = [put for put in self._puts if put.name not in taken]
-        fates = {name: self._fate(name) for name in sorted(program.owners.keys() - self._modules)}
+        missing = sorted(program.owners.keys() - self._modules.keys())
+        fates = {name: self._fate(name) for name in missing}
         if self._standing in (Standing.OLD, Standing.EARLIER):
             return self._set_aside(puts, fates)
-        fates |= {name: Fate.FOREIGN for other in self._others for name in sorted(other.owners)}
+        for other in self._others:
+            for name in sorted(other.owners):
+                fates[name] = Fate.FOREIGN
         dropped = [name for name, fate in fates.items() if fate is Fate.DELETED]
         kept = {name: fate for name, fate in fates.items() if fate is not Fate.DELETED}
-        if refusal := self._why_not(puts, len(kept)):
+        refusal = self._why_not(puts, len(kept))
+        if refusal:
             return refusal
         if self._group is not None and self._has_unlisted_workers:
+            # The roster will not notice when these workers stop, so the group must keep declaring.
             self._group.is_settled = Fate.STILL_DECLARED not in kept.values()
         applied = [put for put in puts if not self._is_overruled(put)]
         stored, pause_warnings = self._apply(applied, dropped)
@@ -217,14 +243,21 @@ class _Declaration:
         program.owners |= {put.name: Owner(self._modules[put.name], self._release) for put in puts}
         program.add_marks(self._marks)
         self._save(has_schedules=bool(program.owners or dropped))
-        version = self._command.version
         return Declared(
-            False, version, stored, dropped, taken, list(kept), warnings[:WARNING_COUNT_MAX]
+            outdated=False,
+            version=self._command.version,
+            changed=stored,
+            dropped=dropped,
+            taken=taken,
+            kept=list(kept),
+            warnings=warnings[:WARNING_COUNT_MAX],
         )
 
     def _apply(self, puts: list[PutSchedule], dropped: list[str]) -> tuple[list[str], list[str]]:
-        """Deletes and stores schedules. Returns the names of those that have changed, and the
-        warnings about pauses."""
+        """Deletes the schedules in `dropped`, and stores those in `puts`.
+
+        Returns the names of the created or changed schedules, and any warnings about pauses.
+        """
         pauses = Pauses(self._schedules, self._roster)
         if self._state.runs(levels.RUNNING_CODE):
             pauses.keep(dropped)
@@ -232,7 +265,10 @@ class _Declaration:
             self._schedules.remove(name)
             del self._program.owners[name]
         created = [put.name for put in puts if put.name not in self._schedules.by_name]
-        stored = [put.name for put in puts if store(self._state, put, self._command.app)]
+        stored = []
+        for put in puts:
+            if store(self._state, put, self._command.app):
+                stored.append(put.name)
         paused = pauses.restore(created)
         warnings = self._warning(_STILL_PAUSED, paused)
         if len(paused) < len(created):
@@ -240,11 +276,12 @@ class _Declaration:
         return stored, warnings
 
     def _change_warnings(self, stored: list[str], dropped: list[str]) -> list[str]:
-        """Warnings about changes that no new release explains."""
+        """Returns warnings if schedules have changed although no new release was deployed."""
         rolled_back = [_ROLLED_BACK.format(app=self._command.app)]
         if self._group is not None:
-            has_returned = self._standing is Standing.RETURNED
-            return rolled_back if has_returned and (stored or dropped) else []
+            if self._standing is Standing.RETURNED and (stored or dropped):
+                return rolled_back
+            return []
         if self._standing is Standing.UNCERTAIN and self._program.current and stored:
             return rolled_back
         if self._standing is Standing.CURRENT and any(self._command.worker_id):
@@ -260,8 +297,11 @@ class _Declaration:
 
     @cached_property
     def _has_unlisted_workers(self) -> bool:
-        """Whether the release has running workers that are not in the roster, such as those that
-        declared before the upgrade to level 5. They may have any of its schedules."""
+        """Whether the release has running workers that are missing from the roster.
+
+        For example, they may have declared before the upgrade to feature level 5. Such workers are
+        assumed to have all schedules of the release.
+        """
         listed = {worker_id for group in self._roster.groups for worker_id in group.workers}
         return self._standing is Standing.CURRENT and any(
             self._roster.is_declaring(self._state, worker_id)
@@ -270,28 +310,29 @@ class _Declaration:
         )
 
     def _set_aside(self, puts: list[PutSchedule], fates: dict[str, Fate]) -> Declared:
-        """The answer to a release that does not count."""
-        state, command, program = self._state, self._command, self._program
-        differs = any(changed(state, one, command.app) for one in puts) or any(
-            fate in (Fate.DELETED, Fate.UNCERTAIN) for fate in fates.values()
-        )
+        """Records a declaration from an outdated release, without changing any schedule."""
+        would_change = any(changed(self._state, put, self._command.app) for put in puts)
+        might_delete = any(fate in (Fate.DELETED, Fate.UNCERTAIN) for fate in fates.values())
+        differs = would_change or might_delete
         self._save(has_schedules=False)
-        answer = Declared(differs, program.version, [], [], [])
+        answer = no_changes(self._program.version, outdated=differs)
         return answer._replace(repeat=differs and self._standing is Standing.EARLIER)
 
     def _is_taken(self, put: PutSchedule) -> bool:
-        if any(put.name in one.owners for one in self._others):
+        """Returns whether a declared name already belongs to a different schedule."""
+        if any(put.name in program.owners for program in self._others):
             return True
         owner = self._program.owners.get(put.name)
         if owner is None:
             return is_taken(self._state, put.name, self._command)
-        # Two modules of one release that no process imports together.
-        twice = owner.release == self._release and self._process.is_unloaded(owner.module)
+        # Two modules of one release can use the same name, if no process imports both of them.
+        if owner.release != self._release or not self._process.is_unloaded(owner.module):
+            return False
         stored = self._schedules.by_name[put.name]
-        return twice and stored.task != put.task and not self._command.force
+        return stored.task != put.task and not self._command.force
 
     def _fate(self, name: str) -> Fate:
-        """Decides about a schedule of the program that the declaration lacks."""
+        """Decides whether to delete a schedule of the program that the declaration lacks."""
         if self._command.force:
             return Fate.DELETED
         if self._process.is_unloaded(self._program.owners[name].module):
@@ -305,19 +346,23 @@ class _Declaration:
         return Fate.UNCERTAIN if self._is_of_another_image(name) else Fate.DELETED
 
     def _fate_without_roster(self, name: str) -> Fate:
-        program = self._program
-        if self._standing is Standing.CURRENT and self._is_of_this_release(name):
-            # Settings decide about it, and those of another worker may differ.
+        """Decides more cautiously, because the declarations of other workers are unknown."""
+        is_current = self._standing is Standing.CURRENT
+        if is_current and self._is_of_this_release(name):
+            # The same code has declared the schedule before, so it must depend on settings. These
+            # may differ between workers, so only `taskq schedules sync` may delete the schedule.
             has_task = mark(_task_of(self._schedules.by_name[name])) in self._marks
-            on_purpose = has_task and not any(self._command.worker_id)
-            return Fate.DELETED if on_purpose and program.certain else Fate.UNCERTAIN
-        certain = self._standing is Standing.NEW or (
-            self._standing is Standing.CURRENT and program.certain
-        )
-        return Fate.DELETED if certain and not self._is_of_another_image(name) else Fate.UNCERTAIN
+            is_sync = not any(self._command.worker_id)
+            if has_task and is_sync and self._program.certain:
+                return Fate.DELETED
+            return Fate.UNCERTAIN
+        is_latest = self._standing is Standing.NEW or (is_current and self._program.certain)
+        if is_latest and not self._is_of_another_image(name):
+            return Fate.DELETED
+        return Fate.UNCERTAIN
 
     def _is_of_another_image(self, name: str) -> bool:
-        """Whether the schedule's file may be missing only because this is a part of the app."""
+        """Returns whether a schedule may belong to a separately deployed part of the app."""
         owner = self._program.owners[name]
         if owner.release in self._replaced_releases:
             return False
@@ -327,6 +372,7 @@ class _Declaration:
         return self._process.is_part(owner.module, queue, release, known_queues)
 
     def _why_not(self, puts: list[PutSchedule], kept_count: int) -> Refusal | None:
+        """Returns a refusal if the schedules cannot be stored alongside the kept schedules."""
         app = self._command.app
         if len(self._others) >= PROGRAM_COUNT_MAX:
             text = f"{PROGRAM_COUNT_MAX} other apps have the name {app}: use another name"
@@ -337,44 +383,52 @@ class _Declaration:
         return why_not(self._state, puts)
 
     def _save(self, *, has_schedules: bool) -> None:
-        """The first fields of the record are for `DeclareSchedules`, and for limited keys."""
-        state, command = self._state, self._command
+        """Writes the app's record and roster."""
+        state = self._state
+        command = self._command
         self._program.note(state, command, self._standing)
         programs = [*self._others, self._program]
-        record = (self._known or AppRecord("", 0, [], []))._replace(
-            names=sorted(name for one in programs for name in one.owners),
-            programs=[one.encode() for one in programs],
+        record = self._known or AppRecord(version="", written_wall_ms=0, queues=[], names=[])
+        record = record._replace(
+            names=sorted(name for program in programs for name in program.owners),
+            programs=[program.encode() for program in programs],
         )
         if has_schedules:
-            written, queues = command.written_wall_ms, command.queues
+            # The older command `DeclareSchedules` and the checks of API keys read these fields.
+            file_time = command.written_wall_ms
+            queues = command.queues
             if not command.force:
-                written = max(written, record.written_wall_ms)
+                file_time = max(file_time, record.written_wall_ms)
                 queues = list(dict.fromkeys([*queues, *record.queues]))[:CLAIM_QUEUE_COUNT_MAX]
             record = record._replace(
-                version=command.version, written_wall_ms=min(written, state.wall), queues=queues
+                version=command.version, written_wall_ms=min(file_time, state.wall), queues=queues
             )
         save_app(state, command.app, record, is_new=self._known is None)
         if state.runs(levels.RUNNING_CODE):
             self._schedules.rosters.save(command.app, self._roster)
 
     def _kept_warnings(self, kept: Mapping[str, Fate]) -> list[str]:
-        return [
-            warning
-            for fate in (Fate.STILL_DECLARED, Fate.NOT_IMPORTED, Fate.UNCERTAIN, Fate.FOREIGN)
-            for warning in self._warning(fate.value, [name for name in kept if kept[name] is fate])
-        ]
+        warnings = []
+        for fate in (Fate.STILL_DECLARED, Fate.NOT_IMPORTED, Fate.UNCERTAIN, Fate.FOREIGN):
+            names = [name for name in kept if kept[name] is fate]
+            warnings += self._warning(fate.value, names)
+        return warnings
 
-    def _warning(self, text: str, names: list[str]) -> list[str]:
-        more = f" and {len(names) - _NAMED_COUNT} more" if len(names) > _NAMED_COUNT else ""
-        listed = ", ".join(names[:_NAMED_COUNT]) + more
-        return [text.format(names=listed, app=self._command.app)] if names else []
+    def _warning(self, template: str, names: list[str]) -> list[str]:
+        """Returns a list with one warning about these schedules, or an empty list if none."""
+        if not names:
+            return []
+        listed = ", ".join(names[:_NAMED_COUNT])
+        if len(names) > _NAMED_COUNT:
+            listed += f" and {len(names) - _NAMED_COUNT} more"
+        return [template.format(names=listed, app=self._command.app)]
 
 
 def _group_of(command: DeclareWorker, puts: list[PutSchedule]) -> Group:
-    """Returns the group for workers with this declaration, as yet without workers."""
+    """Returns a new, empty group for the workers that send this declaration."""
     release = release_id(command)
     content = pack(release, puts, command.tasks, command.imported, command.served)
-    task_names = (task.partition(" ")[2] for task in command.tasks)
+    task_names = (task.partition(" ")[2] for task in command.tasks)  # Each is "<queue> <name>".
     return Group(
         id=sha256(content).digest()[:8],
         release=release,
@@ -385,25 +439,35 @@ def _group_of(command: DeclareWorker, puts: list[PutSchedule]) -> Group:
 
 
 def _programs(state: State, command: DeclareWorker, known: AppRecord | None) -> list[Program]:
-    """The programs of an app's name, with the schedules that they still have."""
+    """Returns the stored programs of an app name, without the schedules that they have lost."""
     if known is None:
         return []
-    schedules = {one.name: one for one in schedules_of(state, command.app)}
+    schedules = {schedule.name: schedule for schedule in schedules_of(state, command.app)}
     programs = [Program.decode(fields) for fields in known.programs]
     for program in programs:
-        program.owners = {name: one for name, one in program.owners.items() if name in schedules}
+        program.owners = {
+            name: owner for name, owner in program.owners.items() if name in schedules
+        }
     if programs or (not schedules and is_another_program(known, command)):
         return programs
-    # A `DeclareSchedules` names no modules. That of the task is the most likely.
-    owners = {name: Owner(one.task.rpartition(".")[0], b"") for name, one in schedules.items()}
+    # The record came from `DeclareSchedules`, which names no modules. Assume that each schedule is
+    # defined in the module of its task.
+    owners = {}
+    for name, schedule in schedules.items():
+        module, _, _ = schedule.task.rpartition(".")
+        owners[name] = Owner(module, release=b"")
     return [Program(known.version, _marks_of(schedules.values()), owners=owners)]
 
 
 def _marks_of(schedules: Iterable[Schedule | PutSchedule]) -> list[int]:
-    names = (name for one in schedules for name in (_task_of(one), f"{one.queue}/{one.name}"))
-    return sorted(set(map(mark, names)))
+    """Returns the sorted marks of these schedules and of their tasks."""
+    marks = set()
+    for schedule in schedules:
+        marks.add(mark(_task_of(schedule)))
+        marks.add(mark(f"{schedule.queue}/{schedule.name}"))
+    return sorted(marks)
 
 
 def _task_of(schedule: Schedule | PutSchedule) -> str:
-    """As in `DeclareRelease.tasks`."""
+    """Returns the schedule's queue and task name in the format of `DeclareRelease.tasks`."""
     return f"{schedule.queue} {schedule.task}"

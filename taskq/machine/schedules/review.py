@@ -1,4 +1,12 @@
-"""`ReviewWorker`: what a running worker should know about the other workers."""
+"""Answers `ReviewWorker`, the query with which a worker polls for changes among other workers.
+
+The answer says whether the worker should declare its app's schedules again. It also lists *rivals*:
+other apps that serve one of the worker's queues and have a task of the same name. Their workers
+could claim tasks that were meant for this app.
+
+Both facts come from the *rosters*, which list each app's running workers in *groups* with the same
+code and settings (`roster.py`).
+"""
 
 from __future__ import annotations
 
@@ -22,11 +30,11 @@ _TOO_EARLY = refuse(
 
 
 def review_worker(state: State, question: ReviewWorker, scope: KeyScope | None) -> Review | Refusal:
-    """Says whether the worker should declare again, and which other apps take its tasks."""
+    """Returns whether the worker should declare again, and the rivals of its app."""
     if state.lacks(levels.RUNNING_CODE):
         return _TOO_EARLY
     if state.view.get(APP + question.app.encode()) is None and not remembers_empty_apps(state):
-        return Review()
+        return Review()  # The cluster would not record this app, so declaring again is useless.
     roster = state.memory(Schedules).rosters.load(question.app)
     rivals = list(_rivals(state, question, roster, scope))
     return Review(roster.wants(state, question.worker_id), rivals)
@@ -35,24 +43,24 @@ def review_worker(state: State, question: ReviewWorker, scope: KeyScope | None) 
 def _rivals(
     state: State, question: ReviewWorker, roster: Roster, scope: KeyScope | None
 ) -> Iterator[Rival]:
-    """Yields the other apps whose live workers have a task of this worker in one of its queues."""
+    """Yields the rivals of the asking worker. Examines at most `RIVAL_COUNT_MAX` candidates."""
     group = roster.group_of(question.worker_id)
     if group is None:
         return
     tasks = set(group.tasks)
     is_local = roster.is_local(question.worker_id)
     for neighbour in islice(_neighbours(state, question.app, group, scope), RIVAL_COUNT_MAX):
-        theirs = state.memory(Schedules).rosters.load(neighbour.app)
-        for other in theirs.live_groups(state):
-            if is_local and all(map(theirs.is_local, other.workers)):
-                continue  # `taskq up` has replaced it, and the app has got another name
-            if neighbour.queue in other.queues and not tasks.isdisjoint(other.tasks):
+        other_roster = state.memory(Schedules).rosters.load(neighbour.app)
+        for other_group in other_roster.live_groups(state):
+            if is_local and all(map(other_roster.is_local, other_group.workers)):
+                continue  # This is the same app under a former name, which `taskq up` has replaced.
+            if neighbour.queue in other_group.queues and not tasks.isdisjoint(other_group.tasks):
                 yield neighbour
                 break
 
 
 def _neighbours(state: State, app: str, group: Group, scope: KeyScope | None) -> Iterator[Rival]:
-    """Yields the other apps that may have workers in the group's queues."""
+    """Yields the other apps that may serve the group's queues, if the API key covers the queue."""
     for queue in group.queues:
         if covers(scope, queue):
             for other_app in state.memory(Schedules).rosters.apps_in(queue):

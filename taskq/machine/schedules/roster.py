@@ -1,8 +1,15 @@
-"""Which workers run an app now, and what they have declared. From feature level 5 on.
+"""Tracks which workers currently run each app, so that schedules can follow the running code.
 
-A worker *declares* from its first declaration until it begins to stop or is taken for dead. Workers
-with equal declarations form a group. The cluster does not store their schedules a second time:
-when the groups change, it asks each remaining group to declare again (`Roster.wants`).
+When a worker starts, it sends a *declaration* with the schedules in its code. The worker counts as
+*declaring* until it begins to stop, or is presumed dead. Workers with identical declarations form a
+*group*, and an app's groups make up its *roster*.
+
+A roster does not store the definitions of schedules. When a group appears or disappears, the
+cluster instead asks each remaining group to declare again (`Roster.wants`).
+
+A *local* worker is started by the development commands `taskq up` and `taskq dev`.
+
+Rosters exist from feature level 5 on.
 """
 
 from __future__ import annotations
@@ -16,34 +23,40 @@ from taskq.machine.live.state import State
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View, pairs_of
 
-# Followed by an app's name. No name begins with the second byte, which is invalid in UTF-8.
+# The key prefix of rosters, which is followed by the app's name. These keys cannot collide with the
+# app records under "U", because the byte FF never occurs in UTF-8.
 ROSTER = b"U\xff"
-# The groups of an app that are remembered. Those without workers give way first.
+# The number of groups that a roster remembers. Empty groups are dropped first.
 GROUP_COUNT_MAX = 32
-# The workers of a group that are remembered: those that declared last.
+# The number of workers that a group remembers. The workers that declared last are kept.
 WORKER_COUNT_MAX = 100
-# The stopping workers that are remembered: all those of two groups.
+# The number of stopping workers that a roster remembers. It is enough for two full groups.
 WITHDRAWN_COUNT_MAX = 2 * WORKER_COUNT_MAX
-# Enough for all workers that `taskq up` can start until the first is taken for dead.
+# The number of local workers that a roster remembers. `taskq up` cannot start more workers than
+# this in the time that it takes to presume a killed worker dead.
 LOCAL_COUNT_MAX = 32
-# Records that are read at once when a node starts.
+# The number of records that are read at a time during startup.
 _SCAN_COUNT = 100
 
 
 @dataclass
 class Group:
-    """Workers that run the same code with the same settings. Without workers, a group keeps only
-    its place in the order."""
+    """Workers that run the same code with the same settings.
 
-    id: bytes  # a hash of the declaration
-    release: bytes
+    A group whose workers have all gone stays in the roster with only its id and release. If a
+    worker returns, the group is then not mistaken for the newest.
+    """
+
+    id: bytes  # A hash of the declaration.
+    release: bytes  # A hash of the code and its version.
     workers: list[bytes] = field(default_factory=list)
-    schedules: list[int] = field(default_factory=list)  # marks of their names
-    tasks: list[int] = field(default_factory=list)  # marks of their names
-    queues: list[str] = field(default_factory=list)  # those that the workers serve
-    is_settled: bool = False  # it has declared since the groups last changed
+    schedules: list[int] = field(default_factory=list)  # Hashes of the schedule names.
+    tasks: list[int] = field(default_factory=list)  # Hashes of the task names.
+    queues: list[str] = field(default_factory=list)  # The queues that the workers serve.
+    is_settled: bool = False  # Whether the group has declared since the set of groups changed.
 
 
+# Returns the values of all fields of a `Group`, in order.
 _fields_of = attrgetter(*(column.name for column in fields(Group)))
 
 
@@ -57,27 +70,28 @@ class LocalWorker(NamedTuple):
 class StoredRoster(NamedTuple):
     """The record of a `Roster`."""
 
-    groups: list[Any]  # the fields of each `Group`
-    local_workers: list[Any]  # the fields of each `LocalWorker`
+    groups: list[Any]  # The fields of each `Group`.
+    local_workers: list[Any]  # The fields of each `LocalWorker`.
     withdrawn: list[bytes]
-    pauses: list[Any]  # pairs of a name and a note
+    pauses: list[Any]  # Pairs of a schedule name and a note.
 
 
 @dataclass
 class Roster:
-    """The workers of all apps with one name."""
+    """The workers that run under one app name."""
 
-    # In the order in which they first appeared.
+    # The groups, in the order in which they first appeared.
     groups: list[Group] = field(default_factory=list)
-    # In the order in which they started. Each has replaced those before it.
+    # The local workers, in the order in which they started. Each replaces all earlier ones.
     local_workers: list[LocalWorker] = field(default_factory=list)
-    # Workers that have said that they are stopping, and only finish their tasks.
+    # The workers that have announced that they are stopping, and are only finishing their tasks.
     withdrawn: list[bytes] = field(default_factory=list)
-    # Schedules that were paused when a deploy deleted them: name -> note, the oldest first.
+    # The schedules that were paused when a deploy deleted them, oldest first. Each name maps to
+    # the operator's note.
     pauses: dict[str, str] = field(default_factory=dict)
 
     def encode(self) -> bytes:
-        """Returns its record."""
+        """Returns the roster's record."""
         return pack(
             *StoredRoster(
                 groups=[_fields_of(group) for group in self.groups],
@@ -89,7 +103,7 @@ class Roster:
 
     @classmethod
     def decode(cls, record: bytes) -> Roster:
-        """Returns the roster of a record."""
+        """Returns the roster that a record contains."""
         stored = StoredRoster(*unpack(record))
         return cls(
             groups=[Group(*values) for values in stored.groups],
@@ -99,10 +113,10 @@ class Roster:
         )
 
     def is_declaring(self, state: State, worker_id: bytes) -> bool:
-        """Whether a worker's declaration still stands.
+        """Returns whether a worker's declaration is still in effect.
 
-        A killed worker seems alive until its heartbeats are overdue. But `taskq up` runs one worker
-        at a time, so the start of its next one settles that at once.
+        A killed worker seems alive until its heartbeats are overdue. `taskq up` runs only one
+        worker at a time, so a local worker counts as gone as soon as a later one is running.
         """
         if not self._is_running(state, worker_id):
             return False
@@ -113,18 +127,20 @@ class Roster:
         return not any(self._is_running(state, successor) for successor in successors)
 
     def is_local(self, worker_id: bytes) -> bool:
-        """Whether `taskq up` has started this worker."""
+        """Returns whether this is a `LocalWorker`."""
         return any(worker.id == worker_id for worker in self.local_workers)
 
     def replaced_releases(self, worker_id: bytes) -> list[bytes]:
-        """Returns the releases that `taskq up` has run, if it has started this worker. They are
-        certainly releases of the worker's own app, however little they have in common with it."""
+        """Returns the releases of all local workers, or an empty list if this worker is not local.
+
+        These releases are known to belong to the worker's own app, even if all their tasks differ.
+        """
         if not self.is_local(worker_id):
             return []
         return [worker.release for worker in self.local_workers]
 
     def add_local(self, worker: LocalWorker) -> None:
-        """Notes a worker of `taskq up`, unless it is known."""
+        """Adds a local worker, unless it is already listed."""
         if not self.is_local(worker.id):
             self.local_workers = [*self.local_workers, worker][-LOCAL_COUNT_MAX:]
 
@@ -133,46 +149,49 @@ class Roster:
         return next((group for group in self.groups if worker_id in group.workers), None)
 
     def live_groups(self, state: State) -> Iterator[Group]:
-        """Yields the groups of which a worker is declaring."""
+        """Yields the groups that have at least one declaring worker."""
         for group in self.groups:
             if any(self.is_declaring(state, worker_id) for worker_id in group.workers):
                 yield group
 
     def wants(self, state: State, worker_id: bytes) -> bool:
-        """Whether the worker should declare again."""
+        """Returns whether the worker should declare again."""
         if not self.is_declaring(state, worker_id):
             return False
         group = self.group_of(worker_id)
         if group is None:
-            return not self._is_full()  # or else it would only push out another worker
+            return not self._is_full()  # In a full roster, it would only push out another worker.
         return not group.is_settled or self._has_lost_a_group(state)
 
     def join(self, state: State, group: Group, worker_id: bytes) -> None:
-        """Adds a worker to its group, which counts as settled, and drops the workers that no longer
-        declare. `group` takes the place of the stored one with its id."""
+        """Adds a worker to `group`, and removes all workers that are no longer declaring.
+
+        `group` replaces any stored group with the same id. If a group has appeared or disappeared,
+        all other groups must declare again.
+        """
         has_changed = self._has_lost_a_group(state)
-        self.groups = [self._without_gone(state, known) for known in self.groups]
-        ids = [known.id for known in self.groups]
+        self.groups = [self._without_gone(state, stored) for stored in self.groups]
+        ids = [stored.id for stored in self.groups]
         if group.id in ids:
-            place = ids.index(group.id)
-            group.workers = self.groups[place].workers
-            self.groups[place] = group
+            position = ids.index(group.id)
+            group.workers = self.groups[position].workers
+            self.groups[position] = group
         else:
             self._make_space()
             self.groups.append(group)
         if has_changed or not group.workers:
-            for known in self.groups:
-                known.is_settled = False
+            for stored in self.groups:
+                stored.is_settled = False
         others = [other for other in group.workers if other != worker_id]
         group.workers = [*others, worker_id][-WORKER_COUNT_MAX:]
         group.is_settled = True
 
     def withdraw(self, state: State, worker_id: bytes) -> None:
-        """Notes that a worker has begun to stop."""
+        """Records that a worker has begun to stop."""
         if not self._is_running(state, worker_id):
             return
-        known = [other for other in self.withdrawn if state.workers.find(other) is not None]
-        self.withdrawn = [*known, worker_id][-WITHDRAWN_COUNT_MAX:]
+        remaining = [other for other in self.withdrawn if state.workers.find(other) is not None]
+        self.withdrawn = [*remaining, worker_id][-WITHDRAWN_COUNT_MAX:]
 
     def _is_running(self, state: State, worker_id: bytes) -> bool:
         worker = state.workers.find(worker_id)
@@ -181,6 +200,7 @@ class Roster:
         return not (worker.stopping or worker.leaving)
 
     def _has_lost_a_group(self, state: State) -> bool:
+        """Returns whether a group has lost its last declaring worker since the last `join`."""
         stored_count = sum(1 for group in self.groups if group.workers)
         return len(list(self.live_groups(state))) < stored_count
 
@@ -189,21 +209,25 @@ class Roster:
         return len(sizes) == GROUP_COUNT_MAX or WORKER_COUNT_MAX in sizes
 
     def _without_gone(self, state: State, group: Group) -> Group:
+        """Returns the group without the workers that are no longer declaring."""
         group.workers = [worker for worker in group.workers if self.is_declaring(state, worker)]
         return group if group.workers else Group(group.id, group.release)
 
     def _make_space(self) -> None:
+        """If the roster is full, drops the oldest empty group, or else the oldest group."""
         if len(self.groups) == GROUP_COUNT_MAX:
             empty = [group for group in self.groups if not group.workers]
-            self.groups.remove((empty or self.groups)[0])
+            candidates = empty or self.groups
+            self.groups.remove(candidates[0])
 
 
 class Rosters:
-    """Reads and writes the rosters, and knows in memory which apps serve each queue."""
+    """Reads and writes rosters, and keeps an in-memory index of the apps that serve each queue."""
 
     def __init__(self, view: View) -> None:
         self._view = view
-        # Queue -> the apps with a group that serves it. Only questions depend on their order.
+        # Queue -> an ordered set of app names. The order may differ between nodes, so only queries
+        # may depend on it.
         self._apps_by_queue: dict[str, dict[str, None]] = {}
         for key, record in pairs_of(view, ROSTER, None, _SCAN_COUNT):
             self._add_to_index(key.removeprefix(ROSTER).decode(), Roster.decode(record))
@@ -223,7 +247,7 @@ class Rosters:
         self._view.put(ROSTER + app.encode(), roster.encode())
 
     def apps_in(self, queue: str) -> Iterator[str]:
-        """Yields the apps that may have workers in a queue, those that declared last first."""
+        """Yields the apps that may have workers in a queue, most recently updated first."""
         return reversed(self._apps_by_queue.get(queue, {}))
 
     def _add_to_index(self, app: str, roster: Roster) -> None:
