@@ -1,1 +1,5 @@
-"""Maps in the state machine."""
+"""Implements maps, the small named key-value stores that the cluster keeps alongside its tasks.
+
+`memory.py` stores the keys and values, `changes.py` handles commands, and `questions.py` answers
+queries. `feature.py` registers them with the state machine.
+"""

@@ -1,11 +1,14 @@
-"""The commands that change maps.
+"""Handles the commands that change maps, the cluster's named key-value stores.
 
-A change with an id leaves a receipt for the repeat window. So a client whose answer was lost can
-send it again: nothing is added twice, and a later change by another client is not undone.
-From feature level 3 on, another change with the same idempotency key is refused. From level 4 on,
-its TTL does not count, because a client may compute that anew for each attempt.
+A key with its value is a *pair*, and the pair's storage key is its *place*. Each write gives the
+pair a new version. Versions come from the counter of lease tokens, which keeps growing even after a
+backup is restored.
 
-Versions are drawn from the tokens of leases, which go on growing after a restore, too.
+A command with a `change_id` leaves a *receipt*, which stores the reply for a limited time. A client
+that has lost the reply can therefore send the command again. The repeat does not add an amount
+twice, and does not overwrite a later change by another client.
+
+From feature level 3 on, reusing an idempotency key for a different command is refused.
 """
 
 from __future__ import annotations
@@ -37,64 +40,90 @@ from taskq.registry import MESSAGE_OF
 from taskq.results import U63
 
 RETRY_AFTER_MS = 1_000
-# A write that adds no bytes still leaves a receipt. Receipts may pass the limit by this part of it.
+# A write that adds no bytes still leaves a receipt. Such writes are accepted until maps exceed
+# their size limit by 1/16.
 _RECEIPTS_DIVISOR = 16
-# What a receipt has at most beyond the place of its pair: the id of the change, the answer, and the
-# fingerprint.
+# An upper bound on the bytes that a receipt needs for its change id, reply and fingerprint.
 _RECEIPT_SIZE = 37
+# A change id that is derived from an idempotency key is a UUID of this version.
+_KEYED_UUID_VERSION = 8
 _NUMBER = re.compile(rb"-?[0-9]{1,19}")
 
 
 def once(change: Callable[[State, Any], Any]) -> Callable[[State, Any], Any]:
-    """The handler that carries out a change, or answers its repeat from the receipt."""
+    """Wraps a command handler, so that a repeated command is answered from its receipt."""
 
     def handle(state: State, command: Any) -> Any:
         if command.change_id is None:
             return change(state, command)
-        maps, row = state.memory(Maps), MESSAGE_OF[type(command)]
-        place = place_of("", command.map) + bytes((0, row.code)) + command.change_id
-        if (receipt := maps.find(place)) is not None:
-            assert row.reply is not None
-            fields = unpack(receipt.value)
-            count = len(row.reply._fields)  # type: ignore[attr-defined]
-            # The receipt may be of an earlier level.
-            forms = [_fingerprint(state, one) for one in (command, _lasting(state, command))]
-            if fields[count:] and list(fields[count:]) not in forms:
-                return refuse(ErrorCode.ALREADY_EXISTS, ANOTHER_BODY)
-            return row.reply(*fields[:count])
-        before = state.token, maps.size
+        maps = state.memory(Maps)
+        message = MESSAGE_OF[type(command)]
+        # Receipts are stored as pairs of the map with the empty name.
+        place = place_of("", command.map) + bytes((0, message.code)) + command.change_id
+        receipt = maps.find(place)
+        if receipt is not None:
+            return _answer_repeat(state, command, message.reply, receipt)
+        token_before = state.token
+        size_before = maps.size
         reply = change(state, command)
         if type(reply) is Refusal:
             return reply
-        # Commands that change nothing are never refused. Their receipts must not pass the limit.
+        # A command that changes nothing succeeds even if maps are full. It then gets no receipt,
+        # because such receipts could otherwise grow without a bound.
+        has_changed = state.token != token_before or maps.size != size_before
         has_room = maps.small.size < state.settings.retention_size_max
-        if (state.token, maps.size) != before or has_room:
+        if has_changed or has_room:
             state.token += 1
             deadline = max(state.window_end(state.elapsed), state.elapsed + 1)
-            kept = [*reply, *_fingerprint(state, _lasting(state, command))]
-            maps.store(place, StoredPair(state.token, deadline, False, pack(*kept)))
+            fingerprint = _fingerprint(state, _without_ttl(state, command))
+            value = pack(*reply, *fingerprint)
+            maps.store(place, StoredPair(state.token, deadline, evictable=False, value=value))
         return reply
 
     return handle
 
 
-def _lasting(state: State, command: Any) -> Any:
-    """The part of a change that a repeat must have, too."""
+def _answer_repeat(state: State, command: Any, reply_type: Any, receipt: StoredPair) -> Any:
+    """Returns the stored reply, or a refusal if the receipt belongs to a different command."""
+    fields = unpack(receipt.value)
+    reply_length = len(reply_type._fields)
+    stored_fingerprint = list(fields[reply_length:])
+    # The receipt may have been written at feature level 3, when the fingerprint included the TTL.
+    accepted = [_fingerprint(state, command), _fingerprint(state, _without_ttl(state, command))]
+    if stored_fingerprint and stored_fingerprint not in accepted:
+        return refuse(ErrorCode.ALREADY_EXISTS, ANOTHER_BODY)
+    return reply_type(*fields[:reply_length])
+
+
+def _without_ttl(state: State, command: Any) -> Any:
+    """Returns the command with its TTL set to 0, from feature level 4 on.
+
+    A repeat may have a different TTL, because clients can recompute the TTL for each attempt.
+    """
     has_ttl = getattr(command, "ttl_ms", None) is not None
-    return (
-        command._replace(ttl_ms=0) if has_ttl and state.runs(levels.REPEAT_IGNORES_TTL) else command
-    )
+    if has_ttl and state.runs(levels.REPEAT_IGNORES_TTL):
+        return command._replace(ttl_ms=0)
+    return command
 
 
 def _fingerprint(state: State, command: Any) -> list[int]:
-    """What tells a repeat from another change, if the id is a UUIDv8, as that of an idempotency
-    key is. With other ids the first change counts: Celery relies on that."""
-    is_checked = state.runs(levels.KEYED_IDS) and command.change_id[6] >> 4 == 8
-    return [zlib.crc32(pack(*command))] if is_checked else []
+    """Returns a list with the command's checksum if it has an idempotency key, or an empty list.
+
+    With any other change id, the first command wins and later ones are not compared with it. The
+    Celery integration relies on that.
+    """
+    if state.runs(levels.KEYED_IDS):
+        uuid_version = command.change_id[6] >> 4
+        if uuid_version == _KEYED_UUID_VERSION:
+            return [zlib.crc32(pack(*command))]
+    return []
 
 
 def set_key(state: State, command: SetKey) -> KeyChanged | Refusal:
-    """Refused: INVALID_REQUEST, PAYLOAD_TOO_LARGE, QUEUE_FULL."""
+    """Stores a value. If the command has no key, appends the value under a generated key.
+
+    May refuse with `INVALID_REQUEST`, `PAYLOAD_TOO_LARGE` or `QUEUE_FULL`.
+    """
     size_max = min(state.settings.result_size_max, CONTENT_SIZE_MAX)
     if len(command.value) > size_max:
         text = f"value: {len(command.value)} bytes exceed result_size_max ({size_max})"
@@ -103,55 +132,67 @@ def set_key(state: State, command: SetKey) -> KeyChanged | Refusal:
         return refuse(ErrorCode.INVALID_REQUEST, "evictable: requires a TTL")
     place = place_of(command.map, command.key or appended_key(state.token + 1))
     if command.if_version is not None:
-        old = _living(state, place)
+        old = _find_unexpired(state, place)
         version = 0 if old is None else old.version
         if version != command.if_version:
-            return KeyChanged(False, version)
+            return KeyChanged(changed=False, version=version)
     is_large = len(command.value) > SMALL_SIZE_MAX and state.runs(levels.LARGE_BUDGETS)
     deadline = _deadline(state, command.ttl_ms)
     pair = StoredPair(0, deadline, command.evictable, command.value, is_large)
-    return _write(state, command.map, place, pair) or KeyChanged(True, state.token)
+    refusal = _write(state, command.map, place, pair)  # This assigns the version.
+    return refusal or KeyChanged(changed=True, version=state.token)
 
 
 def add_to_key(state: State, command: AddToKey) -> Added | Refusal:
-    """Refused: WRONG_STATE, QUEUE_FULL."""
+    """Adds an amount to an integer value. A missing key counts as 0.
+
+    May refuse with `WRONG_STATE` or `QUEUE_FULL`.
+    """
     place = place_of(command.map, command.key)
-    old = _living(state, place) or StoredPair(0, _deadline(state, command.ttl_ms), False, b"0")
+    old = _find_unexpired(state, place)
+    if old is None:
+        deadline = _deadline(state, command.ttl_ms)
+        old = StoredPair(version=0, deadline=deadline, evictable=False, value=b"0")
     if _NUMBER.fullmatch(old.value) is None:
         return refuse(ErrorCode.WRONG_STATE, "the value of the key is not an integer")
     total = int(old.value) + command.amount
     if abs(total) > U63:
         return refuse(ErrorCode.WRONG_STATE, f"the sum would not be within -{U63}..{U63}")
-    return _write(state, command.map, place, old._replace(value=b"%d" % total)) or Added(total)
+    refusal = _write(state, command.map, place, old._replace(value=b"%d" % total))
+    return refusal or Added(total)
 
 
 def delete_key(state: State, command: DeleteKey) -> KeyChanged:
-    """Never refused: it makes room."""
+    """Deletes a key. This is never refused, because it frees capacity."""
     place = place_of(command.map, command.key)
-    old = _living(state, place)
+    old = _find_unexpired(state, place)
     if old is None:
-        return KeyChanged(False, 0)
+        return KeyChanged(changed=False, version=0)
     if command.if_version not in (None, old.version):
-        return KeyChanged(False, old.version)
+        return KeyChanged(changed=False, version=old.version)
     state.memory(Maps).remove(place, old)
-    return KeyChanged(True, 0)
+    return KeyChanged(changed=True, version=0)
 
 
 def clear_map(state: State, command: ClearMap) -> Cleared:
-    """Deletes as many keys as one entry should read."""
-    maps, deleted = state.memory(Maps), 0
+    """Deletes a bounded number of a map's keys. The reply says whether more keys are left."""
+    maps = state.memory(Maps)
+    deleted = 0
     size_before = maps.size
-    for place, pair in maps.scan(place_of(command.map), None):
+    for place, pair in maps.scan(place_of(command.map), after=None):
         maps.remove(place, pair)
         deleted += 1
         if deleted == ADVANCE_LIMIT or size_before - maps.size >= ENTRY_SIZE_MAX:
             break
-    return Cleared(deleted, maps.count_of(command.map) > 0)
+    return Cleared(deleted, more=maps.count_of(command.map) > 0)
 
 
-def _living(state: State, place: bytes) -> StoredPair | None:
+def _find_unexpired(state: State, place: bytes) -> StoredPair | None:
+    """Returns the pair at a place, or None if it is missing or has expired."""
     pair = state.memory(Maps).find(place)
-    return pair if pair is not None and pair.lives(state.elapsed) else None
+    if pair is None or not pair.lives(state.elapsed):
+        return None
+    return pair
 
 
 def _deadline(state: State, ttl_ms: int | None) -> int:
@@ -159,8 +200,9 @@ def _deadline(state: State, ttl_ms: int | None) -> int:
 
 
 def _write(state: State, name: str, place: bytes, pair: StoredPair) -> Refusal | None:
-    """Stores a pair under the next version, if there is room or evictable pairs give way."""
-    maps, size_max = state.memory(Maps), state.settings.retention_size_max
+    """Stores a pair under the next version, evicting others if necessary, or returns a refusal."""
+    maps = state.memory(Maps)
+    size_max = state.settings.retention_size_max
     budget = maps.budget_of(pair)
     size = size_of(place, pair.value)
     if state.lacks(levels.REFUSED_WRITES_EVICT_NOTHING):
@@ -172,13 +214,15 @@ def _write(state: State, name: str, place: bytes, pair: StoredPair) -> Refusal |
         return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
     state.token += 1
     maps.store(place, pair._replace(version=state.token))
+    # Wake the queries that wait for this key, or for any key of this map.
     state.written.update((place, place_of(name)))
     return None
 
 
 def _make_room(state: State, budget: Budget, place: bytes, size: int) -> bool:
-    """Makes room for a pair of `size` bytes, or changes nothing and returns False."""
-    maps, size_max = state.memory(Maps), state.settings.retention_size_max
+    """Frees capacity for a pair of `size` bytes. If it cannot, evicts nothing and returns False."""
+    maps = state.memory(Maps)
+    size_max = state.settings.retention_size_max
     if budget.size + size <= size_max:
         return True
     old = maps.find(place)
@@ -188,13 +232,17 @@ def _make_room(state: State, budget: Budget, place: bytes, size: int) -> bool:
     excess = budget.size + growth - size_max
     if excess <= 0:
         return True
-    # Maps may be above the limit already: by receipts, or because the limit was lowered. Then a
-    # write is accepted if they do not grow by it.
+    # Maps may already exceed the limit, because of receipts or because the limit was lowered. The
+    # write then only has to free as many bytes as it adds, but tries to free the whole excess.
     receipt_size = OVERHEAD_SIZE + len(place) + _RECEIPT_SIZE
-    least = min(excess, growth + receipt_size)
+    required = min(excess, growth + receipt_size)
     if growth <= 0 and excess <= size_max // _RECEIPTS_DIVISOR:
-        least = 0
-    if state.spare_work <= 0:  # later entries go on towards the limit
-        excess = max(least, 1)
-    state.spare_work -= min((excess - least) // OVERHEAD_SIZE, ADVANCE_LIMIT)
-    return size <= size_max and maps.make_room(budget, state.elapsed, place, least, excess)
+        required = 0
+    wanted = excess
+    if state.spare_work <= 0:  # This log entry has used up its allowance for optional clean-up.
+        wanted = max(required, 1)
+    optional_evictions = (wanted - required) // OVERHEAD_SIZE
+    state.spare_work -= min(optional_evictions, ADVANCE_LIMIT)
+    if size > size_max:
+        return False
+    return maps.make_room(budget, state.elapsed, place, required, wanted)

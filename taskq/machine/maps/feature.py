@@ -1,4 +1,8 @@
-"""What maps add to the machine, and the check of their records."""
+"""Registers maps, the cluster's key-value stores, with the state machine.
+
+This module also checks the stored records of maps for consistency. `memory.py` describes the
+records, and `live/feature.py` documents the fields of `Feature`.
+"""
 
 from __future__ import annotations
 
@@ -31,6 +35,7 @@ from taskq.messages.maps import AddToKey, ClearMap, DeleteKey, GetKeys, ListKeys
 
 
 def _by_map(_state: State, message: Any, scope: KeyScope) -> Refusal | None:
+    """Returns a refusal unless the map's name matches the pattern of a limited API key."""
     if scope.covers(message.map):
         return None
     text = f"the key is limited to {scope.pattern}, which does not include the map {message.map}"
@@ -38,27 +43,39 @@ def _by_map(_state: State, message: Any, scope: KeyScope) -> Refusal | None:
 
 
 class _MapTally(Tally):
-    """Checks the records of maps. Each sum is what the pairs ask for, less what is there."""
+    """Checks that the counters and indexes of maps agree with the stored key-value pairs.
+
+    Each attribute is a balance. One kind of record adds to it, and the corresponding records
+    subtract the same amount. All balances end at 0 if the state is consistent. Amounts are weighted
+    with hashes, so that errors in different maps do not cancel out.
+    """
 
     def __init__(self) -> None:
-        self._total = self._counts = self._sizes = self._ends = self._deadlines = 0
-        self._large_total = 0
+        self._small_total = 0  # The sizes of the small pairs, against their stored total.
+        self._large_total = 0  # The sizes of the large pairs, against their stored total.
+        self._counts = 0  # The pairs of each map, against the map's stored count.
+        self._sizes = 0  # The sizes of each map's pairs, against the map's stored size.
+        self._ends = 0  # The maps, against their end markers.
+        self._deadlines = 0  # The pairs with a TTL, against the indexes of deadlines.
 
     def take(self, key: bytes, record: bytes) -> None:
-        """The next record."""
-        if key.startswith(PAIR) and not record:
+        """Adds one stored record to the balances."""
+        if key.startswith(PAIR) and not record:  # An end marker.
             self._ends -= hash(key)
         elif key.startswith(PAIR):
             self._take_pair(key, StoredPair(*unpack(record)))
         elif key == HEAD:
             small_size, _, _, *large_fields = unpack(record)
-            self._total -= small_size
-            self._large_total -= large_fields[0] if large_fields else 0
+            self._small_total -= small_size
+            if large_fields:
+                large_size = large_fields[0]
+                self._large_total -= large_size
         elif key.startswith(HEAD):
+            name = key.removeprefix(HEAD)
             count, size = unpack(record)
-            self._ends += hash(PAIR + key[1:] + END)
-            self._counts -= hash(key[1:]) * count
-            self._sizes -= hash(key[1:]) * size
+            self._ends += hash(PAIR + name + END)
+            self._counts -= hash(name) * count
+            self._sizes -= hash(name) * size
         else:
             self._deadlines -= hash(key + record)
 
@@ -67,8 +84,9 @@ class _MapTally(Tally):
         if pair.is_large:
             self._large_total += size
         else:
-            self._total += size
-        if name := name_in(place):
+            self._small_total += size
+        name = name_in(place)
+        if name:
             self._counts += hash(name)
             self._sizes += hash(name) * size
         if pair.deadline:
@@ -76,8 +94,8 @@ class _MapTally(Tally):
             self._deadlines += hash(key + pack(place, size))
 
     def mistakes(self) -> Iterator[str]:
-        """What does not add up."""
-        if self._total or self._large_total or self._counts or self._sizes or self._ends:
+        """Yields a message for each inconsistency."""
+        if self._small_total or self._large_total or self._counts or self._sizes or self._ends:
             yield "the keys of maps do not match their counts"
         if self._deadlines:
             yield "the TTL deadlines in maps do not match their keys"
@@ -93,13 +111,13 @@ MAPS = Feature(
     questions={GetKeys: get_keys, ListKeys: list_keys, ListMaps: list_maps},
     scope_rules={
         **dict.fromkeys((SetKey, AddToKey, DeleteKey, ClearMap, GetKeys, ListKeys), _by_map),
-        ListMaps: lambda _state, _message, _scope: None,  # the answer leaves the others out
+        ListMaps: lambda _state, _message, _scope: None,  # The handler filters the list.
     },
     memory=Maps,
     awaited={GetKeys: awaited, ListKeys: awaited},
     growing=(SetKey, AddToKey),
     next_due=lambda state: (state.memory(Maps).next_deadline(), NEVER),
-    # Half of an entry's work at most: a wave of TTLs must not hold back tasks that are due.
+    # Use at most half of the allowed work, so that many expiring keys cannot delay due tasks.
     advance=lambda state, limit: state.memory(Maps).expire(state.elapsed, (limit + 1) // 2),
     settle=lambda state: state.memory(Maps).save(),
     families=(PAIR, HEAD, DUE, DUE_EVICTABLE, DUE_LARGE, DUE_LARGE_EVICTABLE),

@@ -1,16 +1,19 @@
-"""The records of maps. In memory are only their total size and the next deadlines.
+"""Stores maps, the cluster's named key-value stores.
 
-M <map> 00 <key>             version, deadline, evictable, value; for a large pair also true
-M <map> 01                   the map's end: a scan stops here, before the deleted keys of the next
-M 00 <map> 00 <code> <id>    a receipt: the answer to a change, as a pair of the map without name
-N                            the fields of both budgets; those of the large one once it was used
-N <map>                      count and size of its pairs
-O <deadline 8> <version 8>   end of a TTL -> the pair's place and size
-P <deadline 8> <version 8>   the same for evictable pairs
-( and )                      as O and P, for large pairs
+A key with its value is a *pair*, and the pair's storage key is its *place*. Small and large pairs
+count against separate size *budgets*, so that a few large values cannot evict many small ones. Only
+the total sizes and the next TTL deadlines are kept in memory.
 
-The whole key of a pair's record is called its place. Small and large pairs have separate budgets,
-so a few large values never evict many small ones.
+These storage keys are used:
+
+    M <map> 00 <key>             a `StoredPair`
+    M <map> 01                   an end marker, which keeps scans out of the next map's deleted keys
+    M 00 <map> 00 <code> <id>    a receipt, which stores the reply to a command (`changes.py`)
+    N                            the fields of the small budget, and of the large budget once used
+    N <map>                      the number and total size of the map's pairs
+    <index> <deadline> <version> the place and size of a pair that has a TTL
+
+There are four indexes of deadlines. Their prefixes are the constants that begin with `DUE`.
 """
 
 from __future__ import annotations
@@ -24,97 +27,107 @@ from taskq.machine.records.keys import u64
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View, pairs_of
 
-PAIR, HEAD, DUE, DUE_EVICTABLE = b"M", b"N", b"O", b"P"
+PAIR = b"M"
+HEAD = b"N"
+DUE = b"O"
+DUE_EVICTABLE = b"P"
 DUE_LARGE = b"("
 DUE_LARGE_EVICTABLE = b")"
 END = b"\x01"
 
-# Counted for each pair beside its place and value: the rest of its record, and its deadline.
+# Every real deadline is at most this time.
+_LATEST = NEVER - 1
+# Added to the size of each pair, to account for its other fields and its deadline.
 OVERHEAD_SIZE = 64
-# Pairs that one write removes at most: enough for a value of a mebibyte among the smallest pairs.
+# One write evicts at most this many pairs. That frees a mebibyte even if all pairs are tiny.
 EVICTED_COUNT_MAX = 16_384
-# Pairs that are read at once, and the same if there are so many large ones that a scan could read
-# more than `_SCAN_SIZE_MAX` bytes of them.
+# A scan reads `_SCAN_COUNT` pairs at a time. To bound its memory, it reads only `_LARGE_SCAN_COUNT`
+# pairs at a time while the large pairs total more than `_SCAN_SIZE_MAX` bytes.
 _SCAN_COUNT = 16
 _LARGE_SCAN_COUNT = 2
 _SCAN_SIZE_MAX = 16 * MIB
 
 
 class StoredPair(NamedTuple):
-    """The record of a pair. `deadline` is in cluster time, 0 without a TTL."""
+    """The stored record of a pair."""
 
     version: int
-    deadline: int
-    evictable: bool
+    deadline: int  # The cluster time at which the pair expires, or 0 if it has no TTL.
+    evictable: bool  # Whether the pair may be removed early when its budget is full.
     value: bytes
-    is_large: bool = False  # whether it counts in the budget of large pairs
+    is_large: bool = False  # Whether the pair counts against the large budget.
 
     def encode(self) -> bytes:
-        """Returns the record. That of a small pair is the same at all feature levels."""
+        """Returns the record. A small pair omits `is_large`, which older nodes do not know."""
         if self.is_large:
             return pack(*self)
         return pack(self.version, self.deadline, self.evictable, self.value)
 
     @property
     def due_family(self) -> bytes:
-        """The family of the index that has its deadline."""
+        """The key prefix of the index that contains the pair's deadline."""
         if self.is_large:
             return DUE_LARGE_EVICTABLE if self.evictable else DUE_LARGE
         return DUE_EVICTABLE if self.evictable else DUE
 
     def lives(self, elapsed: int) -> bool:
-        """False from the end of its TTL on, also before an `Advance` has removed it."""
-        return not 0 < self.deadline <= elapsed
+        """Returns whether the pair is still unexpired at the cluster time `elapsed`."""
+        return self.deadline == 0 or elapsed < self.deadline
 
 
 def place_of(name: str, key: str = "") -> bytes:
-    """Where a key of a map is. Without a key: what all places of the map begin with."""
+    """Returns the place of a key. Without a key, returns the prefix of all places in the map."""
     return PAIR + name.encode() + b"\0" + key.encode()
 
 
 def name_in(place: bytes) -> bytes:
-    """The name of the map that a place belongs to."""
-    return place[1 : place.index(0)]
+    """Returns the name of the map that a place belongs to. The name is empty for a receipt."""
+    return place[1 : place.index(0)]  # From after `PAIR` up to the first zero byte.
 
 
 def size_of(place: bytes, value: bytes) -> int:
-    """What a pair counts against the limit."""
+    """Returns the number of bytes that a pair counts against its budget."""
     return OVERHEAD_SIZE + len(place) + len(value)
 
 
 class _Search:
-    """Adds up pairs that could be removed; see `Maps.make_room`."""
+    """Counts the pairs that an eviction would remove. `Maps.make_room` explains the arguments."""
 
-    def __init__(self, kept: bytes, least: int, wanted: int) -> None:
-        self._kept, self._least, self._wanted = kept, least, wanted
-        self._count = self.size = 0
+    def __init__(self, replaced: bytes, required: int, wanted: int) -> None:
+        self._replaced = replaced
+        self._required = required
+        self._wanted = wanted
+        self._count = 0
+        self.size = 0  # The bytes that removing the counted pairs would free.
 
     def take(self, due: Due) -> bool:
-        """Counts the pair of a deadline. Returns `is_over`."""
+        """Counts the pair that a deadline belongs to, and returns whether to stop searching."""
         place, size = unpack(due.value)
         self._count += 1
-        self.size += 0 if place == self._kept else size
+        if place != self._replaced:
+            self.size += size
         return self.is_over
 
     @property
     def is_over(self) -> bool:
-        """Whether no further pair is needed, or may be removed."""
-        count_max = EVICTED_COUNT_MAX if self.size < self._least else ADVANCE_LIMIT
+        """Whether the search has found enough bytes, or has reached its maximum number of pairs."""
+        count_max = EVICTED_COUNT_MAX if self.size < self._required else ADVANCE_LIMIT
         return self.size >= self._wanted or self._count >= count_max
 
 
 class Budget:
-    """The pairs that count against one limit: the small ones or the large ones."""
+    """The total size and the TTL deadlines of either all small pairs or all large pairs."""
 
     def __init__(self, view: View, families: tuple[bytes, bytes], fields: list[int]) -> None:
         size, low, low_evictable = fields or (0, 0, 0)
         self.size: int = size
-        self.lasting = DueIndex(view, families[0], low)  # TTLs of pairs that are not evictable
-        self.evictable = DueIndex(view, families[1], low_evictable)
+        lasting_prefix, evictable_prefix = families
+        self.lasting = DueIndex(view, lasting_prefix, low)  # For pairs that are not evictable.
+        self.evictable = DueIndex(view, evictable_prefix, low_evictable)
 
     @property
     def fields(self) -> list[int]:
-        """What is stored of it."""
+        """The values to store: the size, and the position at which each index begins."""
         return [self.size, self.lasting.low, self.evictable.low]
 
     def index_of(self, pair: StoredPair) -> DueIndex:
@@ -122,12 +135,12 @@ class Budget:
         return self.evictable if pair.evictable else self.lasting
 
     def next_deadline(self) -> int:
-        """When the next TTL ends, or NEVER."""
+        """Returns the cluster time at which the budget's next pair expires, or `NEVER`."""
         return min(self.lasting.next(), self.evictable.next())
 
 
 class Maps:
-    """Keeps pairs, their deadlines and the counts in step."""
+    """Reads and writes pairs, and keeps the counters and indexes consistent with them."""
 
     def __init__(self, view: View) -> None:
         self._view = view
@@ -135,7 +148,7 @@ class Maps:
         fields: list[int] = [] if record is None else list(unpack(record))
         self.small = Budget(view, (DUE, DUE_EVICTABLE), fields[:3])
         self.large = Budget(view, (DUE_LARGE, DUE_LARGE_EVICTABLE), fields[3:])
-        self._dirty = False
+        self._dirty = False  # Whether `save` has to write the budgets.
 
     @property
     def size(self) -> int:
@@ -147,77 +160,85 @@ class Maps:
         return self.large if pair.is_large else self.small
 
     def find(self, place: bytes) -> StoredPair | None:
-        """The pair at a place, whether it lives or not."""
+        """Returns the pair at a place, or None. The pair may have expired."""
         record = self._view.get(place)
         return None if record is None else StoredPair(*unpack(record))
 
     def scan(self, prefix: bytes, after: bytes | None) -> Iterator[tuple[bytes, StoredPair]]:
-        """Places and pairs in order, whether they live or not."""
+        """Yields places and pairs in the order of their places, including expired pairs."""
         count = _LARGE_SCAN_COUNT if self.large.size > _SCAN_SIZE_MAX else _SCAN_COUNT
         for place, record in pairs_of(self._view, prefix, after, count):
             yield place, StoredPair(*unpack(record))
 
     def count_of(self, name: str) -> int:
-        """How many keys a map has."""
+        """Returns the number of keys in a map."""
         record = self._view.get(HEAD + name.encode())
-        return 0 if record is None else int(unpack(record)[0])
+        if record is None:
+            return 0
+        count, _ = unpack(record)
+        return int(count)
 
     def store(self, place: bytes, pair: StoredPair) -> None:
-        """Stores a pair, instead of the one that may be there."""
+        """Stores a pair, replacing any existing pair at that place."""
         size = size_of(place, pair.value)
         budget = self.budget_of(pair)
         old = self.find(place)
         if old is None:
             self._view.create(place, pair.encode())
-            self._count(place, 1, size)
+            self._count(place, count=1, size=size)
         else:
             self._leave_budget(place, old)
             self._view.put(place, pair.encode())
-            self._count(place, 0, size - size_of(place, old.value))
+            self._count(place, count=0, size=size - size_of(place, old.value))
         budget.size += size
         if pair.deadline:
             budget.index_of(pair).add(pair.deadline, u64(pair.version), pack(place, size))
 
     def remove(self, place: bytes, pair: StoredPair) -> None:
-        """Removes a pair that is there."""
+        """Removes an existing pair."""
         self._leave_budget(place, pair)
         self._view.delete(place)
-        self._count(place, -1, -size_of(place, pair.value))
+        self._count(place, count=-1, size=-size_of(place, pair.value))
 
     def next_deadline(self) -> int:
-        """When the next TTL ends, or NEVER."""
+        """Returns the cluster time at which the next pair expires, or `NEVER`."""
         return min(self.small.next_deadline(), self.large.next_deadline())
 
     def expire(self, until: int, limit: int) -> int:
-        """Removes at most `limit` pairs whose TTL has ended; returns how many."""
-        done = 0
+        """Removes up to `limit` pairs that have expired by `until`, and returns their number."""
+        count = 0
         for budget in (self.small, self.large):
-            done += self._take(budget, budget.lasting, until, limit - done)
-            done += self._take(budget, budget.evictable, until, limit - done)
-        return done
+            count += self._take(budget, budget.lasting, until, limit - count)
+            count += self._take(budget, budget.evictable, until, limit - count)
+        return count
 
     def evict(self) -> bool:
-        """Removes the small evictable pair whose TTL ends first. False if there is none."""
-        return self._take(self.small, self.small.evictable, NEVER - 1, 1) > 0
+        """Removes the small evictable pair that expires first. Returns False if there is none."""
+        return self._take(self.small, self.small.evictable, until=_LATEST, limit=1) > 0
 
-    def make_room(self, budget: Budget, elapsed: int, kept: bytes, least: int, wanted: int) -> bool:
-        """Removes a budget's pairs whose TTL has ended, then evictable ones, until `wanted` bytes
-        are free. If that would not free `least` bytes, it removes nothing and returns False.
+    def make_room(
+        self, budget: Budget, elapsed: int, replaced: bytes, required: int, wanted: int
+    ) -> bool:
+        """Frees bytes in a budget by removing expired pairs first, and then evictable pairs.
 
-        The pair at the place `kept` is about to be replaced, so its bytes do not count."""
-        search = _Search(kept, least, wanted)
+        - `elapsed`: the current cluster time.
+        - `replaced`: the place that is about to be overwritten. Its bytes do not count as freed.
+        - `required`: if fewer bytes can be freed, nothing is removed and the result is False.
+        - `wanted`: the number of bytes to free if possible.
+        """
+        search = _Search(replaced, required, wanted)
         expired_count = budget.lasting.count_until(elapsed, search.take)
         evicted_count = 0
         if not search.is_over:
-            evicted_count = budget.evictable.count_until(NEVER - 1, search.take)
-        if search.size < least:
+            evicted_count = budget.evictable.count_until(_LATEST, search.take)
+        if search.size < required:
             return False
         self._take(budget, budget.lasting, elapsed, expired_count)
-        self._take(budget, budget.evictable, NEVER - 1, evicted_count)
+        self._take(budget, budget.evictable, _LATEST, evicted_count)
         return True
 
     def save(self) -> None:
-        """Writes the total, if the entry changed anything."""
+        """Writes the budgets if they have changed. Called at the end of each log entry."""
         if self._dirty:
             self._dirty = False
             fields = self.small.fields
@@ -226,13 +247,15 @@ class Maps:
             self._view.put(HEAD, pack(*fields))
 
     def _take(self, budget: Budget, index: DueIndex, until: int, limit: int) -> int:
+        """Removes up to `limit` pairs with deadlines up to `until`, and returns their number."""
         if index.next() > until:
-            return 0  # `take` would raise `low`, which is saved only with a change
+            # `index.take` would advance `index.low` in memory, and that change would not be saved.
+            return 0
         taken = index.take(until, limit)
         for due in taken:
             place, size = unpack(due.value)
             self._view.delete(place)
-            self._count(place, -1, -size)
+            self._count(place, count=-1, size=-size)
             budget.size -= size
         return len(taken)
 
@@ -243,19 +266,20 @@ class Maps:
             budget.index_of(pair).remove(pair.deadline, u64(pair.version))
 
     def _count(self, place: bytes, count: int, size: int) -> None:
+        """Adds to a map's stored count and size. Creates or deletes the map as necessary."""
         self._dirty = True
         name = name_in(place)
         if not name:
-            return  # a receipt
-        head = HEAD + name
-        record = self._view.get(head)
+            return  # Receipts belong to no map.
+        counts_key = HEAD + name
+        record = self._view.get(counts_key)
         if record is None:
-            self._view.create(head, pack(count, size))
+            self._view.create(counts_key, pack(count, size))
             self._view.create(PAIR + name + END, b"")
             return
         count_before, size_before = unpack(record)
         if count_before + count:
-            self._view.put(head, pack(count_before + count, size_before + size))
+            self._view.put(counts_key, pack(count_before + count, size_before + size))
         else:
-            self._view.delete(head)
+            self._view.delete(counts_key)
             self._view.delete(PAIR + name + END)

@@ -1,4 +1,8 @@
-"""Questions about maps, and what those that wait are waiting for."""
+"""Answers queries about maps, the cluster's named key-value stores.
+
+A key with its value is a *pair*, and the pair's storage key is its *place*. An expired pair may
+still be stored, but is never returned.
+"""
 
 from __future__ import annotations
 
@@ -19,13 +23,18 @@ from taskq.messages.maps import (
     Pair,
 )
 
-# Bytes that one answer reads. Its first pair may be larger.
+# The maximum number of bytes in one answer. The first pair is returned even if it is larger.
 ANSWER_SIZE_MAX = ENTRY_SIZE_MAX
 
 
 def get_keys(state: State, question: GetKeys, _scope: KeyScope | None = None) -> FoundKeys:
-    """The keys that live and are new enough."""
-    pairs, size, looked_at = [], 0, 0
+    """Returns the requested pairs whose versions are above `newer_than`.
+
+    If the values are too large for one answer, only the first `looked_at` keys are examined.
+    """
+    pairs = []
+    size = 0
+    looked_at = 0
     for key in question.keys:
         pair = state.memory(Maps).find(place_of(question.map, key))
         if pair is not None:
@@ -39,39 +48,42 @@ def get_keys(state: State, question: GetKeys, _scope: KeyScope | None = None) ->
 
 
 def list_keys(state: State, question: ListKeys, _scope: KeyScope | None = None) -> KeyPage:
-    """A page of the keys that live."""
+    """Returns a page of a map's pairs, sorted by key."""
     pairs: list[Pair] = []
     if not state.memory(Maps).count_of(question.map):
-        return KeyPage(pairs, None)  # spares a walk over deleted records
-    start, size, key = len(place_of(question.map)), 0, None
+        return KeyPage(pairs, None)  # This avoids a slow scan over deleted records.
+    prefix_size = len(place_of(question.map))
+    size = 0
+    key = None
     after = None if question.after is None else place_of(question.map, question.after)
-    found = state.memory(Maps).scan(place_of(question.map, question.prefix), after)
-    for seen, (place, pair) in enumerate(found):
+    stored = state.memory(Maps).scan(place_of(question.map, question.prefix), after)
+    for scanned_count, (place, pair) in enumerate(stored):
         size += size_of(place, pair.value)
-        if (
-            len(pairs) == question.limit
-            or seen == LIST_SCAN_MAX
-            or (size > ANSWER_SIZE_MAX and seen)
-        ):
-            return KeyPage(pairs, key)
-        key = place[start:].decode()
+        is_too_large = size > ANSWER_SIZE_MAX and scanned_count > 0
+        if len(pairs) == question.limit or scanned_count == LIST_SCAN_MAX or is_too_large:
+            return KeyPage(pairs, after=key)
+        key = place[prefix_size:].decode()
         if pair.lives(state.elapsed):
             pairs.append(Pair(key, pair.value, pair.version))
     return KeyPage(pairs, None)
 
 
 def list_maps(state: State, question: ListMaps, scope: KeyScope | None = None) -> MapPage | Refusal:
-    """A page of maps. Refused: PERMISSION_DENIED, if the page could only end with the name of a
-    map that a limited key may not see."""
+    """Returns a page of the maps that the caller's API key may see, sorted by name.
+
+    Refuses with `PERMISSION_DENIED` if the scan reaches its bound without finding a visible map.
+    The cursor for the next page would otherwise reveal the name of a hidden map.
+    """
     prefix = prefix_of(scope)
+    # If the key may see every map with this prefix, one page is enough. Otherwise, scan further.
     covers_all = scope is None or scope.pattern == prefix + "*"
     count_max = question.limit + 1 if covers_all else LIST_SCAN_MAX
     after = HEAD + (question.after or "").encode()
-    found = state.view.scan(HEAD + prefix.encode(), after, count_max)
-    views = [MapView(key[1:].decode(), *unpack(record)) for key, record in found]
+    records = state.view.scan(HEAD + prefix.encode(), after, count_max)
+    views = [MapView(key[1:].decode(), *unpack(record)) for key, record in records]
     if scope is not None:
         views = [view for view in views if scope.covers(view.map)]
-    if len(views) <= question.limit and len(found) < count_max:
+    if len(views) <= question.limit and len(records) < count_max:
         return MapPage(views, None)
     if not views:
         text = "too many maps are outside the key's pattern: use a key for all queues"
@@ -81,11 +93,15 @@ def list_maps(state: State, question: ListMaps, scope: KeyScope | None = None) -
 
 
 def awaited(state: State, question: GetKeys | ListKeys) -> list[bytes]:
-    """What must come up in `State.written` before the question has an answer. Empty if it has one
-    now."""
+    """Returns the places that a long-polling query waits for, or [] if it can be answered now.
+
+    The node runs the query again when one of these places appears in `State.written`.
+    """
     if isinstance(question, ListKeys):
         page = list_keys(state, question._replace(limit=1))
-        return [] if page.pairs or page.after else [place_of(question.map)]
+        if page.pairs or page.after:
+            return []
+        return [place_of(question.map)]
     found = get_keys(state, question)
     if found.pairs or found.looked_at < len(question.keys):
         return []
