@@ -1,4 +1,9 @@
-"""What the catalogue adds to the machine: its questions, and the check of its records."""
+"""Answers queries about the catalogue, and registers the catalogue with the state machine.
+
+The catalogue lists the task functions that workers have published. A function's *full name* is its
+queue and its name, separated by a space. A *scope* is the pattern of queue names to which the
+caller's API key is limited, or None.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +30,7 @@ from taskq.messages.catalogue import (
 )
 from taskq.text.refusal_text import RAISE_LEVEL_ADVICE
 
-# A page ends when its definitions have so many bytes.
+# A page ends once its definitions total this many bytes.
 PAGE_SIZE_MAX = MIB // 2
 _TOO_EARLY = refuse(
     ErrorCode.UNKNOWN_MESSAGE,
@@ -34,62 +39,71 @@ _TOO_EARLY = refuse(
 
 
 def get_function(state: State, question: GetFunction, _: KeyScope | None) -> Function | Refusal:
-    """Refused with NOT_FOUND."""
+    """Returns a function with its definition. May refuse with `NOT_FOUND`."""
     if state.lacks(levels.CATALOGUE):
         return _TOO_EARLY
-    queue, name = question.queue, question.name
+    queue = question.queue
+    name = question.name
     fields = state.memory(Catalogue).fields(DEFINITION, full_name(queue, name))
-    return Function(queue, name, *fields) if fields else not_found(queue, name)
+    if not fields:
+        return not_found(queue, name)
+    return Function(queue, name, *fields)
 
 
 def list_functions(
     state: State, question: ListFunctions, scope: KeyScope | None
 ) -> FunctionPage | Refusal:
-    """The cursor is the full name of the page's last function."""
+    """Returns a page of functions. The cursor is the full name of the page's last function."""
     if state.lacks(levels.CATALOGUE):
         return _TOO_EARLY
-    catalogue, size = state.memory(Catalogue), 0
-    found: list[Function] = []
+    catalogue = state.memory(Catalogue)
+    size = 0
+    functions: list[Function] = []
     for queue, name in _names(catalogue.names, question, scope):
-        if len(found) == question.limit or size >= PAGE_SIZE_MAX:
-            return FunctionPage(found, full_name(found[-1].queue, found[-1].name).encode())
+        if len(functions) == question.limit or size >= PAGE_SIZE_MAX:
+            last = functions[-1]
+            return FunctionPage(functions, full_name(last.queue, last.name).encode())
         fields = [] if question.names_only else catalogue.fields(DEFINITION, full_name(queue, name))
-        found.append(Function(queue, name, *fields))
-        size += len(found[-1].definition)
-    return FunctionPage(found, None)
+        functions.append(Function(queue, name, *fields))
+        size += len(functions[-1].definition)
+    return FunctionPage(functions, None)
 
 
 def _names(
     names: list[str], question: ListFunctions, scope: KeyScope | None
 ) -> Iterator[tuple[str, str]]:
-    asked = asked_queue(question.queue, scope)
-    prefix = prefix_of(scope) if asked is None else full_name(asked, "")
+    """Yields the queue and name of each function after the cursor that the query should list."""
+    only_queue = asked_queue(question.queue, scope)
+    prefix = prefix_of(scope) if only_queue is None else full_name(only_queue, "")
     after = (question.after or b"").decode("utf-8", "replace")
-    place = max(bisect_left(names, prefix), bisect_right(names, after))
-    while place < len(names) and names[place].startswith(prefix):
-        queue, _, name = names[place].partition(" ")
-        place += 1
+    position = max(bisect_left(names, prefix), bisect_right(names, after))
+    while position < len(names) and names[position].startswith(prefix):
+        queue, _, name = names[position].partition(" ")
+        position += 1
         if covers(scope, queue):
             yield queue, name
         else:
-            place = bisect_right(names, full_name(queue, BEHIND), place)
+            # Skip the rest of this queue. `BEHIND` sorts after every function name.
+            position = bisect_right(names, full_name(queue, BEHIND), position)
 
 
 class _CatalogueTally(Tally):
-    """Compares the records with the bytes that are counted for each tenant."""
+    """Checks the stored byte count of each tenant (scope) against the tenant's records."""
 
     def __init__(self) -> None:
+        # For each tenant, the stored size minus the sizes of the records seen so far.
         self._missing: Counter[str] = Counter()
 
     def take(self, key: bytes, record: bytes) -> None:
-        """The next record."""
+        """Counts one stored record."""
         if key == COUNTS:
-            self._missing.update(dict(unpack(record)[1]))
+            _, sizes = unpack(record)
+            self._missing.update(dict(sizes))
         else:
             self._missing.subtract(charge(key, record))
 
     def mistakes(self) -> Iterator[str]:
-        """What does not add up."""
+        """Yields a message if the sizes do not match."""
         if any(self._missing.values()):
             yield "the published functions do not have the size that the state counts"
 

@@ -1,12 +1,15 @@
-"""The records of the catalogue, and the names of its functions in memory.
+"""Stores the catalogue of the task functions that workers have published.
 
-    6                       the revision, and the bytes that each tenant has
-    6 a <hash 16>           a publisher: the programs of one app's name and one tenant
-    6 d <queue> 20 <name>   the module and the definition of a function
-    6 h <queue> 20 <name>   the publishers that have this function
+A *tenant* is the queue pattern of a limited API key. All other API keys share the tenant "". A
+*publisher* is one app name within one tenant. All storage keys begin with the character "6":
 
-A tenant is the pattern of a limited key; it is empty for all other keys. Each record but the first
-begins with the tenant that has written it, and counts towards that tenant's share.
+    6                    the revision, and the number of bytes that each tenant uses
+    6a <hash>            a publisher, with its release history (`publishing.py`)
+    6d <full name>       the module and the definition of a function
+    6h <full name>       the function's *holders*, which are the publishers that provide it
+
+In the last three kinds of record, the first field is the tenant that wrote the record. The record
+counts against that tenant's quota.
 """
 
 from __future__ import annotations
@@ -22,12 +25,16 @@ from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View, pairs_of
 from taskq.messages.catalogue import CATALOGUE_SIZE_MAX, SHARE_SIZE_MAX
 
-FAMILY = COUNTS = b"6"
-PUBLISHER, DEFINITION, HOLDERS = b"6a", b"6d", b"6h"
-# A publisher's record is read whole whenever one of its workers starts.
+FAMILY = b"6"
+COUNTS = FAMILY
+PUBLISHER = b"6a"
+DEFINITION = b"6d"
+HOLDERS = b"6h"
+# Records must stay small, because a publisher's record is read whenever one of its workers starts.
 RECORD_SIZE_MAX = MIB // 2
-# What a record costs beside its bytes. It bounds their number.
+# Added to the size of each record, so that a quota also bounds the number of records.
 _OVERHEAD = 512
+# The number of records that are read at a time during startup.
 _SCAN_COUNT = 1_000
 
 # Key -> its new record, or None to delete it.
@@ -35,43 +42,51 @@ Changes = dict[bytes, bytes | None]
 
 
 def full_name(queue: str, name: str) -> str:
-    """What tells a function from all others. The name of a queue has no space."""
+    """Returns the unique name of a function. It is unambiguous, as queue names have no spaces."""
     return f"{queue} {name}"
 
 
 def charge(key: bytes, record: bytes | None) -> dict[str, int]:
-    """The tenant of a record, and its cost in bytes."""
-    return {} if record is None else {unpack(record)[0]: len(key) + len(record) + _OVERHEAD}
+    """Returns `{tenant: bytes}` for the quota that a record uses, or `{}` if it is None."""
+    if record is None:
+        return {}
+    tenant = unpack(record)[0]
+    return {tenant: len(key) + len(record) + _OVERHEAD}
 
 
 class Catalogue:
-    """Reads and writes the records."""
+    """Reads and writes the catalogue's records, and enforces the quotas."""
 
     def __init__(self, view: View) -> None:
         self._view = view
         record = view.get(COUNTS)
-        revision, sizes = (0, []) if record is None else unpack(record)
-        # One more whenever a function changes.
-        self.revision: int = revision
-        self._sizes: Counter[str] = Counter(dict(sizes))
-        pairs = [] if record is None else pairs_of(view, HOLDERS, None, _SCAN_COUNT)
-        # Full names, sorted.
-        self.names = [key[len(HOLDERS) :].decode() for key, _ in pairs]
+        self.revision: int = 0  # Increases whenever a function changes.
+        self._sizes: Counter[str] = Counter()  # The bytes that each tenant uses.
+        self.names: list[str] = []  # The sorted full names of all functions.
+        if record is not None:
+            self.revision, sizes = unpack(record)
+            self._sizes.update(dict(sizes))
+            pairs = pairs_of(view, HOLDERS, None, _SCAN_COUNT)
+            self.names = [key[len(HOLDERS) :].decode() for key, _ in pairs]
 
     def fields(self, kind: bytes, name: str) -> list[Any]:
-        """The definition or the holders of a function, without the tenant. Empty if it has none."""
+        """Returns the fields of a function's record without the tenant, or [] if it is missing.
+
+        `kind` is `DEFINITION` or `HOLDERS`, and `name` is the function's full name.
+        """
         record = self._view.get(kind + name.encode())
         return [] if record is None else unpack(record)[1:]
 
     def write(self, changes: Mapping[bytes, bytes | None], revision: int) -> Refusal | None:
-        """Makes all changes, or none if there is no room."""
+        """Writes all changes, or returns a refusal and writes none if they exceed a quota."""
         before = {key: self._view.get(key) for key in changes}
         changes = {key: record for key, record in changes.items() if record != before[key]}
         sizes = self._sizes.copy()
         for key, record in changes.items():
             sizes.subtract(charge(key, before[key]))
             sizes.update(charge(key, record))
-        if problem := _why_full(sizes, changes):
+        problem = _why_full(sizes, changes)
+        if problem:
             advice = "remove obsolete functions with DELETE /v1/queues/QUEUE/functions/NAME"
             return refuse(ErrorCode.WRONG_STATE, f"{problem}: {advice}")
         for key, record in changes.items():
@@ -86,12 +101,14 @@ class Catalogue:
                 elif before[key] is None:
                     insort(self.names, name)
         if changes:
-            self._sizes, self.revision = +sizes, revision
+            self._sizes = +sizes  # The unary plus drops the tenants that use no bytes.
+            self.revision = revision
             self._view.put(COUNTS, pack(revision, sorted(self._sizes.items())))
         return None
 
 
 def _why_full(sizes: Counter[str], changes: Mapping[bytes, bytes | None]) -> str:
+    """Returns a description of the first size limit that is exceeded, or an empty string."""
     if sizes.total() > CATALOGUE_SIZE_MAX:
         return f"the catalogue may have {CATALOGUE_SIZE_MAX // MIB} MiB"
     if any(tenant and size > SHARE_SIZE_MAX for tenant, size in sizes.items()):

@@ -1,14 +1,19 @@
-"""`PublishFunctions` and `DeleteFunction`.
+"""Handles the commands that publish task functions in the catalogue, and delete them.
 
-Which release counts, and what a process may lack without having removed it, is decided by the
-`Program` of schedules. The catalogue has programs of its own, and differs in three ways:
+During a deploy, old and new workers publish different functions. `schedules/programs.py` decides
+which release wins, as it does for schedules. A *program* there is one app across all its releases.
+The catalogue stores its own programs, and matches them differently in three ways:
 
-- Each tenant has its own, so that no key can hold back the deploys of another.
-- The same code with other queues is another program, such as a staging system.
-- Other functions in the same queues are the same program, such as after a module was renamed.
+- Each *tenant*, which is the queue pattern of an API key, has separate programs. One tenant can
+  therefore not hold up the deploys of another.
+- The same code with different queues is a different program, such as a staging system.
+- Different functions in the same queues are the same program, as after a module was renamed.
 
-Several apps may have one function. The last to publish defines it, and the last to drop it removes
-it.
+Several apps may publish the same function, and are then its *holders*. The latest publication
+defines the function. It is removed when its last holder drops it.
+
+A worker first sends only a *digest*, which is a hash of its functions. It sends the functions
+themselves only if the answer has `wanted` set.
 """
 
 from __future__ import annotations
@@ -42,108 +47,152 @@ from taskq.machine.schedules.roster import Roster
 from taskq.messages.catalogue import DeleteFunction, Function, Published, PublishFunctions
 from taskq.results import Done
 
-# Apps that are remembered to have one function: those that came last.
+# The number of holders that are remembered for a function. The latest are kept.
 HOLDER_COUNT_MAX = 8
-# Kinds of worker of one app that can start without sending their functions.
+# The number of digests that are remembered for an app. Each kind of worker has its own digest.
 DIGEST_COUNT_MAX = 32
-# Unrelated apps share this queue by accident.
-_UNCHOSEN = {"default"}
+# Unrelated apps often use these queues, so sharing them does not make two apps the same program.
+_COMMON_QUEUES = {"default"}
 
 
 class _Publisher:
-    """The record of one tenant's apps of one name."""
+    """The stored programs and digests for one app name within one tenant."""
 
     def __init__(self, state: State, key: bytes, tenant: str = "") -> None:
-        record = state.view.get(key)
         self.key = key
-        self.tenant, programs, revision, digests = unpack(record) if record else (tenant, [], 0, [])
-        self.programs = [Program.decode(fields) for fields in programs]
-        # Publications that would change nothing: digest -> one of its functions.
+        self.tenant = tenant
+        self.programs: list[Program] = []
+        # The digests whose functions are already published. Each maps to the name of one of these
+        # functions, by which `_confirm` finds the program.
         self.digests: dict[bytes, str] = {}
-        if revision == state.memory(Catalogue).revision:
-            self.digests = dict(digests)
+        record = state.view.get(key)
+        if record:
+            self.tenant, programs, revision, digests = unpack(record)
+            self.programs = [Program.decode(fields) for fields in programs]
+            # Any change to the catalogue invalidates the stored digests.
+            if revision == state.memory(Catalogue).revision:
+                self.digests = dict(digests)
 
     def record(self, revision: int) -> bytes | None:
-        programs = [one.encode() for one in self.programs if one.owners]
+        """Returns the record to store, or None if no program has any functions left."""
+        programs = [program.encode() for program in self.programs if program.owners]
+        if not programs:
+            return None
         digests = list(self.digests.items())[-DIGEST_COUNT_MAX:]
-        return pack(self.tenant, programs, revision, digests) if programs else None
+        return pack(self.tenant, programs, revision, digests)
 
     def choose(self, names: list[str], releases: list[bytes], *, force: bool) -> Program:
-        """Returns the program with about these functions or with one of these releases, or else
-        that with exactly these queues. With `force`, every program that has one of the queues."""
-        marks, queues = list(map(mark, names)), set(map(_queue_of, names))
-        alike = [
+        """Returns the program that is publishing the functions `names`, creating it if necessary.
+
+        A program matches if it has similar functions, or one of the `releases`. If no program does,
+        a program with exactly the same queues matches. With `force`, one shared queue is always
+        enough. All matching programs are merged.
+        """
+        marks = list(map(mark, names))
+        queues = set(map(_queue_of, names))
+        similar = [
             program.resembles(marks) or any(map(program.release, releases))
             for program in self.programs
         ]
-        own: list[Program] = []
+        may_match_by_queues = not any(similar) and bool(queues - _COMMON_QUEUES)
+        matching: list[Program] = []
         others: list[Program] = []
-        for one, is_alike in zip(self.programs, alike, strict=True):
-            theirs = set(map(_queue_of, one.owners))
-            is_continued = not any(alike) and queues == theirs and queues - _UNCHOSEN
-            is_own = is_alike or (queues & theirs if force else is_continued)
-            (own if is_own else others).append(one)
-        self.programs = [*others, merged(own)]
-        return self.programs[-1]
+        for program, is_similar in zip(self.programs, similar, strict=True):
+            program_queues = set(map(_queue_of, program.owners))
+            if force:
+                queues_match = bool(queues & program_queues)
+            else:
+                queues_match = may_match_by_queues and queues == program_queues
+            if is_similar or queues_match:
+                matching.append(program)
+            else:
+                others.append(program)
+        chosen = merged(matching)
+        self.programs = [*others, chosen]
+        return chosen
 
 
 def publish_functions(state: State, command: PublishFunctions) -> Published | Refusal:
-    """Refused with WRONG_STATE if the catalogue is full."""
+    """Stores a worker's functions and removes obsolete ones, unless its release is outdated.
+
+    Refuses with `WRONG_STATE` if the catalogue is full.
+    """
     key = PUBLISHER + sha256(pack(command.tenant, command.app)).digest()[:16]
-    publisher, catalogue = _Publisher(state, key, command.tenant), state.memory(Catalogue)
+    publisher = _Publisher(state, key, command.tenant)
+    catalogue = state.memory(Catalogue)
     roster = state.memory(Schedules).rosters.load(command.app)
     if command.again:
-        own = [one for one in publisher.programs if one.release(release_id(command))]
-        standings = (program.standing(state, command, roster) for program in own)
+        # A running worker only asks whether its release should take over again.
+        release = release_id(command)
+        programs = [program for program in publisher.programs if program.release(release)]
+        standings = (program.standing(state, command, roster) for program in programs)
         return Published(wanted=any(standing in TAKING_OVER for standing in standings))
     if not command.functions:
         return _confirm(state, publisher, command, roster)
-    given = (Function(*fields) for fields in command.functions)
-    functions = {full_name(one.queue, one.name): one for one in given}
+    published = (Function(*fields) for fields in command.functions)
+    functions = {full_name(function.queue, function.name): function for function in published}
     replaced_releases = roster.replaced_releases(command.worker_id)
     program = publisher.choose(list(functions), replaced_releases, force=command.force)
     standing = program.standing(state, command, roster)
     dropped = _dropped(program, command, functions, replaced_releases)
-    changes = _stored(catalogue, publisher, functions)
-    answer, revision = Published(), catalogue.revision
+    changes = _changes_to_store(catalogue, publisher, functions)
+    answer = Published()
+    revision = catalogue.revision
     if standing not in (Standing.OLD, Standing.EARLIER):
         release = release_id(command)
-        program.owners |= {name: Owner(one.module, release) for name, one in functions.items()}
+        for name, function in functions.items():
+            program.owners[name] = Owner(function.module, release)
         program.add_marks(list(map(mark, functions)))
         for name in dropped:
             del program.owners[name]
-            changes |= _withdrawn(state, publisher, name)
-        answer = Published(changed=sum(one.startswith(DEFINITION) for one in changes))
+            changes |= _changes_to_withdraw(state, publisher, name)
+        definition_keys = [changed for changed in changes if changed.startswith(DEFINITION)]
+        answer = Published(changed=len(definition_keys))
+        if changes:
+            revision += 1
         if changes or standing is not Standing.CURRENT:
-            revision, publisher.digests = revision + bool(changes), {}
+            publisher.digests = {}
         publisher.digests[command.digest] = next(iter(functions))
-    elif changes or dropped:
-        answer, changes = Published(outdated=True, repeat=standing is Standing.EARLIER), {}
+    elif changes or dropped:  # The release is outdated, and its functions differ.
+        answer = Published(outdated=True, repeat=standing is Standing.EARLIER)
+        changes = {}
     program.note(state, command, standing)
-    return catalogue.write(changes | {key: publisher.record(revision)}, revision) or answer
+    changes[key] = publisher.record(revision)
+    refusal = catalogue.write(changes, revision)
+    return refusal or answer
 
 
 def _confirm(
     state: State, publisher: _Publisher, command: PublishFunctions, roster: Roster
 ) -> Published | Refusal:
-    """Notes a further worker of the release that counts, if its digest is known."""
-    name, catalogue = publisher.digests.get(command.digest), state.memory(Catalogue)
+    """Answers a command that has only a digest.
+
+    If the digest is known and its release is current, this records the worker. Otherwise, it asks
+    the worker for its functions.
+    """
+    name = publisher.digests.get(command.digest)
+    catalogue = state.memory(Catalogue)
     for program in publisher.programs:
         if name in program.owners and program.standing(state, command, roster) is Standing.CURRENT:
             program.note(state, command, Standing.CURRENT)
             record = publisher.record(catalogue.revision)
-            return catalogue.write({publisher.key: record}, catalogue.revision) or Published()
+            refusal = catalogue.write({publisher.key: record}, catalogue.revision)
+            return refusal or Published()
     return Published(wanted=True)
 
 
 def _dropped(
     program: Program,
     command: PublishFunctions,
-    has: dict[str, Function],
+    functions: dict[str, Function],
     replaced_releases: list[bytes],
 ) -> list[str]:
-    """The functions of the program that this release has removed from the code."""
-    process, release = Process(command), release_id(command)
+    """Returns the names of the program's functions that this release has removed from the code.
+
+    The worker may have loaded only a part of the app. The functions of the other parts are kept.
+    """
+    process = Process(command)
+    release = release_id(command)
 
     def is_removed(name: str) -> bool:
         owner = program.owners[name]
@@ -153,52 +202,71 @@ def _dropped(
             return True
         return not process.is_part(owner.module, _queue_of(name), program.release(owner.release))
 
-    lacked = sorted(program.owners.keys() - has)
-    return [name for name in lacked if command.force or is_removed(name)][:BATCH_COUNT_MAX]
+    missing = sorted(program.owners.keys() - functions)
+    removed = [name for name in missing if command.force or is_removed(name)]
+    return removed[:BATCH_COUNT_MAX]
 
 
-def _stored(catalogue: Catalogue, publisher: _Publisher, functions: dict[str, Function]) -> Changes:
+def _changes_to_store(
+    catalogue: Catalogue, publisher: _Publisher, functions: dict[str, Function]
+) -> Changes:
+    """Returns the changes that store these functions, with the publisher as a holder of each."""
     changes: Changes = {}
-    for name, one in functions.items():
-        if catalogue.fields(DEFINITION, name) != [one.module, one.definition]:
-            changes[DEFINITION + name.encode()] = pack(publisher.tenant, one.module, one.definition)
-        if publisher.key not in (holders := catalogue.fields(HOLDERS, name)):
+    for name, function in functions.items():
+        fields = [function.module, function.definition]
+        if catalogue.fields(DEFINITION, name) != fields:
+            changes[DEFINITION + name.encode()] = pack(publisher.tenant, *fields)
+        holders = catalogue.fields(HOLDERS, name)
+        if publisher.key not in holders:
             holders = [*holders, publisher.key][-HOLDER_COUNT_MAX:]
             changes[HOLDERS + name.encode()] = pack(publisher.tenant, *holders)
     return changes
 
 
-def _withdrawn(state: State, publisher: _Publisher, name: str) -> Changes:
+def _changes_to_withdraw(state: State, publisher: _Publisher, name: str) -> Changes:
+    """Returns the changes that remove the publisher from a function's holders.
+
+    There are no changes if another program of the same publisher still has the function.
+    """
     record = state.view.get(HOLDERS + name.encode())
-    if record is None or any(name in one.owners for one in publisher.programs):
+    if record is None or any(name in program.owners for program in publisher.programs):
         return {}
     tenant, *holders = unpack(record)
-    others = [one for one in holders if one != publisher.key]
-    return {HOLDERS + name.encode(): pack(tenant, *others)} if others else _removed(name)
+    others = [holder for holder in holders if holder != publisher.key]
+    if not others:
+        return _changes_to_delete(name)
+    return {HOLDERS + name.encode(): pack(tenant, *others)}
 
 
-def _removed(name: str) -> Changes:
+def _changes_to_delete(name: str) -> Changes:
     return {DEFINITION + name.encode(): None, HOLDERS + name.encode(): None}
 
 
 def _queue_of(name: str) -> str:
+    """Returns the queue in a function's full name, which has the form "<queue> <name>"."""
     return name.partition(" ")[0]
 
 
 def delete_function(state: State, command: DeleteFunction) -> Done | Refusal:
-    """An app is forgotten with its last function. Refused with NOT_FOUND."""
-    name, catalogue = full_name(command.queue, command.name), state.memory(Catalogue)
-    if not (holders := catalogue.fields(HOLDERS, name)):
+    """Deletes a function. May refuse with `NOT_FOUND`.
+
+    An app's release history is deleted together with its last function.
+    """
+    name = full_name(command.queue, command.name)
+    catalogue = state.memory(Catalogue)
+    holders = catalogue.fields(HOLDERS, name)
+    if not holders:
         return not_found(command.queue, command.name)
-    changes = _removed(name)
+    changes = _changes_to_delete(name)
     for key in holders:
         publisher = _Publisher(state, key)
         for program in publisher.programs:
             program.owners.pop(name, None)
         changes[key] = publisher.record(catalogue.revision)
-    return catalogue.write(changes, catalogue.revision + 1) or Done()
+    refusal = catalogue.write(changes, catalogue.revision + 1)
+    return refusal or Done()
 
 
 def not_found(queue: str, name: str) -> Refusal:
-    """The refusal for a function that the catalogue lacks."""
+    """Returns the refusal for a function that is not in the catalogue."""
     return refuse(ErrorCode.NOT_FOUND, f"no worker has published {name} for the queue {queue}")
