@@ -1,5 +1,12 @@
-"""What output, progress and logs add to the machine: what happens to them when their task runs
-again, ends or is deleted, and the check of their records.
+"""Registers task output with the state machine, and updates it when a task changes state.
+
+A task that has written anything has a *head*, which is the main record of its output (`memory.py`).
+Its output and its log are *rings*, which store their older items in *blocks* (`ring.py`). Each
+workflow step that has written output has a *mark* (`marks.py`).
+
+When a task or step runs again, `begin_again` adds a notice that tells readers to discard its
+earlier output. This module also deletes the output of deleted tasks, and checks the stored records
+for consistency.
 """
 
 from __future__ import annotations
@@ -25,36 +32,47 @@ from taskq.messages import output
 from taskq.messages.output import ReadLog, ReadOutput, ReadValues, WriteOutput, WriteValues
 from taskq.messages.steps import INTERRUPTED_SUFFIX
 
-# A block that is deleted counts once more for each so many bytes.
+# Deleting a block counts as one unit of work, plus one unit for each `_WORK_SIZE` bytes.
 _WORK_SIZE: Final = 16 * KIB
 
+# The messages of the consistency check.
 _HEADS = "the heads of output do not match their tasks"
 _BLOCKS = "the blocks of output do not match their heads"
 _MARKS = "the steps that have written output do not match their heads"
 _VALUES = "the values of tasks do not match their heads"
-# The family and the origin.
+# The length of `OutputHead.prefix`.
 _PREFIX_SIZE = 9
 
 
 def _started(state: State, task: Task) -> None:
-    """A workflow goes on after its stored steps, so it keeps their pieces and
-    its progress."""
+    """Tells readers to discard the output that a new run will write again.
+
+    A resumed workflow keeps its reported progress, and the output of its finished steps.
+    """
     head = state.memory(Outputs).head_of(task)
-    is_reset = not task.steps & BEGUN and set_progress(head, None, None)
-    steps, head.unfinished = head.unfinished, []
-    for step in steps:
+    progress_changed = False
+    if not task.steps & BEGUN:
+        progress_changed = set_progress(head, done=None, total=None)
+    unfinished_steps = head.unfinished
+    head.unfinished = []
+    for step in unfinished_steps:
         begin_again(state.view, head, step, task.token)
-    if begin_again(state.view, head, "", task.token) or is_reset or steps:
+    # The empty step name stands for the output that the task writes outside any step.
+    added_notice = begin_again(state.view, head, "", task.token)
+    if added_notice or progress_changed or unfinished_steps:
         _publish(state, task, head)
 
 
 def _step_ended(state: State, task: Task, step: str) -> None:
-    """The step may have run again without writing anything."""
+    """Records that a step has stored its result.
+
+    If the step ran again without writing anything, readers are told to discard its old output.
+    """
     head = state.memory(Outputs).head_of(task)
     if state.runs(levels.INTERRUPTED_OUTPUT):
         step = step.removesuffix(INTERRUPTED_SUFFIX)
     step = label_of(state.view, head, step)
-    if step in head.unfinished:  # its pieces are of this run
+    if step in head.unfinished:  # The step's output comes from the current run.
         head.unfinished.remove(step)
         state.memory(Outputs).save(state, task, head)
     elif begin_again(state.view, head, step, task.token):
@@ -62,124 +80,165 @@ def _step_ended(state: State, task: Task, step: str) -> None:
 
 
 def _rewound(state: State, task: Task) -> None:
-    """A workflow that runs again from an earlier step loses its progress."""
+    """Clears the progress of a workflow that will run again from an earlier step."""
     head = state.memory(Outputs).head_of(task)
-    if set_progress(head, None, None):
+    if set_progress(head, done=None, total=None):
         _publish(state, task, head)
 
 
 def _restarted(state: State, task: Task) -> None:
-    """No step runs again: those that follow are others, whatever their names."""
+    """Records that a workflow has restarted itself.
+
+    All later steps count as new, even if they reuse a name. The earlier output stays valid.
+    """
     if state.runs(levels.OUTPUT_OUTLASTS_RESTART):
         head = state.memory(Outputs).head_of(task)
         head.restart_count += 1
-        head.restart_token, head.unfinished = task.token, []
+        head.restart_token = task.token
+        head.unfinished = []
         state.memory(Outputs).save(state, task, head)
 
 
 def _publish(state: State, task: Task, head: OutputHead) -> None:
+    """Saves a changed head, and wakes the readers that wait for the task's output."""
     head.output.trim(state.view, output.OUTPUT_SIZE_MAX)
     state.memory(Outputs).save(state, task, head)
     state.written.add(HEAD + task.id)
 
 
-def _moved(state: State, task: Task, to: int) -> None:
-    """The bytes of the output count towards the limit of the task's next state."""
-    if phase_of(to) != phase_of(task.state):
+def _moved(state: State, task: Task, new_state: int) -> None:
+    """Moves the output's bytes to the size limit that applies in the task's new state."""
+    if phase_of(new_state) != phase_of(task.state):
         memory = state.memory(Outputs)
-        memory.save(state, task, memory.head_of(task), phase_of(to))
+        memory.save(state, task, memory.head_of(task), phase_of(new_state))
 
 
 def _removed(state: State, task: Task) -> None:
-    """The head of the output goes with its task. `_erase` deletes the rest later."""
+    """Deletes the head of a deleted task. `_erase` deletes the other records later."""
     state.memory(Outputs).delete(state, task)
 
 
 def _settle(state: State) -> None:
+    """Saves the cluster-wide counters at the end of a log entry."""
     if state.output_counts.is_changed:
         state.output_counts.low = state.memory(Outputs).erasures.low
         state.output_counts.save(state.view)
 
 
 def _erase(state: State, limit: int) -> int:
-    """Deletes about `limit` blocks and marks of tasks that are gone. Returns the work done."""
-    erasures, view, left = state.memory(Outputs).erasures, state.view, limit
-    while left > 0 and erasures.next() <= state.elapsed:
+    """Deletes output of deleted tasks, for about `limit` units of work. Returns the work done."""
+    erasures = state.memory(Outputs).erasures
+    view = state.view
+    work_left = limit
+    while work_left > 0 and erasures.next() <= state.elapsed:
         (due,) = erasures.take(state.elapsed, 1)
         state.output_counts.is_changed = True
         head = OutputHead.decode(due.value)
         for ring in (head.output, head.log):
-            while left > 0 and ring.has_blocks:
-                left -= 1 + ring.drop_block(view) // _WORK_SIZE
-        if (count := min(left, head.mark_count)) > 0:
+            while work_left > 0 and ring.has_blocks:
+                block_size = ring.drop_block(view)
+                work_left -= 1 + block_size // _WORK_SIZE
+        count = min(work_left, head.mark_count)
+        if count > 0:
             forget_oldest(view, head, count)
-            left -= count
-        left -= values.delete_values(view, head)
-        if head.has_parts:
+            work_left -= count
+        work_left -= values.delete_values(view, head)
+        if head.has_parts:  # Continue in a later call.
             erasures.add(due.when, due.rest, head.encode())
-    return limit - max(left, 0)
+    return limit - max(work_left, 0)
 
 
 class _OutputTally:
-    """Checks the records of output. Each sum is what is asked for, less what is there."""
+    """Checks that the stored records of output agree with each other, and with their tasks.
+
+    A record adds a checksum to a balance for each record that it refers to. The other record
+    subtracts the same checksum. All balances end at 0 if the state is consistent.
+    """
 
     def __init__(self) -> None:
-        self._counts = OutputCounts(None)
-        self._sizes = [0, 0, 0]
-        self._left: Counter[str] = Counter()
+        self._counts = OutputCounts(None)  # The stored totals.
+        self._sizes = [0, 0, 0]  # The actual totals, indexed by `OutputHead.phase`.
+        self._balances: Counter[str] = Counter()  # Keyed by the message to report.
 
     def take(self, key: bytes, record: bytes) -> None:
-        """The next record."""
+        """Adds one stored record to the balances."""
         if key == keys.OUTPUT_COUNTS:
             self._counts = OutputCounts(record)
         elif key[:1] == HEAD:
             head = OutputHead.decode(record)
             self._sizes[head.phase] += head.size
-            self._left[_HEADS] -= hash((key[1:], head.phase))
-            self._ask_for_parts(head)
+            task_id = key[1:]
+            self._balances[_HEADS] -= hash((task_id, head.phase))
+            self._expect_parts(head)
         elif key[:1] == ERASURE:
-            self._ask_for_parts(OutputHead.decode(record))
+            self._expect_parts(OutputHead.decode(record))
         else:
             self._take_part(key, record)
 
-    def _ask_for_parts(self, head: OutputHead) -> None:
+    def _expect_parts(self, head: OutputHead) -> None:
+        """Adds the checksums of the blocks, marks and values that a head refers to."""
         for ring in (head.output, head.log):
-            # Each block leads from one number to the next, so all that lie between cancel out.
-            ends = ring.last - ring.tail_count, ring.dropped
-            sizes = ring.size - ring.tail_size, ring.overhead - ring.tail_overhead
-            self._left[_BLOCKS] += _span(ring.prefix, *ends, *sizes)
-        self._left[_MARKS] += hash(head.prefix) * (head.mark_size << 32 | head.mark_count)
+            self._balances[_BLOCKS] += _block_checksum(
+                ring.prefix,
+                last=ring.last - ring.tail_count,
+                before=ring.dropped,
+                size=ring.size - ring.tail_size,
+                overhead=ring.overhead - ring.tail_overhead,
+            )
+        self._balances[_MARKS] += _mark_checksum(head.prefix, head.mark_size, head.mark_count)
         for name, value in head.values.items():
-            self._left[_VALUES] += hash((head.prefix, name, value.size))
+            self._balances[_VALUES] += hash((head.prefix, name, value.size))
 
     def _take_part(self, key: bytes, record: bytes) -> None:
-        prefix, rest = key[:_PREFIX_SIZE], key[_PREFIX_SIZE + 1 :]
-        kind, fields = key[_PREFIX_SIZE : _PREFIX_SIZE + 1], unpack(record)
+        """Counts the record of a step name, value, mark or block."""
+        prefix = key[:_PREFIX_SIZE]
+        kind = key[_PREFIX_SIZE : _PREFIX_SIZE + 1]
+        suffix = key[_PREFIX_SIZE + 1 :]
+        fields = unpack(record)
         if kind == NAME:
-            self._left[_MARKS] += hash((prefix, rest.decode(), fields[1]))
+            mark_number = fields[1]
+            self._balances[_MARKS] += hash((prefix, suffix.decode(), mark_number))
         elif kind == VALUE:
-            self._left[_VALUES] -= hash((prefix, rest.decode(), len(fields[0])))
+            data = fields[0]
+            self._balances[_VALUES] -= hash((prefix, suffix.decode(), len(data)))
         elif kind == MARK:
-            self._left[_MARKS] -= hash((prefix, fields[0], keys.from_u64(rest)))
-            self._left[_MARKS] -= hash(prefix) * (size_of(fields[0]) << 32 | 1)
+            step = fields[0]
+            self._balances[_MARKS] -= hash((prefix, step, keys.from_u64(suffix)))
+            self._balances[_MARKS] -= _mark_checksum(prefix, size_of(step), count=1)
         else:
-            before, (count, size, _, *overhead) = keys.from_u64(rest), fields
-            self._left[_BLOCKS] -= _span(prefix + kind, before + count, before, size, *overhead)
+            before = keys.from_u64(suffix)
+            count, size, _, *overhead = fields
+            last = before + count
+            self._balances[_BLOCKS] -= _block_checksum(prefix + kind, last, before, size, *overhead)
 
     def take_task(self, task: Task) -> None:
-        """A task asks for the head of its output."""
+        """Adds the checksum of the head that a task with output must have."""
         if task.has_output:
-            self._left[_HEADS] += hash((task.id, phase_of(task.state)))
+            self._balances[_HEADS] += hash((task.id, phase_of(task.state)))
 
     def mistakes(self) -> Iterator[str]:
-        """What does not add up."""
-        yield from (text for text, left in self._left.items() if left)
+        """Yields a message for each inconsistency."""
+        for message, balance in self._balances.items():
+            if balance:
+                yield message
         if self._counts.sizes != self._sizes:
             yield f"output takes {self._sizes} bytes, but the state counts {self._counts.sizes}"
 
 
-def _span(prefix: bytes, last: int, before: int, size: int, overhead: int = 0) -> int:
-    return hash((prefix, last)) - hash((prefix, before)) + hash(prefix) * ((overhead << 32) + size)
+def _mark_checksum(prefix: bytes, size: int, count: int) -> int:
+    """Returns a checksum for `count` marks that total `size` bytes."""
+    return hash(prefix) * ((size << 32) | count)
+
+
+def _block_checksum(prefix: bytes, last: int, before: int, size: int, overhead: int = 0) -> int:
+    """Returns a checksum for a ring's items after number `before`, up to number `last`.
+
+    The checksums of adjacent blocks add up to the checksum of their whole range, because the hashes
+    of the inner boundaries cancel out.
+    """
+    boundaries = hash((prefix, last)) - hash((prefix, before))
+    sizes = hash(prefix) * ((overhead << 32) + size)
+    return boundaries + sizes
 
 
 OUTPUT = Feature(
@@ -193,7 +252,7 @@ OUTPUT = Feature(
     memory=Outputs,
     awaited={ReadOutput: questions.awaited, ReadValues: values.awaited},
     next_due=lambda state: (state.memory(Outputs).erasures.next(), NEVER),
-    # Half of an entry's work at most: tasks are due, too.
+    # Use at most half of the allowed work, so that deleting output cannot delay due tasks.
     advance=lambda state, limit: _erase(state, (limit + 1) // 2),
     settle=_settle,
     families=(HEAD, PART, ERASURE),

@@ -1,11 +1,16 @@
-"""Knows which run has written the pieces of each step, and says when a step begins again.
+"""Tracks which run wrote each step's output, so that readers learn when a step runs again.
 
-Each step that has written has a name and a mark, which outlast its pieces in the ring.
+A task's output is a bounded sequence of numbered items, and `head` is its main record. When a step
+that has output runs again, a *notice* in the sequence tells readers to discard that output. Each
+step that has written has two records, which remain after its items have been dropped:
 
-    name -> the token that wrote its pieces, 0 if it has none since it began again; its mark
-    mark -> the step, and whether it began again at this number, or else wrote its first piece
+- The *name record* has the step's *writer* and the number of its mark. The writer is the lease
+  token of the run that wrote the output. It is 0 if nothing was written since the last notice.
+- The *mark* is stored under the number of the step's latest notice, or else of its first item. A
+  slow reader learns from the marks which notices it has missed.
 
-Here and in the ring, a step goes by its label (`label_of`).
+Both records identify a step by its *label*, which is usually its name (see `label_of`). The empty
+label stands for output that is written outside any step.
 """
 
 from __future__ import annotations
@@ -20,98 +25,127 @@ from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
 from taskq.messages.steps import STEP_COUNT_MAX, STEP_NAME_SIZE_MAX
 
-# Only a workflow that restarts has more steps. Then the oldest marks are forgotten.
+# The maximum number of marks per task. Only a workflow that restarts itself can have more steps.
+# Its oldest marks are then deleted.
 COUNT_MAX = STEP_COUNT_MAX + 1
-# So many steps without a result begin again with the next claim. Others do when they write or end.
+# Up to this many unfinished steps get their notices as soon as the next run starts. Any others get
+# their notices when they write again or end.
 UNFINISHED_COUNT_MAX: Final = 16
-# What the two records of a step cost beside its name. For limits in bytes.
+# The estimated size of a step's two records, without the label.
 _RECORDS_SIZE: Final = 60
-# What `label_of` makes of a name.
+# Matches a numbered label, such as "answer #2". Captures the name and the number.
 _LABEL: Final = re.compile(r"(.+) #([1-9][0-9]{0,17})", re.DOTALL)
 
 
 def label_of(view: View, head: OutputHead, step: str) -> str:
-    """What readers know a step by. They discard pieces by that name, so it gets a number if a step
-    before a restart has written under it."""
+    """Returns the label under which a step's output is stored.
+
+    Readers discard output by label. If a step of the same name wrote output before the workflow
+    restarted, the new step therefore gets a numbered label, such as "answer #2".
+    """
     if not (head.restart_count and step):
         return step
     suffix = f" #{head.restart_count + 1}"
     label = step[: STEP_NAME_SIZE_MAX - len(suffix)] + suffix
     record = view.get(_name_key(head, step))
-    if record is not None and 0 < unpack(record)[0] <= head.restart_token:
-        return label
-    # The mark of the earlier step may have been forgotten since this one began.
-    return label if record is None and view.get(_name_key(head, label)) is not None else step
+    if record is None:
+        # The earlier step's records may have been deleted after this step began to use the label.
+        needs_number = view.get(_name_key(head, label)) is not None
+    else:
+        needs_number = _predates_restart(head, record)
+    return label if needs_number else step
 
 
 def name_of(view: View, head: OutputHead, label: str) -> str:
-    """The name of the step that has written under a label; the reverse of `label_of`.
+    """Returns the name of the step that has this label. This is the inverse of `label_of`.
 
-    A program may itself call a step "order #2". So the number is taken off only if the marks show
+    A user may also name a step "order #2". The number is therefore removed only if the records show
     that a restart has added it.
     """
-    found = _LABEL.fullmatch(label) if head.restart_count else None
-    if found is None or not 2 <= int(found[2]) <= head.restart_count + 1:
+    match = _LABEL.fullmatch(label) if head.restart_count else None
+    if match is None:
         return label
-    name = str(found[1])
-    of_name = view.get(_name_key(head, name))
-    of_label = view.get(_name_key(head, label))
-    if of_name is None:
+    name = str(match[1])
+    number = int(match[2])
+    latest_number = head.restart_count + 1
+    if not 2 <= number <= latest_number:
         return label
-    if of_label is not None and int(found[2]) == head.restart_count + 1:
-        writer, _ = unpack(of_label)
-        if 0 < writer <= head.restart_token:  # it was written before the restart with its number
-            return label
+    name_record = view.get(_name_key(head, name))
+    label_record = view.get(_name_key(head, label))
+    if name_record is None:
+        return label
+    if (
+        label_record is not None
+        and number == latest_number
+        and _predates_restart(head, label_record)
+    ):
+        return label  # The label was in use before the restart that could have generated it.
     return name
 
 
+def _predates_restart(head: OutputHead, name_record: bytes) -> bool:
+    """Returns whether a step has output from before the workflow's latest restart."""
+    writer: int = unpack(name_record)[0]
+    return 0 < writer <= head.restart_token
+
+
 def begin_again(view: View, head: OutputHead, step: str, token: int) -> bool:
-    """Adds a notice to the output if the step has pieces of another run than that of `token`.
-    Returns whether it did."""
-    name = _name_key(head, step)
-    record = view.get(name)
-    writer, number = (0, 0) if record is None else unpack(record)
+    """Adds a notice and returns True if the step has output from a run other than `token`."""
+    name_key = _name_key(head, step)
+    record = view.get(name_key)
+    if record is None:
+        return False
+    writer, number = unpack(record)
     if writer in (0, token):
         return False
-    head.output.add(view, step, [None])
+    head.output.add(view, step, [None])  # The item None is the notice.
     head.step = None
     view.delete(_mark_key(head, number))
-    view.create(_mark_key(head, head.output.last), pack(step, True))
-    view.put(name, pack(0, head.output.last))
+    _create_mark(view, head, head.output.last, step, is_notice=True)
+    view.put(name_key, pack(0, head.output.last))  # The step has no writer now.
     return True
 
 
 def note_writer(view: View, head: OutputHead, step: str, token: int) -> None:
-    """The next piece of the output is of this step and run. `begin_again` has been called."""
-    name = _name_key(head, step)
-    record = view.get(name)
+    """Records that the run `token` is about to write output for a step.
+
+    The caller must have called `begin_again` first.
+    """
+    name_key = _name_key(head, step)
+    record = view.get(name_key)
     head.step = step
     if step and step not in head.unfinished and len(head.unfinished) < UNFINISHED_COUNT_MAX:
         head.unfinished.append(step)
     if record is not None:
-        view.put(name, pack(token, unpack(record)[1]))
+        _, number = unpack(record)
+        view.put(name_key, pack(token, number))
         return
     if head.mark_count >= COUNT_MAX:
-        forget_oldest(view, head, 1)
-    view.create(name, pack(token, head.output.last + 1))
-    view.create(_mark_key(head, head.output.last + 1), pack(step, False))
+        forget_oldest(view, head, count=1)
+    number = head.output.last + 1
+    view.create(name_key, pack(token, number))
+    _create_mark(view, head, number, step, is_notice=False)
     head.mark_count += 1
     head.mark_size += size_of(step)
+
+
+def _create_mark(view: View, head: OutputHead, number: int, step: str, *, is_notice: bool) -> None:
+    view.create(_mark_key(head, number), pack(step, is_notice))
 
 
 def marks_after(
     view: View, head: OutputHead, after: int, count: int
 ) -> Iterator[tuple[int, str, bool]]:
-    """At most `count` marks in order: the number, the step, and whether it began again there."""
+    """Yields (number, label, is_notice) for up to `count` marks with numbers above `after`."""
     start = _mark_key(head, max(after, head.mark_low))
     for key, record in view.scan(head.prefix + MARK, start, min(count, head.mark_count)):
-        step, is_again = unpack(record)
-        yield keys.from_u64(key[-8:]), step, is_again
+        step, is_notice = unpack(record)
+        yield keys.from_u64(key[-8:]), step, is_notice
 
 
 def forget_oldest(view: View, head: OutputHead, count: int) -> None:
-    """Deletes the records of at most `count` steps."""
-    for number, step, _ in marks_after(view, head, 0, count):
+    """Deletes the oldest `count` marks, and their name records."""
+    for number, step, _ in marks_after(view, head, after=0, count=count):
         view.delete(_mark_key(head, number))
         view.delete(_name_key(head, step))
         head.mark_low = number
@@ -120,7 +154,7 @@ def forget_oldest(view: View, head: OutputHead, count: int) -> None:
 
 
 def size_of(step: str) -> int:
-    """The bytes that the records of a step are counted with."""
+    """Returns the number of bytes that a step's records count against the size limits."""
     return _RECORDS_SIZE + 2 * len(step.encode())
 
 

@@ -1,14 +1,20 @@
-"""The records of output, and the heads of the tasks that have written lately.
+"""Stores the *head* of each task's output, and caches the recently written heads.
 
-E                            counts (`OutputCounts`)
-E <id>                       head: progress, the last write, the tails of both rings
-Q <origin 8> o <number 8>    the block of output that follows this number     l ...  of the log
-Q <origin 8> n <step>        who has written the step's pieces (`marks.py`)
-Q <origin 8> m <number 8>    where a step first wrote, or last began again
-Q <origin 8> v <name>        a value (`values.py`)
-R <since 8> <origin 8>       head of a task that is gone, until its other records are deleted
+The head is the main record for everything that a task reports. It contains the task's progress, and
+the newest items of two *rings*: the task's output and its log. A ring is a bounded sequence of
+numbered items, whose older items are stored in blocks (`ring.py`). These keys are used:
 
-`origin` is the token of the task's first write. So a later task with the same id has other keys.
+    E                        the cluster-wide counters (`OutputCounts`)
+    E <task id>              a head
+    Q <origin> o <number>    the block of output that begins after this item number
+    Q <origin> l <number>    the same for the log
+    Q <origin> n <step>      the run that wrote a workflow step's output (`marks.py`)
+    Q <origin> m <number>    a *mark*, which says that a step's output begins at this number
+    Q <origin> v <name>      a named value (`values.py`)
+    R <time> <origin>        the head of a deleted task, until its Q records are deleted too
+
+The *origin* is the lease token of the task's first write. The Q records use it instead of the task
+id, so a new task can reuse the id before they are all deleted.
 """
 
 from __future__ import annotations
@@ -27,102 +33,118 @@ from taskq.machine.store.task import OPEN, Task
 HEAD: Final = keys.OUTPUT_COUNTS
 PART: Final = b"Q"
 ERASURE: Final = b"R"
-OUTPUT, LOG, NAME, MARK, VALUE = b"o", b"l", b"n", b"m", b"v"
+OUTPUT = b"o"
+LOG = b"l"
+NAME = b"n"
+MARK = b"m"
+VALUE = b"v"
 
-# What a head costs beside its rings. For limits in bytes.
+# The estimated size of a head without its rings. Each named value is charged the same overhead.
 _HEAD_SIZE: Final = 100
-# Heads that stay decoded. Each takes 64 KiB at most.
+# The number of heads in the cache. Each takes at most 64 KiB.
 _KEPT_COUNT: Final = 512
 
 
 class KeptValue(NamedTuple):
-    """What the head knows of a value. `token` is that of the run that has set it last."""
+    """The metadata of a named value. The value itself has a separate record."""
 
-    version: int
+    version: int  # Increases whenever the value changes.
     size: int
-    token: int
-    order: list[int]
+    token: int  # The lease token of the run that last set the value.
+    order: list[int]  # The furthest point in the workflow at which the value was set.
 
 
 class OutputHead:
-    """What a task has beside the blocks of its rings and the marks of its steps."""
+    """The main record of a task's output, log, progress and named values."""
 
     def __init__(self, origin: int) -> None:
         self.origin = origin
         self.prefix = PART + keys.u64(origin)
-        self.output, self.log = Ring(self.prefix + OUTPUT), Ring(self.prefix + LOG)
+        self.output = Ring(self.prefix + OUTPUT)
+        self.log = Ring(self.prefix + LOG)
+        # Whether the task is open, finished or dead. Each phase has its own size limit.
         self.phase = OPEN
-        # The last write, and the step whose pieces its run has written last.
-        self.token = self.sequence = 0
-        self.step: str | None = None
+
+        self.token = 0  # The lease token of the run that made the latest write.
+        self.sequence = 0  # The number of that write within its run.
+        self.step: str | None = None  # The step for which that run last wrote output.
+
         self.progress: float | None = None
-        self.progress_of: float | None = None
-        self.progress_version = 0
-        self.mark_count = self.mark_size = 0
-        self.mark_low = 0  # no mark has a number up to here
-        # Steps that have pieces of the latest run, and no result; see `marks.py`.
-        self.unfinished: list[str] = []
-        # The restarts since the first write, and the token of the run that made the last one.
-        self.restart_count = self.restart_token = 0
+        self.progress_of: float | None = None  # The total that `progress` counts towards.
+        self.progress_version = 0  # Increases whenever the progress changes.
+
+        self.mark_count = 0
+        self.mark_size = 0  # The bytes of all marks.
+        self.mark_low = 0  # All marks have higher numbers than this.
+        self.unfinished: list[str] = []  # Steps with output from the latest run, but no result.
+
+        self.restart_count = 0  # How often the workflow has restarted since its first write.
+        self.restart_token = 0  # The lease token of the run that made the latest restart.
+
         self.values: dict[str, KeptValue] = {}
-        self.counted = 0  # its bytes in the counts; 0: it has no record yet
+        # The `size` that the cluster-wide counters include. It is 0 until the head is first saved.
+        self.counted = 0
 
     @property
     def size(self) -> int:
-        """The bytes that all records of the task's output are counted with."""
-        values = sum([_HEAD_SIZE + one.size for one in self.values.values()])
+        """The number of bytes that the head and its Q records count against the size limits."""
+        values = sum([_HEAD_SIZE + value.size for value in self.values.values()])
         return _HEAD_SIZE + self.output.stored_size + self.log.stored_size + self.mark_size + values
 
     @property
     def has_parts(self) -> bool:
-        """Whether the task has further records beside this one."""
+        """Whether the task has any Q records. Output blocks never exist without a mark."""
         return bool(self.mark_count or self.log.has_blocks or self.values)
 
     def encode(self) -> bytes:
-        """The record; must list the fields in the order of `decode`. New ones go at the end."""
-        values = [[name, *one] for name, one in sorted(self.values.items())]
-        has_later = self.restart_count or values
-        later = (self.restart_count, self.restart_token, *values) if has_later else ()
+        """Returns the record. The field order must match `decode`, and new fields go at the end."""
+        values = [[name, *value] for name, value in sorted(self.values.items())]
+        optional: tuple[object, ...] = ()
+        if self.restart_count or values:
+            optional = (self.restart_count, self.restart_token, *values)
         # fmt: off
         return pack(
             self.origin, self.output.fields, self.log.fields, self.phase, self.token,
             self.sequence, self.step, self.progress, self.progress_of, self.progress_version,
-            self.mark_count, self.mark_size, self.mark_low, self.unfinished, *later,
+            self.mark_count, self.mark_size, self.mark_low, self.unfinished, *optional,
         )
         # fmt: on
 
     @staticmethod
     def decode(record: bytes) -> OutputHead:
-        """The head of a record."""
+        """Returns the head that a record contains."""
         origin, output, log, *rest = unpack(record)
         head = OutputHead(origin)
-        head.output, head.log = Ring(head.output.prefix, output), Ring(head.log.prefix, log)
+        head.output = Ring(head.output.prefix, output)
+        head.log = Ring(head.log.prefix, log)
         # fmt: off
         (
             head.phase, head.token, head.sequence, head.step, head.progress, head.progress_of,
             head.progress_version, head.mark_count, head.mark_size, head.mark_low, head.unfinished,
-            *later,
+            *optional,
         ) = rest
         # fmt: on
-        head.restart_count, head.restart_token = later[:2] or (0, 0)
-        head.values = {name: KeptValue(*fields) for name, *fields in later[2:]}
+        if optional:
+            head.restart_count, head.restart_token, *values = optional
+            head.values = {name: KeptValue(*fields) for name, *fields in values}
         head.counted = head.size
         return head
 
 
 class Outputs:
-    """Reads and writes heads, and keeps the counts true."""
+    """Reads and writes heads, and keeps the cluster-wide counters up to date."""
 
     def __init__(self, view: View) -> None:
         self._view = view
-        self.erasures = DueIndex(view, ERASURE, OutputCounts(view.get(keys.OUTPUT_COUNTS)).low)
-        # By task id, the latest write last. Only of tasks that have not ended.
+        counts = OutputCounts(view.get(keys.OUTPUT_COUNTS))
+        self.erasures = DueIndex(view, ERASURE, counts.low)  # The R records.
+        # The cached heads by task id, least recently written first. Ended tasks are not cached.
         self.recent: dict[bytes, OutputHead] = {}
 
     def head_of(self, task: Task) -> OutputHead:
-        """The head of a task; an empty one if it has none. Callers that change it must save it."""
+        """Returns a task's head, or an empty head. A caller that changes it must call `save`."""
         if not task.has_output:
-            return OutputHead(0)
+            return OutputHead(origin=0)
         head = self.recent.get(task.id)
         if head is not None:
             return head
@@ -131,27 +153,31 @@ class Outputs:
         return OutputHead.decode(record)
 
     def save(self, state: State, task: Task, head: OutputHead, phase: int = OPEN) -> None:
-        """Writes a head. `phase`: where its bytes count from now on."""
+        """Writes a head, and counts its bytes against the size limit of `phase`."""
         write = self._view.put if head.counted else self._view.create
         self._count_out(state, task, head)
-        head.phase, head.counted = phase, head.size
+        head.phase = phase
+        head.counted = head.size
         state.output_counts.sizes[phase] += head.counted
         write(HEAD + task.id, head.encode())
         if phase == OPEN:
             self.recent[task.id] = head
             if len(self.recent) > _KEPT_COUNT:
-                del self.recent[next(iter(self.recent))]
+                oldest_id = next(iter(self.recent))
+                del self.recent[oldest_id]
 
     def delete(self, state: State, task: Task) -> None:
-        """Deletes the head of a task. Its other records follow later."""
+        """Deletes a task's head, and queues its Q records for deletion in the background."""
         head = self.head_of(task)
         self._count_out(state, task, head)
         self._view.delete(HEAD + task.id)
         if head.has_parts:
-            head.output.tail, head.log.tail = [], []
+            head.output.tail = []
+            head.log.tail = []
             self.erasures.add(state.elapsed, keys.u64(head.origin), head.encode())
 
     def _count_out(self, state: State, task: Task, head: OutputHead) -> None:
+        """Removes a head from the cache, and its bytes from the counters."""
         self.recent.pop(task.id, None)
         state.output_counts.sizes[head.phase] -= head.counted
         state.output_counts.is_changed = True

@@ -1,4 +1,15 @@
-"""Questions about output and logs, and what a reader waits for."""
+"""Answers queries for a task's output and log.
+
+Output is a bounded sequence of numbered entries, whose oldest entries are dropped. `head` is its
+main record. There are three kinds of entry:
+
+- `PIECE` has data that the task wrote.
+- `AGAIN` says that a step is running again, so the reader must discard the step's earlier pieces.
+- `GAP` says that some entries are lost.
+
+A reader's cursor has two parts. `after` is the number of the last entry that it has read, and
+`origin` identifies the sequence to which that number belongs.
+"""
 
 from __future__ import annotations
 
@@ -26,14 +37,17 @@ from taskq.messages.output import (
 _PIECE: Final[str] = EntryKind.PIECE.value
 _AGAIN: Final[str] = EntryKind.AGAIN.value
 _GAP: Final[str] = EntryKind.GAP.value
-# A page ends with the piece that exceeds this.
+# A page ends once it exceeds this many bytes.
 _PAGE_SIZE: Final = 512 * KIB
-# Marks that one answer looks at.
+# The maximum number of marks that one call of `_missed` reads.
 MARK_COUNT = 500
 
 
 def read_output(state: State, question: ReadOutput, scope: KeyScope | None) -> OutputPage | Refusal:
-    """Refused: NOT_FOUND, WRONG_STATE."""
+    """Returns the entries after the reader's cursor, with the task's state and progress.
+
+    Refuses an unknown task with `NOT_FOUND`, and an invalid cursor with `WRONG_STATE`.
+    """
     task = state.tasks.load(question.task_id)
     if task is None or not covers(scope, task.queue):
         return no_task(question.task_id)
@@ -44,62 +58,84 @@ def read_output(state: State, question: ReadOutput, scope: KeyScope | None) -> O
         return refusal
     entries, after = _missed(state, head, question.after)
     if after >= head.output.dropped:
-        room = _PAGE_SIZE
-        names = {"": ""}  # by label
+        bytes_left = _PAGE_SIZE
+        # Steps are stored by label, such as "answer #2". This caches the name for each label.
+        names = {"": ""}
         for number, step, piece in head.output.items_after(state.view, after):
-            if len(entries) >= output.PAGE_COUNT_MAX or room < 0:
+            if len(entries) >= output.PAGE_COUNT_MAX or bytes_left < 0:
                 break
-            kind = _PIECE if piece else _AGAIN if piece is None else _GAP
-            label = "" if kind == _GAP else step
+            label = step
+            if piece:
+                kind = _PIECE
+            elif piece is None:
+                kind = _AGAIN
+            else:
+                kind = _GAP
+                label = ""
             if label not in names:
                 names[label] = name_of(state.view, head, label)
             entries.append(Entry(number, kind, label, piece or b"", names[label]))
             after = number
-            room -= len(step) + len(names[label]) + len(piece or b"")
+            bytes_left -= len(step) + len(names[label]) + len(piece or b"")
     progress = head.progress, head.progress_of, head.progress_version
-    more = after < head.output.last
-    return OutputPage(entries, after, origin, more, task.state, *progress, _content_type(task))
+    has_more = after < head.output.last
+    return OutputPage(entries, after, origin, has_more, task.state, *progress, _content_type(task))
 
 
 def _origin(state: State, head: OutputHead) -> int:
-    """The origin that readers get. A restore changes it, because the numbers of the entries that it
-    has lost are given again."""
-    return head.origin and head.origin + state.token // SKIPPED_TOKEN_COUNT * SKIPPED_TOKEN_COUNT
+    """Returns the origin for readers' cursors, or 0 if the task has no output.
+
+    Restoring a backup must invalidate all cursors, because the numbers of lost entries are reused.
+    A restore makes the lease tokens jump by `SKIPPED_TOKEN_COUNT`, which changes the result.
+    """
+    if not head.origin:
+        return 0
+    jump_count = state.token // SKIPPED_TOKEN_COUNT
+    return head.origin + jump_count * SKIPPED_TOKEN_COUNT
 
 
 def _why_foreign(head: OutputHead, origin: int, question: ReadOutput) -> Refusal | None:
+    """Returns a refusal if the reader's cursor does not belong to this output."""
     if question.origin not in (0, origin):
-        why = "the cursor is of another task, an earlier one with this id, or predates a restore"
+        reason = "the cursor is of another task, an earlier one with this id, or predates a restore"
     elif question.after > head.output.last:
-        why = f"{question.after} is beyond the end of the output, which is at {head.output.last}"
+        reason = f"{question.after} is beyond the end of the output, which is at {head.output.last}"
     else:
         return None
-    text = f"after: {why}; read task {shown(question.task_id)} from the beginning"
+    text = f"after: {reason}; read task {shown(question.task_id)} from the beginning"
     return refuse(ErrorCode.WRONG_STATE, text)
 
 
 def _missed(state: State, head: OutputHead, after: int) -> tuple[list[Entry], int]:
-    """What a reader must know of the entries that the ring has dropped, and how far that takes it:
-    the steps that began again, and then the gap."""
+    """Summarizes the dropped entries that a reader has missed. Also returns the new `after`.
+
+    The summary has the missed `AGAIN` entries, followed by one `GAP`. The `AGAIN` entries are
+    rebuilt from *marks*, which record where each step last began (`marks.py`).
+    """
     entries: list[Entry] = []
     dropped = head.output.dropped
     if after >= dropped:
         return entries, after
-    if after:  # otherwise it has no pieces to discard
+    if after:  # A reader that starts at the beginning has nothing to discard.
         marks = list(marks_after(state.view, head, after, MARK_COUNT))
         for number, step, is_again in marks:
             if is_again and number <= dropped:
-                # A reader that resumes after this notice must still get the gap.
                 name = name_of(state.view, head, step)
+                # Keep the number below the gap's, so a reader that resumes here still gets the gap.
                 entries.append(Entry(min(number, dropped - 1), _AGAIN, step, b"", name))
-        if len(marks) == MARK_COUNT and marks[-1][0] < dropped:
-            return entries, marks[-1][0]
+        if len(marks) == MARK_COUNT:
+            last_number, _, _ = marks[-1]
+            if last_number < dropped:
+                return entries, last_number  # The next page continues with the remaining marks.
     entries.append(Entry(dropped, _GAP, "", b""))
     return entries, dropped
 
 
 def awaited(state: State, question: ReadOutput) -> list[bytes]:
-    """What must be written or end before a reader has something new; empty if it has now."""
+    """Returns the events that a long-polling reader waits for, or [] if it can be answered now.
+
+    The task's id stands for the end of the task, and the key of its head stands for a new write.
+    """
     task = state.tasks.load(question.task_id)
     if task is None or task.state >= COMPLETED:
         return []
@@ -111,9 +147,12 @@ def awaited(state: State, question: ReadOutput) -> list[bytes]:
 
 
 def continues(state: State, question: ReadOutput) -> bool:
-    """Whether a reader that is ready to wait goes on at a place that this state has, in the output
-    of a task that has not ended. It then needs no read barrier: entries never change, and what this
-    node lacks comes with a later answer. It reads no record."""
+    """Returns whether a read may skip the barrier that proves this node to be up to date.
+
+    That is safe for a long-polling reader if this node knows its cursor, and the task has not
+    ended. Entries never change, so any that this node lacks simply arrive in a later answer. The
+    check uses only cached heads.
+    """
     head = state.memory(Outputs).recent.get(question.task_id)
     return (
         head is not None
@@ -125,26 +164,27 @@ def continues(state: State, question: ReadOutput) -> bool:
 
 
 def read_log(state: State, question: ReadLog, scope: KeyScope | None) -> LogPage | Refusal:
-    """Refused: NOT_FOUND."""
+    """Returns a page of a task's log lines. May refuse with `NOT_FOUND`."""
     task = state.tasks.load(question.task_id)
     if task is None or not covers(scope, task.queue):
         return no_task(question.task_id)
     if HIDE_ARGS_HEADER in task.headers:
-        return LogPage([], None, 0, True)
+        return LogPage(lines=[], after=None, dropped=0, hidden=True)
     log = state.memory(Outputs).head_of(task).log
     lines: list[LogLine] = []
-    more = None
-    for seen, (number, attempt, line) in enumerate(log.items_after(state.view, question.after)):
-        if seen == output.PAGE_COUNT_MAX:
-            more = number - 1
+    cursor = None
+    items = log.items_after(state.view, question.after)
+    for scanned_count, (number, attempt, line) in enumerate(items):
+        if scanned_count == output.PAGE_COUNT_MAX:
+            cursor = number - 1
             break
         if question.attempt in (None, attempt):
             lines.append(LogLine(number, attempt, line or b""))
-    return LogPage(lines, more, log.dropped, False, _content_type(task))
+    return LogPage(lines, cursor, log.dropped, hidden=False, content_type=_content_type(task))
 
 
 def status_of(state: State, task: Task) -> OutputStatus:
-    """The progress of a task, and whether it has written pieces or lines."""
+    """Returns a task's progress, and whether it has written any output or log lines."""
     head = state.memory(Outputs).head_of(task)
     return OutputStatus(head.progress, head.progress_of, head.output.last > 0, head.log.last > 0)
 

@@ -1,17 +1,20 @@
-"""A ring: the latest of a row of numbered items, each with a label.
+"""A stored, bounded sequence of numbered items, used for a task's output and for its log.
 
-Items are stored together in blocks. The newest are the tail, which stands in the record of the
-ring's owner, so that a small write changes one record. The ring drops whole blocks.
+Each item has a *label*: the workflow step for output, or the attempt number for a log line.
+Consecutive items with the same label are stored as one *group*, `[label, items]`.
 
-    block = [count, size, packed groups, overhead]      group = [label, items]
+The newest items form the *tail*. The ring's owner stores the tail in its own record, so a small
+write changes only one record. A full tail becomes a *block*, which is a separate record. When the
+ring is too large, its oldest blocks are dropped.
 
-The overhead is the part of a size that encryption has added. Records leave it out if it is 0.
+The *overhead* is the part of a size that is due to encryption. `trim` does not count it, so that an
+encrypted ring keeps as much content as an unencrypted ring.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from taskq.limits import KIB, MIB
 from taskq.machine.records import keys
@@ -19,68 +22,92 @@ from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
 from taskq.primitives.packing import pack_array, unpack_array
 
-# The tail becomes a block at this weight: its size, and `_ITEM_WEIGHT` for each item.
+# The tail becomes a block when its size, plus `_ITEM_WEIGHT` for each item, reaches this value.
 BLOCK_WEIGHT = 4 * KIB
 _ITEM_WEIGHT: Final = 8
-# What a record needs for an item beside its bytes.
+# The estimated number of bytes that encoding adds to each item.
 _ITEM_SIZE: Final = 2
-# Bounds the work of a `trim`: one large item may replace thousands of blocks of small encrypted
-# ones. It is more than a write can add, so later calls catch up.
+# `trim` stops after dropping this much overhead. Without a bound, one large item could make it drop
+# thousands of blocks of tiny encrypted items. No write adds this much, so later calls catch up.
 _TRIMMED_OVERHEAD_MAX: Final = MIB
 
 Label = str | int
 Item = bytes | None
+# A function that returns the overhead of an item.
 Overhead = Callable[[Item], int]
 
 
+class _StoredBlock(NamedTuple):
+    """The record of a block."""
+
+    item_count: int
+    size: int
+    packed_groups: bytes
+    overhead: int = 0  # Omitted from the record if it is 0.
+
+
 class Ring:
-    """Has the items after `dropped`, up to `last`. `size` counts their bytes and their labels."""
+    """Contains the items with the numbers from `dropped + 1` to `last`."""
 
     __slots__ = (
-        *("dropped", "last", "overhead", "prefix", "size"),
-        *("tail", "tail_count", "tail_overhead", "tail_size"),
+        "dropped",
+        "last",
+        "overhead",
+        "prefix",
+        "size",
+        "tail",
+        "tail_count",
+        "tail_overhead",
+        "tail_size",
     )
 
     def __init__(self, prefix: bytes, fields: Sequence[Any] = ()) -> None:
-        self.prefix = prefix
+        """Restores a ring from its stored `fields`, or creates an empty ring."""
+        self.prefix = prefix  # The key prefix of the blocks.
         fields = fields or (0, 0, 0, 0, 0, [])
-        self.dropped: int = fields[0]
-        self.last: int = fields[1]
-        self.size: int = fields[2]
-        self.tail_count: int = fields[3]
+        self.dropped: int = fields[0]  # The number of items that have been dropped.
+        self.last: int = fields[1]  # The number of the newest item. The first item has number 1.
+        self.size: int = fields[2]  # The bytes of all items and labels, including the tail.
+        self.tail_count: int = fields[3]  # The number of items in the tail.
         self.tail_size: int = fields[4]
-        self.tail: list[list[Any]] = fields[5]
-        self.overhead: int = fields[6] if len(fields) > 6 else 0
-        self.tail_overhead: int = fields[7] if len(fields) > 6 else 0
+        self.tail: list[list[Any]] = fields[5]  # The groups of the tail.
+        self.overhead = 0
+        self.tail_overhead = 0
+        if len(fields) > 6:
+            self.overhead, self.tail_overhead = fields[6:8]
 
     @property
     def fields(self) -> list[Any]:
-        """What its owner stores."""
+        """The values that the ring's owner must store."""
         fields = [self.dropped, self.last, self.size, self.tail_count, self.tail_size, self.tail]
-        return [*fields, self.overhead, self.tail_overhead] if self.overhead else fields
+        if self.overhead:
+            fields += [self.overhead, self.tail_overhead]
+        return fields
 
     @property
     def stored_size(self) -> int:
-        """About how many bytes it takes in records."""
+        """The estimated size of the ring in storage."""
         return self.size + _ITEM_SIZE * (self.last - self.dropped)
 
     @property
     def has_blocks(self) -> bool:
-        """Whether it has records of its own."""
+        """Whether any items are stored outside the tail."""
         return self.dropped < self.last - self.tail_count
 
     def add(
         self, view: View, label: Label, items: Sequence[Item], overhead_of: Overhead | None = None
     ) -> None:
-        """Gives items the next numbers."""
+        """Appends items under a label, and writes a block whenever the tail is full."""
         for item in items:
-            size = len(item) if item else 1
+            size = len(item) if item else 1  # None and empty bytes are markers, and count as 1.
             overhead = 0 if overhead_of is None else overhead_of(item)
-            if self.tail and self.tail[-1][0] == label:
-                self.tail[-1][1].append(item)
+            if self.tail and self.tail[-1][0] == label:  # The item continues the last group.
+                _, group_items = self.tail[-1]
+                group_items.append(item)
             else:
                 label_size = len(str(label).encode())
-                if overhead and not self.tail:  # each block repeats it, and there are more blocks
+                if overhead and not self.tail:
+                    # Encrypted items fill more blocks, and each block repeats the label.
                     overhead += label_size
                 self.tail.append([label, [item]])
                 size += label_size
@@ -91,51 +118,66 @@ class Ring:
             self.overhead += overhead
             self.tail_overhead += overhead
             if self.tail_size + _ITEM_WEIGHT * self.tail_count >= BLOCK_WEIGHT:
-                later = [self.tail_overhead] if self.tail_overhead else []
-                block = pack(self.tail_count, self.tail_size, pack_array(self.tail), *later)
-                view.create(self._key(self.last - self.tail_count), block)
-                self.tail, self.tail_count, self.tail_size, self.tail_overhead = [], 0, 0, 0
+                self._store_tail(view)
+
+    def _store_tail(self, view: View) -> None:
+        """Writes the tail as a `_StoredBlock`, and starts an empty tail."""
+        optional = [self.tail_overhead] if self.tail_overhead else []
+        record = pack(self.tail_count, self.tail_size, pack_array(self.tail), *optional)
+        view.create(self._key(self.last - self.tail_count), record)
+        self.tail = []
+        self.tail_count = 0
+        self.tail_size = 0
+        self.tail_overhead = 0
 
     def trim(self, view: View, size_max: int) -> None:
-        """Drops the oldest blocks until the ring is not larger than `size_max` and its overhead."""
-        least = self.overhead - _TRIMMED_OVERHEAD_MAX
-        while self.size - self.overhead > size_max and self.has_blocks and self.overhead > least:
+        """Drops the oldest blocks until the size, excluding overhead, is at most `size_max`."""
+        overhead_before = self.overhead
+        while self.size - self.overhead > size_max and self.has_blocks:
+            if overhead_before - self.overhead >= _TRIMMED_OVERHEAD_MAX:
+                break
             self.drop_block(view)
 
     def shrink(self, view: View, size_max: int) -> None:
-        """Drops the oldest blocks until the ring is not larger than `size_max` in all."""
+        """Drops the oldest blocks until the size, including overhead, is at most `size_max`."""
         while self.size > size_max and self.has_blocks:
             self.drop_block(view)
 
     def drop_block(self, view: View) -> int:
-        """Drops the oldest block. Returns its size."""
-        count, size, _, overhead = self._block(view, self.dropped)
+        """Drops the oldest block, and returns its size."""
+        block = self._block(view, self.dropped)
         view.delete(self._key(self.dropped))
-        self.dropped += count
-        self.size -= size
-        self.overhead -= overhead
-        return size
+        self.dropped += block.item_count
+        self.size -= block.size
+        self.overhead -= block.overhead
+        return block.size
 
     def items_after(self, view: View, after: int) -> Iterator[tuple[int, Any, Item]]:
-        """Number, label and item of those that it has after a number. For questions."""
-        after, sealed = max(after, self.dropped), self.last - self.tail_count
-        number = min(after, sealed)
-        if self.dropped < after < sealed:
-            ((key, _),) = view.scan_back(self.prefix, self._key(after + 1), 1)
+        """Yields (number, label, item) for the items after number `after`. Used by queries."""
+        after = max(after, self.dropped)
+        before_tail = self.last - self.tail_count
+        # `number` is always the number of the item just before the next group to read.
+        number = min(after, before_tail)
+        if self.dropped < after < before_tail:
+            # Start at the block that contains the first requested item.
+            key, _ = view.scan_back(self.prefix, self._key(after + 1), 1)[0]
             number = keys.from_u64(key[len(self.prefix) :])
         while number < self.last:
-            groups = self.tail if number == sealed else unpack_array(self._block(view, number)[2])
+            if number == before_tail:
+                groups = self.tail
+            else:
+                groups = unpack_array(self._block(view, number).packed_groups)
             for label, items in groups:
-                for place in range(max(after - number, 0), len(items)):
-                    yield number + place + 1, label, items[place]
+                skipped_count = max(after - number, 0)
+                for index in range(skipped_count, len(items)):
+                    yield number + index + 1, label, items[index]
                 number += len(items)
 
     def _key(self, before: int) -> bytes:
-        """The key of the block that follows a number."""
+        """Returns the key of the block whose first item has the number `before + 1`."""
         return self.prefix + keys.u64(before)
 
-    def _block(self, view: View, before: int) -> tuple[int, int, bytes, int]:
+    def _block(self, view: View, before: int) -> _StoredBlock:
         record = view.get(self._key(before))
         assert record is not None, "a ring without one of its blocks"
-        count, size, groups, *later = unpack(record)
-        return count, size, groups, later[0] if later else 0
+        return _StoredBlock(*unpack(record))

@@ -1,7 +1,11 @@
-"""Named values of a task. Like its progress, each keeps only the latest that a run has written.
+"""Stores and reads the named values that a running task publishes.
 
-A workflow sets its values again in each run, so a value has an `order`: how far the run had come.
-A later run cannot replace it with one from an earlier place.
+Only the latest value of each name is kept, in a separate record. The names and versions are listed
+in the *head*, which is the main record of the task's output.
+
+A resumed workflow replays its code from the top, and so sets its old values again. Each value
+therefore has an `order`, which is the point in the workflow at which it was set. A later run cannot
+overwrite a value with one from an earlier point.
 """
 
 from __future__ import annotations
@@ -27,26 +31,31 @@ from taskq.text.refusal_text import RAISE_LEVEL_ADVICE
 
 
 def set_value(state: State, task_id: bytes, head: OutputHead, new: NewValue) -> None:
-    """Stores a value of the run `head.token`. The caller saves the head."""
-    old = head.values.get(new.name) or KeptValue(0, 0, 0, [])
-    if new.order and new.order < old.order and old.token != head.token:
+    """Stores a value for the run with the lease `head.token`. The caller must save the head."""
+    old = head.values.get(new.name) or KeptValue(version=0, size=0, token=0, order=[])
+    is_from_earlier_point = bool(new.order) and new.order < old.order
+    if is_from_earlier_point and old.token != head.token:
         return
-    key, record, version = _key(head, new.name), pack(new.data), old.version
+    key = _key(head, new.name)
+    record = pack(new.data)
+    version = old.version
     if state.view.get(key) != record:
         state.view.put(key, record)
-        state.written.add(_changes(task_id))
-        version = _version(head, "") + 1
+        state.written.add(_change_event(task_id))
+        version = _version(head, name="") + 1
     head.values[new.name] = KeptValue(version, len(new.data), head.token, max(old.order, new.order))
-    if len(head.values) > VALUE_COUNT_MAX:  # each run keeps the bound, but their names may differ
-        _delete(state.view, head, min(head.values, key=lambda name: _age(head.values[name])))
+    # Each run stays within the limit, but different runs may use different names.
+    if len(head.values) > VALUE_COUNT_MAX:
+        oldest_name = min(head.values, key=lambda name: _oldest_first(head.values[name]))
+        _delete(state.view, head, oldest_name)
 
 
-def _age(value: KeptValue) -> tuple[int, int]:
+def _oldest_first(value: KeptValue) -> tuple[int, int]:
     return value.token, value.version
 
 
 def delete_values(view: View, head: OutputHead) -> int:
-    """Deletes all values of a task that is gone. Returns how many it were."""
+    """Deletes all values of a deleted task, and returns their number."""
     names = sorted(head.values)
     for name in names:
         _delete(view, head, name)
@@ -59,8 +68,12 @@ def _delete(view: View, head: OutputHead, name: str) -> None:
 
 
 def read_values(state: State, question: ReadValues, scope: KeyScope | None) -> ValuePage | Refusal:
-    """Refused: NOT_FOUND, UNKNOWN_MESSAGE."""
-    if state.lacks(levels.VALUES):  # an empty page would hide that no value can be stored
+    """Returns one value of a task, or all its values if the query has no name.
+
+    Refuses with `NOT_FOUND` if the task is unknown, and with `UNKNOWN_MESSAGE` if the cluster has
+    not been upgraded to support values. An empty answer would hide the need for that upgrade.
+    """
+    if state.lacks(levels.VALUES):
         text = f"values need feature level {levels.VALUES}: {RAISE_LEVEL_ADVICE}"
         return refuse(ErrorCode.UNKNOWN_MESSAGE, text)
     task = state.tasks.load(question.task_id)
@@ -68,33 +81,44 @@ def read_values(state: State, question: ReadValues, scope: KeyScope | None) -> V
         return no_task(question.task_id)
     head = state.memory(Outputs).head_of(task)
     hidden = HIDE_ARGS_HEADER in task.headers and not question.reveal
-    omitted = [] if hidden or question.name else _large_names(head)
-    values = [
-        NamedValue(name, kept.version, None if hidden else _data(state.view, head, name))
-        for name, kept in sorted(head.values.items())
-        if question.name in ("", name) and name not in omitted
-    ]
+    omitted = []
+    if not hidden and not question.name:
+        omitted = _large_names(head)
+    values = []
+    for name, metadata in sorted(head.values.items()):
+        if question.name in ("", name) and name not in omitted:
+            data = None if hidden else _data(state.view, head, name)
+            values.append(NamedValue(name, metadata.version, data))
     return ValuePage(values, _version(head, question.name), task.state, hidden, omitted)
 
 
 def _large_names(head: OutputHead) -> list[str]:
-    """Returns the names of the values that are only read singly. Together they might not fit into
-    a frame, and version 0.4.0 cannot decode an answer that has one."""
-    return sorted([name for name, kept in head.values.items() if kept.size > PIECE_SIZE_MAX])
+    """Returns the names of the values that are so large that they must be requested by name.
+
+    Together, they might not fit into one reply. Clients of version 0.4.0 also cannot decode a reply
+    that contains such a value.
+    """
+    return sorted([name for name, value in head.values.items() if value.size > PIECE_SIZE_MAX])
 
 
 def awaited(state: State, question: ReadValues) -> list[bytes]:
-    """What must be written or end before a reader has something new; empty if it has now."""
+    """Returns the events that a long-polling reader waits for, or [] if it can be answered now.
+
+    The events are the end of the task, and a change to any of its values.
+    """
     task = state.tasks.load(question.task_id)
     if task is None or task.state >= COMPLETED or state.lacks(levels.VALUES):
         return []
     version = _version(state.memory(Outputs).head_of(task), question.name)
-    return [task.id, _changes(task.id)] if version == question.version else []
+    if version != question.version:
+        return []
+    return [task.id, _change_event(task.id)]
 
 
 def _version(head: OutputHead, name: str) -> int:
-    """That of a value, or without a name the highest; 0 if there is none."""
-    return max([one.version for key, one in head.values.items() if name in ("", key)], default=0)
+    """Returns a value's version, or the highest version if `name` is empty. The default is 0."""
+    versions = [value.version for key, value in head.values.items() if name in ("", key)]
+    return max(versions, default=0)
 
 
 def _data(view: View, head: OutputHead, name: str) -> bytes:
@@ -107,5 +131,6 @@ def _key(head: OutputHead, name: str) -> bytes:
     return head.prefix + VALUE + name.encode()
 
 
-def _changes(task_id: bytes) -> bytes:
+def _change_event(task_id: bytes) -> bytes:
+    """Returns the key in `State.written` that announces a change to a task's values."""
     return HEAD + task_id + VALUE

@@ -1,4 +1,14 @@
-"""Stores what runs write: once, in order, and only under a valid token."""
+"""Handles the commands with which workers store output, log lines, progress and named values.
+
+A command contains *writes* from several running tasks. Each write needs a valid lease token, and
+the next sequence number of its run. Writes are therefore applied in order, and only once.
+
+A write's output is divided into *parts*, each with the *pieces* of data that one workflow step
+wrote. The *weight* of a write is its size plus fixed charges for its items.
+
+A task's output and log are stored in *rings*, which drop their oldest items when they are full.
+Both belong to the *head*, the main record of the task's output (`memory.py`).
+"""
 
 from __future__ import annotations
 
@@ -28,19 +38,24 @@ from taskq.messages.output import (
 )
 from taskq.results import BatchReply, Done
 
-# While the cluster has as much output as it may, a ring does not grow beyond this.
+# While the cluster's total output is at its limit, a ring may grow only up to this size.
 RING_SIZE_MIN: Final = 16 * KIB
 
 
 def write_output(state: State, command: WriteOutput | WriteValues) -> BatchReply | Refusal:
-    """Refused: INVALID_REQUEST, PAYLOAD_TOO_LARGE. A write: INVALID_REQUEST, NOT_FOUND,
-    PAYLOAD_TOO_LARGE, STALE_TOKEN, WRONG_STATE."""
-    members: Any = command.writes  # lists, as they came
+    """Applies a batch of writes, and returns an answer for each.
+
+    An oversized command or write is refused with `INVALID_REQUEST` or `PAYLOAD_TOO_LARGE`. A write
+    is also refused if its lease is invalid (`NOT_FOUND`, `STALE_TOKEN`), or if it skips a sequence
+    number (`WRONG_STATE`).
+    """
+    members: Any = command.writes  # Each write arrives as a list of fields.
     writes = [ValueWrite(*fields) for fields in members]
     weights = [weight_of(write) for write in writes]
     large_sizes = [large_value_size(write) for write in writes]
     if any(large_sizes) and state.lacks(output.LARGE_VALUES):
         return output.VALUE_TOO_LARGE
+    # A command, and each of its writes, may exceed its maximum weight by one large value.
     command_weight_max = output.COMMAND_WEIGHT_MAX + max(large_sizes, default=0)
     if sum(weights) > command_weight_max:
         return _too_heavy("writes", sum(weights), command_weight_max)
@@ -57,20 +72,25 @@ def write_output(state: State, command: WriteOutput | WriteValues) -> BatchReply
     return BatchReply([[type(answer) is Done, answer] for answer in answers])
 
 
-def _too_heavy(what: str, weight: int, weight_max: int) -> Refusal:
-    text = f"{what} may weigh at most {weight_max} bytes, not {weight}"
+def _too_heavy(subject: str, weight: int, weight_max: int) -> Refusal:
+    text = f"{subject} may weigh at most {weight_max} bytes, not {weight}"
     return refuse(ErrorCode.INVALID_REQUEST, text)
 
 
 def _write(state: State, write: ValueWrite) -> Done | Refusal:
+    """Applies one write, and wakes the readers that wait for it."""
     lease = state.leases.valid(write.task_id, write.token)
     if lease is None:
         return stale(state, write.task_id)
-    task, memory, view = state.leases.task_of(lease), state.memory(Outputs), state.view
+    task = state.leases.task_of(lease)
+    memory = state.memory(Outputs)
+    view = state.view
     head = memory.head_of(task) if task.has_output else OutputHead(write.token)
-    expected = head.sequence + 1 if head.token == write.token else 1
+    expected = 1  # Each run numbers its writes from 1.
+    if head.token == write.token:
+        expected = head.sequence + 1
     if write.sequence < expected:
-        return Done()
+        return Done()  # This write has already been applied.
     if write.sequence > expected:
         text = f"sequence: the next write of this run is {expected}, not {write.sequence}"
         return refuse(ErrorCode.WRONG_STATE, text)
@@ -78,18 +98,22 @@ def _write(state: State, write: ValueWrite) -> Done | Refusal:
         task.has_output = True
         state.tasks.save_progress(task)
     if expected == 1:
-        head.token, head.step = write.token, None
+        head.token = write.token
+        head.step = None
     head.sequence = expected
-    counts, before = state.output_counts, (head.output.last, head.progress_version)
+
+    counts = state.output_counts
     is_full = counts.sizes[OPEN] >= state.settings.output_size_max
-    sizes = head.output.size, head.log.size
+    position_before = (head.output.last, head.progress_version)
+    output_size_before = head.output.size
+    log_size_before = head.log.size
     for fields in write.parts:
         _add_part(state, head, Part(*fields))
     head.log.add(view, task.attempt, write.lines, _overhead(state))
     counts.lines += len(write.lines) - write.lines.count(LOST)
     if is_full:
-        head.output.shrink(view, max(sizes[0], RING_SIZE_MIN))
-        head.log.shrink(view, max(sizes[1], RING_SIZE_MIN))
+        head.output.shrink(view, max(output_size_before, RING_SIZE_MIN))
+        head.log.shrink(view, max(log_size_before, RING_SIZE_MIN))
     head.output.trim(view, output.OUTPUT_SIZE_MAX)
     head.log.trim(view, output.LOG_SIZE_MAX)
     if write.progress is not None:
@@ -97,16 +121,21 @@ def _write(state: State, write: ValueWrite) -> Done | Refusal:
     for value in write.values:
         set_value(state, task.id, head, NewValue(*value))
     memory.save(state, task, head)
-    if before != (head.output.last, head.progress_version):
+    if position_before != (head.output.last, head.progress_version):
         state.written.add(HEAD + task.id)
     return Done()
 
 
 def _add_part(state: State, head: OutputHead, part: Part) -> None:
+    """Appends a step's pieces. If the step is running again, first tells readers about that."""
     view = state.view
     step = label_of(view, head, part.step)
-    if part.again or step != head.step:
-        begin_again(view, head, step, 0 if part.again else head.token)
+    if part.again:
+        # The step was retried within this run. Token 0 matches no run, so even the output that
+        # this run has written for the step is discarded.
+        begin_again(view, head, step, token=0)
+    elif step != head.step:
+        begin_again(view, head, step, head.token)
     if part.pieces and step != head.step:
         note_writer(view, head, step, head.token)
     head.output.add(view, step, part.pieces, _overhead(state))
@@ -116,29 +145,34 @@ def _add_part(state: State, head: OutputHead, part: Part) -> None:
 
 
 def _overhead(state: State) -> Overhead | None:
+    """Returns the function that measures encryption overhead, or None below feature level 4."""
     return sealed.overhead_of if state.runs(levels.OUTPUT_BY_CLEAR_SIZE) else None
 
 
-def set_progress(head: OutputHead, done: float | None, of: float | None) -> bool:
-    """Returns whether that is a change."""
-    if (done, of) == (head.progress, head.progress_of):
+def set_progress(head: OutputHead, done: float | None, total: float | None) -> bool:
+    """Sets a task's progress, and returns whether it has changed."""
+    if (done, total) == (head.progress, head.progress_of):
         return False
-    head.progress, head.progress_of = done, of
+    head.progress = done
+    head.progress_of = total
     head.progress_version += 1
     return True
 
 
 def without_content(command: WriteOutput | WriteValues) -> WriteOutput | WriteValues:
-    """The command for a cluster whose disk is nearly full: its pieces and lines are lost. To refuse
-    it would hold up runs, whose ends make room. Progress and values are kept."""
+    """Returns a copy of a command in which all pieces and log lines are replaced by `LOST`.
+
+    The leader uses this while a disk is nearly full. Refusing the command would keep tasks from
+    finishing, and only finished tasks free space. Progress and named values are kept.
+    """
     members: Any = command.writes
     writes: list[Any] = []
     for fields in members:
         write = ValueWrite(*fields)
-        parts: Any = [
-            [step, [LOST] if pieces else [], *more]
-            for step, pieces, *more in [list(part) for part in write.parts]
-        ]
-        kept = write._replace(parts=parts, lines=[LOST] if write.lines else [])
-        writes.append(list(kept[: len(fields)]))
+        parts: list[Any] = []
+        for part in write.parts:
+            step, pieces, *other_fields = part
+            parts.append([step, [LOST] if pieces else [], *other_fields])
+        stripped = write._replace(parts=parts, lines=[LOST] if write.lines else [])
+        writes.append(list(stripped[: len(fields)]))  # Keep the original number of fields.
     return command._replace(writes=writes)
