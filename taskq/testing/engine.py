@@ -179,7 +179,8 @@ class Engine:
             return
         self.drop(waiting)
         command = waiting.command._replace(wait_ms=0)
-        assert self.take(command, 0, waiting.answer) is None
+        still_waiting = self.take(command, 0, waiting.answer)
+        assert still_waiting is None
 
     def _claim(
         self, command: commands.ClaimTask, timeout_ms: int, answer: Callable[[Any], None]
