@@ -162,8 +162,8 @@ class Delivery:
         self._recent_secs = RECENT_SECS if max_age is None else max_age
         self._began_at = time.time()  # the moment to which the ages of the rows refer
         self._deadline = time.monotonic() + REQUEST_SECS
-        # The subjects that have a waiting row. Their later rows must wait, too.
-        self._waiting_subjects: set[str] = set()
+        # For each subject, the id of its first waiting row. Its later rows must wait, too.
+        self._first_waiting_ids: dict[str, int] = {}
 
     def _can_continue(self) -> bool:
         return self.failure is None and time.monotonic() < self._deadline
@@ -171,7 +171,8 @@ class Delivery:
     def _record(self, row: Row, outcome: RowOutcome) -> None:
         self.outcomes[row.id] = outcome
         if outcome.fate is Fate.WAITS:
-            self._waiting_subjects.add(row.subject)
+            first_id = self._first_waiting_ids.get(row.subject, row.id)
+            self._first_waiting_ids[row.subject] = min(first_id, row.id)
 
     async def send(self, rows: list[Row]) -> None:
         """Sends the rows, which must be sorted by id."""
@@ -197,7 +198,7 @@ class Delivery:
         signals: dict[str, list[tuple[Row, AnySignal]]] = {}
         lane_by_subject: dict[str, str] = {}
         for row in rows:
-            if row.is_held or row.subject in self._waiting_subjects:
+            if row.is_held or row.subject in self._first_waiting_ids:
                 self._record(row, RowOutcome(Fate.WAITS, _HELD))
                 continue
             try:
@@ -263,6 +264,9 @@ class Delivery:
         """
         if not self._can_continue():
             return
+        submits = self._hold_back(submits)
+        if not submits:
+            return
         batch = batch_of([task for _, task in submits])
         reply = await _ask(self._channel, batch)
         if not isinstance(reply, TaskqError):
@@ -289,6 +293,19 @@ class Delivery:
         if to_resend:
             await self._submit(to_resend)
 
+    def _hold_back(self, submits: list[tuple[Row, Submit]]) -> list[tuple[Row, Submit]]:
+        """Makes submits wait if an earlier request has left a row of their subject waiting.
+
+        Returns the other submits.
+        """
+        sendable = []
+        for row, task in submits:
+            if self._first_waiting_ids.get(row.subject, row.id) < row.id:
+                self._record(row, RowOutcome(Fate.WAITS, _HELD))
+            else:
+                sendable.append((row, task))
+        return sendable
+
     # --- signals ----------------------------------------------------------------------------------
 
     async def _signal_in_order(self, signals: list[tuple[Row, AnySignal]]) -> None:
@@ -304,7 +321,7 @@ class Delivery:
         for row, entry in signals:
             if not self._can_continue():
                 return
-            if row.subject in self._waiting_subjects:
+            if row.subject in self._first_waiting_ids:
                 self._record(row, RowOutcome(Fate.WAITS, _HELD))
             elif pinned is None:
                 try:
