@@ -1,5 +1,7 @@
-"""The command line: thin over the client, the worker and (if installed) the node."""
+"""The `taskq` command line: a thin layer over the client, the worker and the server."""
 
 from taskq.primitives.interrupts import keep_interrupts
 
-keep_interrupts()  # commands go on importing: their libraries, a node, the user's app
+# Commands import libraries and the user's app on demand. A Ctrl-C during one of these imports
+# must not be lost.
+keep_interrupts()

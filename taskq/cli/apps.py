@@ -1,4 +1,4 @@
-"""Loads the app that a command names."""
+"""Imports the user's app for the commands that take a MODULE:APP argument."""
 
 from __future__ import annotations
 
@@ -13,24 +13,32 @@ from taskq.functions.target import WorkerError, app_advice, load, parse_target
 
 
 def load_app(target: str) -> App:
-    """The app that "module:name" names, with all its tasks. Raises click.UsageError."""
+    """Imports and returns the app at `target` ("module:name"), with all its tasks.
+
+    Raises click.UsageError if the import fails or the object is not an app.
+    """
     import_from_working_folder()
     try:
-        found = load(parsed := parse_target(target))
-        if isinstance(found, App):
-            found.worker_functions()  # also the tasks of `include`
+        parsed = parse_target(target)
+        app = load(parsed)
+        if isinstance(app, App):
+            app.worker_functions()  # This imports the modules in the app's `include` list.
     except WorkerError as error:
         raise click.UsageError(str(error)) from None
-    if not isinstance(found, App):
+    if not isinstance(app, App):
         raise click.UsageError(f"{target} is not an app; name a taskq.App.{app_advice(parsed)}")
-    return found
+    return app
 
 
 def url_of(app: App, url: str | None) -> str | None:
-    """The URL that the app names, unless it has none or `--url` was typed."""
-    return url if on_command_line("url") else app.worker_url() or url
+    """Returns the cluster URL for `app`. The app's own URL is preferred unless `--url` is given."""
+    if on_command_line("url"):
+        return url
+    return app.worker_url() or url
 
 
 def import_from_working_folder() -> None:
     """Makes the working folder the first place for imports, as `python -m` does."""
-    sys.path[:] = [os.getcwd(), *(path for path in sys.path if path not in ("", os.getcwd()))]
+    cwd = os.getcwd()
+    other_paths = [path for path in sys.path if path not in ("", cwd)]
+    sys.path[:] = [cwd, *other_paths]

@@ -1,4 +1,8 @@
-"""Shared by all commands: how an error ends a command, and the options for a cluster."""
+"""Provides the error handling and the connection options that all commands share.
+
+Commands use the class `Command`, which turns an exception into a message and an exit code. Commands
+that connect to a cluster add `pass_client` or `cluster_options`.
+"""
 
 from __future__ import annotations
 
@@ -36,26 +40,27 @@ from taskq.text.duration import duration_warning, parse_duration
 from taskq.text.refusal_text import parse_non_empty_queue
 from taskq.text.spelling import strange_signs
 
-# A person waits for an answer: shorter than the client library's own deadline.
+# This is shorter than the client library's default, because a person is waiting.
 REQUEST_TIMEOUT = "5s"
 URL_VARIABLE = "TASKQ_URL"
 
-# Hyphens, dashes and a minus that are not the one of ASCII.
+# Unicode characters that look like the ASCII hyphen.
 OTHER_DASHES = "\u2010\u2011\u2012\u2013\u2014\u2015\u2212"
 
-# The name under which click's context holds the id of the command's task.
+# The key in click's `Context.meta` for the id of the task that the command acts on.
 _TASK_ID = "taskq.task_id"
-# Celery's ids are UUIDs of version 4, and those that taskq makes of version 7.
+# Matches a version 4 UUID, as Celery generates them. taskq generates version 7 UUIDs.
 _RANDOM_TASK_ID = re.compile(r"\btask ([0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[0-9a-f-]{17})")
-_NAME_FIRST = re.compile(r"[\w-]*(\d|\.\w)")
+# Matches a message that begins with an identifier, such as "taskq-1" or "raft.peers".
+_LEADING_NAME = re.compile(r"[\w-]*(\d|\.\w)")
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 Item = TypeVar("Item")
-Done = TypeVar("Done")
+Result = TypeVar("Result")
 
 
 class Failure(TaskqError):
-    """Ends a command with a sentence and an exit code."""
+    """An error that ends a command. `message` is printed unchanged, and `code` is the exit code."""
 
     def __init__(self, message: str, code: int = exits.FAILED) -> None:
         super().__init__(message)
@@ -63,21 +68,28 @@ class Failure(TaskqError):
 
 
 class Command(click.Command):
-    """A command whose errors become one plain sentence on standard error and an exit code; with
-    `--json` also a document {"error": ...} on standard output."""
+    """A click command that reports an exception as a message on standard error and an exit code.
+
+    With `--json`, it also prints the document `{"error": ...}` on standard output.
+    """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Reads the command line. Refuses an option that begins with another dash than two hyphens:
-        some editors replace them, and the option would be taken for an argument."""
+        """Parses the arguments, and rejects options that begin with a typographic dash.
+
+        Some editors replace "--" with a dash. Click would treat the result as a positional
+        argument.
+        """
         options = {name for param in self.params for name in param.opts}
-        for given in args:
-            meant = "--" + given.lstrip(OTHER_DASHES)
-            if given[:1] in OTHER_DASHES and meant.partition("=")[0] in options:
-                raise click.UsageError(f"{given} begins with {strange_signs(given)}: write {meant}")
+        for argument in args:
+            intended = "--" + argument.lstrip(OTHER_DASHES)
+            if argument[:1] in OTHER_DASHES and intended.partition("=")[0] in options:
+                raise click.UsageError(
+                    f"{argument} begins with {strange_signs(argument)}: write {intended}"
+                )
         return super().parse_args(ctx, args)
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Runs the command."""
+        """Runs the command, and converts its exceptions to exit codes."""
         # A shell replaces ~ only at the beginning of a word, not in --data=~/tasks.
         for name, value in ctx.params.items():
             if isinstance(value, Path) and not value.exists():
@@ -90,8 +102,8 @@ class Command(click.Command):
             note("")
             raise click.exceptions.Exit(exits.INTERRUPTED) from None
         except BrokenPipeError:
-            # As with `| head`: the program that reads the output has read enough.
-            _let_go_of_stdout()
+            # The reader has closed the pipe, as `head` does. This is not an error.
+            _discard_stdout()
             raise click.exceptions.Exit(exits.OK) from None
         except Exception as error:  # noqa: BLE001 - outermost: reported, and the command ends
             code = report(error, bool(ctx.params.get("as_json")), ctx.meta.get(_TASK_ID))
@@ -99,30 +111,32 @@ class Command(click.Command):
 
 
 class CommandGroup(click.Group):
-    """A group of such commands."""
+    """A click group whose subcommands are instances of `Command`."""
 
     command_class = Command
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Reads the command line. Without a subcommand, `list` is meant if there is one."""
-        named = bool(args) and (args[0] in ctx.help_option_names or not args[0].startswith("-"))
-        if not named and not ctx.resilient_parsing and "list" in self.commands:
+        """Parses the arguments. If the group has a `list` subcommand, that is the default."""
+        asks_for_help = bool(args) and args[0] in ctx.help_option_names
+        has_subcommand = bool(args) and not args[0].startswith("-")
+        needs_default = not (asks_for_help or has_subcommand or ctx.resilient_parsing)
+        if needs_default and "list" in self.commands:
             args = ["list", *args]
         return super().parse_args(ctx, args)
 
 
-def concerns(task_id: UUID) -> None:
-    """Sets the task of the running command. With `--json`, an error names it from now on."""
+def set_current_task(task_id: UUID) -> None:
+    """Records which task the command acts on, so that a later JSON error includes its id."""
     click.get_current_context().meta[_TASK_ID] = task_id
 
 
 def on_command_line(option: str) -> bool:
-    """Whether an option of the running command was typed, and not taken from elsewhere."""
+    """Returns whether `option` came from the command line, rather than a variable or a default."""
     return click.get_current_context().get_parameter_source(option) is ParameterSource.COMMANDLINE
 
 
-def _let_go_of_stdout() -> None:
-    """Replaces standard output, whose reader is gone, so that Python reports no error at exit."""
+def _discard_stdout() -> None:
+    """Redirects standard output to the null device, so that a broken pipe is silent at exit."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
 
 
@@ -145,7 +159,7 @@ def report(error: BaseException, as_json: bool, task_id: UUID | None = None) -> 
 
 
 def exit_code_of(error: BaseException) -> int:
-    """The exit code for an error."""
+    """Returns the exit code for an exception."""
     if isinstance(error, KeyboardInterrupt):
         return exits.INTERRUPTED
     if isinstance(error, OutcomeUnknown):
@@ -158,50 +172,69 @@ def exit_code_of(error: BaseException) -> int:
 
 
 def for_each(
-    items: Sequence[Item], do: Callable[[Item], Done]
-) -> tuple[list[Done], dict[Item, str], int]:
-    """Calls `do` for each item. Returns the results, the errors by item, and the exit code. Errors
-    are printed at once. If there is only one item, its error is raised."""
-    done: list[Done] = []
+    items: Sequence[Item], action: Callable[[Item], Result]
+) -> tuple[list[Result], dict[Item, str], int]:
+    """Calls `action` for each item, and continues after a TaskqError.
+
+    Returns the results, the error messages by item, and the highest exit code. Each error is
+    printed immediately. If there is only one item, its error is raised instead.
+    """
+    results: list[Result] = []
     errors: dict[Item, str] = {}
     code = exits.OK
     for item in items:
         try:
-            done.append(do(item))
+            results.append(action(item))
         except TaskqError as error:
             if len(items) == 1:
                 raise
             code = max(code, report(error, as_json=False))
             errors[item] = str(error)
-    return done, errors, code
+    return results, errors, code
 
 
 def sentence(error: BaseException) -> str:
-    """An error as a sentence that says what to do."""
+    """Formats an exception for the user, with advice on how to fix the common errors."""
     text = str(error) or type(error).__name__
     if isinstance(error, Failure | TaskError) or "\n" in text:
         return text
     if isinstance(error, ConnectionFailed):
         hint = f" Is it running? Set its address with --url or {URL_VARIABLE}."
-        has_answered = "certificate" in text
-        return f"Cannot reach the cluster: {text}.{'' if has_answered else hint}"
+        if "certificate" in text:
+            hint = ""  # The TLS handshake began, so a server is running at this address.
+        return f"Cannot reach the cluster: {text}.{hint}"
     if isinstance(error, PermissionDenied):
         hint = ""
         if error.code == ErrorCode.UNAUTHENTICATED:
             hint = f" Set the key in {KEY_VARIABLE}, or in the URL, as KEY@ before the first host."
         return f"Not allowed: {text}.{hint}"
-    if isinstance(error, NotFound) and (found := _RANDOM_TASK_ID.search(text)):
-        hint = f"If this is the id of a Celery task, find its message with: taskq search {found[1]}"
-        return f"{text[:1].upper()}{text[1:]}. {hint}"
-    if isinstance(error, RequestRefused) and (queue := parse_non_empty_queue(text)):
-        return f"{text[:1].upper()}{text[1:]}. {_how_to_empty(queue.name, queue.states)}"
+    capitalized = text[:1].upper() + text[1:]
+    if isinstance(error, NotFound):
+        match = _RANDOM_TASK_ID.search(text)
+        if match:
+            return (
+                f"{capitalized}. If this is the id of a Celery task, find its message with:"
+                f" taskq search {match[1]}"
+            )
+    if isinstance(error, RequestRefused):
+        queue = parse_non_empty_queue(text)
+        if queue:
+            return f"{capitalized}. {_how_to_empty(queue.name, queue.states)}"
     if isinstance(error, TaskqError | TimeoutError | ValueError):
-        # A name at the beginning, such as taskq-1 or raft.peers, keeps its spelling.
-        first = text[:1] if _NAME_FIRST.match(text) else text[:1].upper()
-        return f"{first}{text[1:]}" + ("" if text.endswith((".", "]", "\n")) else ".")
+        if not _LEADING_NAME.match(text):
+            text = capitalized
+        return _with_full_stop(text)
     if isinstance(error, OSError) and error.strerror:
-        return f"{f'{error.filename}: ' if error.filename else ''}{error.strerror}."
+        if error.filename:
+            return f"{error.filename}: {error.strerror}."
+        return f"{error.strerror}."
     return f"Unexpected {type(error).__name__}: {text}. {DEBUG_VARIABLE}=1 shows the traceback."
+
+
+def _with_full_stop(text: str) -> str:
+    if text.endswith((".", "]", "\n")):
+        return text
+    return text + "."
 
 
 def _how_to_empty(queue: str, states: frozenset[str]) -> str:
@@ -224,7 +257,10 @@ def _how_to_empty(queue: str, states: frozenset[str]) -> str:
 
 
 def confirm(question: str, verb: str, done: str) -> None:
-    """Asks before an action. Raises Failure unless the user answers yes."""
+    """Asks for confirmation, and raises Failure unless the user answers yes.
+
+    `verb` and `done` name the action in the error message, such as "delete" and "deleted".
+    """
     if not ask(question):
         raise Failure(f"Nothing was {done}. Pass --yes to {verb} without confirmation.")
 
@@ -236,15 +272,14 @@ def warn(text: str) -> None:
 
 
 class _Duration(click.ParamType):  # type: ignore[type-arg]  # generic from click 8.3 on
-    """Seconds, or a number with a unit."""
+    """A click parameter type that accepts seconds, or a number with a unit such as "5m"."""
 
     name = "duration"
 
     def convert(
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
     ) -> float:
-        """The value in seconds. For an invalid value it fails with a message that says what is
-        allowed."""
+        """Returns the duration in seconds. Raises click.BadParameter if the value is invalid."""
         if isinstance(value, int | float):
             return float(value)
         try:
@@ -288,29 +323,32 @@ def cluster_options(function: Function) -> Function:
     return url_option(request_timeout(json_option(function)))
 
 
-def _wrong_place(text: str) -> click.BadParameter:
-    """The error for an invalid setting. It names the variable if the mistake is there, else the
-    url."""
-    names, _, rest = text.partition(": ")
-    if rest and set(names.split(", ")) <= {KEY_VARIABLE, *VARIABLES.values()}:
-        return click.BadParameter(rest, param_hint=names)
-    where = KEY_VARIABLE if text.startswith(KEY_VARIABLE) else f"--url / {URL_VARIABLE}"
-    return click.BadParameter(text, param_hint=where)
+def _connection_setting_error(text: str) -> click.BadParameter:
+    """Converts the client's message about an invalid setting to a usage error.
+
+    If the message begins with the names of environment variables, the error refers to those
+    variables. Otherwise it refers to the URL.
+    """
+    names, _, problem = text.partition(": ")
+    if problem and set(names.split(", ")) <= {KEY_VARIABLE, *VARIABLES.values()}:
+        return click.BadParameter(problem, param_hint=names)
+    source = KEY_VARIABLE if text.startswith(KEY_VARIABLE) else f"--url / {URL_VARIABLE}"
+    return click.BadParameter(text, param_hint=source)
 
 
 @contextmanager
 def connected(url: str | None, request_timeout_secs: float) -> Iterator[Client]:
-    """A client for one command. An invalid url is a mistake on the command line."""
+    """Yields a client and closes it afterwards. Raises click.BadParameter for an invalid URL."""
     try:
         client = Client(url, timeout=request_timeout_secs, name="taskq command line")
     except ValueError as error:
-        raise _wrong_place(str(error)) from None
+        raise _connection_setting_error(str(error)) from None
     with client:
         yield client
 
 
 def pass_client(function: Callable[..., None]) -> Callable[..., None]:
-    """Adds `cluster_options`, and passes the command a `client` instead of URL and time-out."""
+    """Adds `cluster_options`, and passes the command a `client` instead of URL and timeout."""
 
     @wraps(function)
     def run(url: str | None, request_timeout: float, **others: Any) -> None:

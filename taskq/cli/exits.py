@@ -1,4 +1,4 @@
-"""The exit codes, on which scripts may rely. `ABOUT` has their meanings."""
+"""Defines the exit codes of the `taskq` command. They are stable, so scripts may rely on them."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ UNKNOWN = 4
 TIMED_OUT = 5
 INTERRUPTED = 130
 
+# The meaning of each code, as `taskq --help` shows it.
 ABOUT = (
     (OK, "done"),
     (FAILED, "the task failed, the request was refused, or a check found an error"),

@@ -1,7 +1,8 @@
-"""The command that adds missing packages to this installation.
+"""Builds the `pip install` command that an error suggests when optional packages are missing.
 
-If taskq was installed from a path or a URL, the command names that source. Installers record it
-beside the package (`direct_url.json`, PEP 610). An installation by name has no such record.
+If taskq was installed from a path or a URL, the command uses the same source. Installers record the
+source in the file `direct_url.json` (PEP 610). An installation from a package index has no such
+file.
 """
 
 from __future__ import annotations
@@ -15,34 +16,35 @@ from urllib.request import url2pathname
 
 from taskq.cli.version import DISTRIBUTION
 
-# If taskq is not installed, or its source is gone.
-_ANY = "pip install 'PATH[{extra}]', where PATH is a clone of taskq or its wheel"
+# The fallback if taskq is not installed, or if the path it was installed from no longer exists.
+_GENERIC_COMMAND = "pip install 'PATH[{extra}]', where PATH is a clone of taskq or its wheel"
 
 
 def install_command(extra: str) -> str:
-    """For an error message: how to install taskq with `extra`."""
+    """Returns the command that installs the optional dependencies `extra`, such as "broker"."""
     try:
         installed = metadata.distribution(DISTRIBUTION)
     except metadata.PackageNotFoundError:
-        return _ANY.format(extra=extra)
-    if record := installed.read_text("direct_url.json"):
+        return _GENERIC_COMMAND.format(extra=extra)
+    record = installed.read_text("direct_url.json")
+    if record:
         return command_from(json.loads(record), extra)
-    # pip keeps the version that is installed, so it need not find that again.
+    # The installed version satisfies this requirement, so pip downloads only the dependencies.
     return f"pip install '{DISTRIBUTION}[{extra}]=={installed.version}'"
 
 
 def command_from(record: dict[str, Any], extra: str) -> str:
-    """The same, from the record of an installation."""
+    """Returns the install command for the source in `record`, the content of `direct_url.json`."""
     url = record["url"]
     if "vcs_info" in record:
         vcs = record["vcs_info"]
-        # Without a host pip 23 refuses it.
+        # pip 23 rejects a file URL without a host.
         url = url.replace("file:///", "file://localhost/")
         return f"pip install '{DISTRIBUTION}[{extra}] @ {vcs['vcs']}+{url}@{vcs['commit_id']}'"
     if not url.startswith("file:"):
         return f"pip install '{DISTRIBUTION}[{extra}] @ {url}'"
     path = Path(url2pathname(urlsplit(url).path))
     if not path.exists():
-        return _ANY.format(extra=extra)
+        return _GENERIC_COMMAND.format(extra=extra)
     editable = "--editable " if record.get("dir_info", {}).get("editable") else ""
     return f"pip install {editable}'{path}[{extra}]'"

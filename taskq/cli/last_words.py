@@ -1,23 +1,27 @@
-"""The end of a program whose output cannot be written, or whose threads do not end."""
+"""Lets the process exit cleanly even if its output cannot be written or its threads are stuck."""
 
 from __future__ import annotations
 
 import os
 import sys
 
-# Set by a command that has given up on an app's code. At exit, Python might wait for its threads.
+# A command sets this flag when it stops waiting for the user's code. `main` then calls `os._exit`,
+# because a normal exit might wait for the threads of that code forever.
 has_stuck_threads = False
 
 
 def drop_unwritten() -> None:
-    """Drops buffered output that cannot be written. Call it last: otherwise Python tries to write
-    it at exit, fails, and ends with 120 instead of the command's exit code (seen from 3.13 on)."""
+    """Flushes standard output and standard error, and discards any data that cannot be written.
+
+    Call this just before exiting. Otherwise Python's own final flush fails, which changes the exit
+    code to 120 (observed with Python 3.13 and later).
+    """
     for stream in (sys.stdout, sys.stderr):
-        if stream is None:  # closed by the caller
+        if stream is None:  # The parent process closed this stream.
             continue
         try:
             stream.flush()
         except OSError:
-            nowhere = os.open(os.devnull, os.O_WRONLY)
-            os.dup2(nowhere, stream.fileno())
-            os.close(nowhere)
+            null_device = os.open(os.devnull, os.O_WRONLY)
+            os.dup2(null_device, stream.fileno())
+            os.close(null_device)

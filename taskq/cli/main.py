@@ -1,4 +1,8 @@
-"""The command `taskq`: its list of subcommands, and its exit code."""
+"""The entry point of the `taskq` command.
+
+`SECTIONS` lists all subcommands. A subcommand's module is imported only when that subcommand runs,
+which keeps start-up fast.
+"""
 
 from __future__ import annotations
 
@@ -16,15 +20,15 @@ import click
 from taskq.cli import exits, last_words
 from taskq.cli.terminal.output import debugging, note, print_json_line
 
-# The commands that most people need. They also open docs/command-line.md.
+# The heading of the most used commands. docs/command-line.md begins with the same section.
 COMMON = "Common commands"
 
 
 class Listing(NamedTuple):
-    """What the help page knows about a command without importing it."""
+    """A command's entry in `taskq --help`, which is available without importing the command."""
 
-    module: str  # below `taskq.cli`
-    summary: str  # the first sentence of the command's help; a test compares them
+    module: str  # The module that defines the command, relative to `taskq.cli`.
+    summary: str  # The first sentence of the command's help. A test checks that the two match.
 
 
 # The headings of `taskq --help`, and the commands below each.
@@ -117,40 +121,41 @@ _MODULES = {
 
 
 def summaries(heading: str) -> list[tuple[str, str]]:
-    """The commands of a section, each with the first sentence of its help."""
+    """Returns the name and the summary of each command in a section."""
     return [(name, listing.summary) for name, listing in SECTIONS[heading].items()]
 
 
-def _command(name: str) -> click.Command:
+def _import_command(name: str) -> click.Command:
     module = importlib.import_module(f"taskq.cli.{_MODULES[name]}")
-    command: click.Command = getattr(module, f"{name.replace('-', '_')}_command")
+    function_name = name.replace("-", "_") + "_command"
+    command: click.Command = getattr(module, function_name)
     return command
 
 
 class TaskqGroup(click.Group):
-    """Loads only the command that runs, so that each starts fast. Lists commands by section."""
+    """The top-level group, which imports commands on demand and lists them by section."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """The names of all commands, in the order of the help page."""
+        """Returns the names of all commands, in the order of the help page."""
         return list(_MODULES)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """The command of this name, or None."""
-        return _command(cmd_name) if cmd_name in _MODULES else None
+        """Imports and returns a command, or returns None if the name is unknown."""
+        return _import_command(cmd_name) if cmd_name in _MODULES else None
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Finds the command. If there is none, the error names the one with the nearest name."""
+        """Finds the command to run. The error for an unknown name suggests a similar command."""
         import difflib
 
         try:
             return super().resolve_command(ctx, args)
         except click.UsageError as error:
-            near = difflib.get_close_matches(args[0], _MODULES, 1)
-            if not near or "Did you mean" in error.message:
+            similar = difflib.get_close_matches(args[0], _MODULES, 1)
+            if not similar or "Did you mean" in error.message:
                 raise
-            raise click.UsageError(f"{error.message} Did you mean {near[0]!r}?", ctx) from None
+            raise click.UsageError(f"{error.message} Did you mean {similar[0]!r}?", ctx) from None
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Writes the commands under their headings."""
@@ -221,7 +226,8 @@ def run(arguments: Sequence[str]) -> int:
         return exits.INTERRUPTED
     except click.ClickException as raised:
         error = _with_advice(raised)
-        error.show(text := io.StringIO())
+        text = io.StringIO()
+        error.show(text)
         note(text.getvalue().removesuffix("\n"))
         if "--json" in arguments:
             document = {"kind": "UsageError", "message": error.format_message()}
@@ -231,7 +237,7 @@ def run(arguments: Sequence[str]) -> int:
         note("")
         return exits.INTERRUPTED
     except Exception as error:  # noqa: BLE001 - outermost: reported in one sentence
-        from taskq.cli.command import report  # imports the client
+        from taskq.cli.command import report  # Imported late, because it loads the client.
 
         if debugging():
             note(traceback.format_exc())
@@ -240,26 +246,29 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def _with_advice(error: click.ClickException) -> click.ClickException:
-    """Adds how this command takes an app, if it was given as for Celery."""
+    """Adds the correct syntax to `error` if the user tried Celery's `-A` or `--app` option."""
     if not (isinstance(error, click.NoSuchOption) and error.option_name in ("-A", "--app")):
         return error
     if error.ctx is None or error.ctx.parent is None:
         usage = "taskq worker"
     else:
-        takers = [one for one in error.ctx.command.params if "MODULE:APP" in (one.metavar or "")]
-        if not takers:
+        app_params = [
+            param for param in error.ctx.command.params if "MODULE:APP" in (param.metavar or "")
+        ]
+        if not app_params:
             return error
-        usage = "--app" if isinstance(takers[0], click.Option) else error.ctx.command_path
+        usage = "--app" if isinstance(app_params[0], click.Option) else error.ctx.command_path
     advice = f"Write {usage} MODULE:APP, such as shop:app."
     return click.UsageError(f"{error.message.rstrip('.')}. {advice}", error.ctx)
 
 
 def main() -> None:
-    """The entry point `taskq`."""
-    gc.freeze()  # the collections at the exit would take a tenth of a short command's time
+    """Runs the `taskq` command, and exits the process."""
+    # Without this, garbage collection at exit would take a tenth of a short command's time.
+    gc.freeze()
     for name in ("stdout", "stderr"):
-        if getattr(sys, name) is None:  # the program that started this one closed it
-            setattr(sys, name, open(os.devnull, "w", encoding="utf-8"))  # noqa: SIM115 - to the end
+        if getattr(sys, name) is None:  # The parent process closed this stream.
+            setattr(sys, name, open(os.devnull, "w", encoding="utf-8"))  # noqa: SIM115 - stays open
     code = run(sys.argv[1:])
     last_words.drop_unwritten()
     if last_words.has_stuck_threads:

@@ -1,4 +1,4 @@
-"""Files that hold a secret, readable only for their owner."""
+"""Writes files that contain secrets, such as private keys."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ MODE = 0o600
 
 
 def write_private(path: Path, content: bytes) -> None:
-    """Makes a new file that only its owner may read. Raises FileExistsError if it exists, because
-    it may hold another secret, and OSError."""
+    """Creates a file that only its owner can read.
+
+    Raises FileExistsError if the file exists, because it may contain another secret. Raises OSError
+    if writing fails.
+    """
     with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, MODE), "wb") as file:
         file.write(content)

@@ -1,7 +1,7 @@
-"""Signals for commands that have child processes to end, such as Ctrl-C. Only the first one counts.
+"""Handles Ctrl-C and other stop signals for commands that must clean up before they exit.
 
-All later signals are ignored: a second Ctrl-C could otherwise interrupt the clean-up, and leave a
-child process or a folder behind. The clean-up has time limits of its own.
+The first signal raises `Interrupted`. Later signals raise nothing, because an interrupted clean-up
+could leave a child process or a folder behind. The clean-up has its own timeouts.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any, Self, TypeVar
 
 Result = TypeVar("Result")
 
-_NUMBERS = [
+_STOP_SIGNALS = [
     getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGHUP") if hasattr(signal, name)
 ]
 
@@ -32,25 +32,30 @@ class Interrupted(KeyboardInterrupt):
 
 
 class StopSignals:
-    """Turns the first SIGINT, SIGTERM or SIGHUP within its block into `Interrupted`.
-    `is_hang_up()`: whether a SIGHUP now would mean that the terminal was closed."""
+    """A context manager that raises `Interrupted` at the first SIGINT, SIGTERM or SIGHUP.
+
+    `is_hang_up` is called for each SIGHUP, and returns whether the terminal has been closed. If it
+    returns False, the signal requests a reload instead of a stop.
+    """
 
     def __init__(self, is_hang_up: Callable[[], bool] = lambda: True) -> None:
         self.is_hang_up = is_hang_up
-        self._number = 0
+        # The number of the first stop signal, or 0 if none has arrived.
+        self._first_signal = 0
+        # Whether `ignore` has been called.
         self._ignored = False
-        # Whether a later signal has come. A clean-up that waits may look at it, and hurry.
+        # Whether another signal arrived while stopping. The clean-up may then skip its waits.
         self.repeated = False
-        # Set by a SIGHUP that is not a hang-up.
-        self.is_reload_asked = False
-        self._before: dict[int, Any] = {}
-        # Called instead of raising `Interrupted`, while an exception at any line would do harm.
-        self._instead: Callable[[], object] | None = None
+        # Whether a SIGHUP has requested a reload.
+        self.is_reload_requested = False
+        self._previous_handlers: dict[int, Any] = {}
+        # If set, the handler calls this function instead of raising `Interrupted`.
+        self._on_stop: Callable[[], object] | None = None
 
     def __enter__(self) -> Self:
-        self._before = {number: signal.getsignal(number) for number in _NUMBERS}
-        for number in _NUMBERS:
-            signal.signal(number, self._received)
+        self._previous_handlers = {number: signal.getsignal(number) for number in _STOP_SIGNALS}
+        for number in _STOP_SIGNALS:
+            signal.signal(number, self._handle_signal)
         return self
 
     def __exit__(
@@ -59,22 +64,22 @@ class StopSignals:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        for number, handler in self._before.items():
+        for number, handler in self._previous_handlers.items():
             signal.signal(number, handler)
 
-    def _received(self, number: int, _: object) -> None:
+    def _handle_signal(self, number: int, _: object) -> None:
         if number == _HANG_UP and not self.is_hang_up():
-            self.is_reload_asked = True
+            self.is_reload_requested = True
             return
-        if number == _HANG_UP and self._before[number] is signal.SIG_IGN:
-            return  # under `nohup` the command goes on when its terminal is closed
-        if self._ignored or self._number:
+        if number == _HANG_UP and self._previous_handlers[number] is signal.SIG_IGN:
+            return  # Under `nohup`, the command continues when its terminal is closed.
+        if self._ignored or self._first_signal:
             self.repeated = True
             return
-        self._number = number
-        if self._instead is None:
+        self._first_signal = number
+        if self._on_stop is None:
             raise Interrupted(number)
-        self._instead()
+        self._on_stop()
 
     def ignore(self) -> None:
         """Ignores signals from now on, because the clean-up has begun."""
@@ -82,16 +87,19 @@ class StopSignals:
 
     @contextlib.contextmanager
     def held(self) -> Iterator[None]:
-        """A block that is not interrupted: `Interrupted` is raised at its end. For starting a
-        process or making a folder, and noting it for the clean-up."""
-        with self._replaced(lambda: None):
+        """Defers `Interrupted` until the end of the `with` block.
+
+        Use this to create a process or a folder and register its clean-up without being interrupted
+        in between.
+        """
+        with self._calling_on_stop(lambda: None):
             yield
-        if self._number and not self._ignored:
-            raise Interrupted(self._number)
+        if self._first_signal and not self._ignored:
+            raise Interrupted(self._first_signal)
 
     def run(self, work: Coroutine[Any, Any, Result]) -> Result:
         """Runs a coroutine to its end; a signal cancels it and raises Interrupted."""
-        # Held, so that no signal interrupts the making or closing of the loop.
+        # No signal may interrupt the creation or the closing of the event loop.
         with self.held(), asyncio.Runner() as runner:
             loop = runner.get_loop()
             task = loop.create_task(work)
@@ -99,20 +107,22 @@ class StopSignals:
             async def finish() -> Result:
                 return await task
 
-            with self._replaced(lambda: loop.call_soon_threadsafe(task.cancel)):
-                if self._number:
+            with self._calling_on_stop(lambda: loop.call_soon_threadsafe(task.cancel)):
+                if self._first_signal:
                     task.cancel()
                 try:
                     return runner.run(finish())
                 except asyncio.CancelledError:
-                    if self._number:
-                        raise Interrupted(self._number) from None
+                    if self._first_signal:
+                        raise Interrupted(self._first_signal) from None
                     raise
 
     @contextlib.contextmanager
-    def _replaced(self, instead: Callable[[], object]) -> Iterator[None]:
-        before, self._instead = self._instead, instead
+    def _calling_on_stop(self, callback: Callable[[], object]) -> Iterator[None]:
+        """Makes a stop signal call `callback` instead of raising, within the `with` block."""
+        previous = self._on_stop
+        self._on_stop = callback
         try:
             yield
         finally:
-            self._instead = before
+            self._on_stop = previous

@@ -1,4 +1,8 @@
-"""The versions of this installation: package, protocol, feature levels, storage format, build."""
+"""Builds the output of `taskq --version`.
+
+The output includes the supported feature levels. A feature level is a number that determines which
+rules all nodes of a cluster follow, so that different releases can run together.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ DISTRIBUTION = "taskq-cluster"
 
 
 def package_version() -> str:
-    """The version of the installed package."""
+    """Returns the version of the installed package."""
     try:
         return metadata.version(DISTRIBUTION)
     except metadata.PackageNotFoundError:
@@ -20,7 +24,7 @@ def package_version() -> str:
 
 
 def storage_format() -> str:
-    """The format of data folders that this installation writes."""
+    """Returns the format version of the data folders that this installation writes."""
     try:
         from cluster.storage.folder.identity import IDENTITY_FORMAT
     except ImportError:
@@ -29,7 +33,7 @@ def storage_format() -> str:
 
 
 def version_text() -> str:
-    """For `taskq --version`."""
+    """Returns all versions of this installation, one per line."""
     return (
         f"{DISTRIBUTION} {package_version()}\n"
         f"protocol {PROTOCOL_VERSION}\n"
@@ -39,5 +43,5 @@ def version_text() -> str:
     )
 
 
-def _range(least: int, most: int) -> str:
-    return str(most) if least == most else f"{least} to {most}"
+def _range(lowest: int, highest: int) -> str:
+    return str(highest) if lowest == highest else f"{lowest} to {highest}"

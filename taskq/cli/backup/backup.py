@@ -1,4 +1,4 @@
-"""The group `taskq backup`, with the commands that only read: `list` and `verify`."""
+"""Defines the `taskq backup` group and its read-only commands, `list` and `verify`."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from taskq.backup import series
 from taskq.backup.contents import Contents
 from taskq.cli.backup.create import create_backup
 from taskq.cli.backup.files import (
+    backup_table,
     cluster_option,
-    facts,
     head_document,
-    located,
+    locate_backup,
     opened,
     size_progress,
     time_text,
@@ -31,20 +31,27 @@ from taskq.cli.terminal.quantity import count_text, size_text
 def list_backups(folder: str, as_json: bool) -> None:
     """List the backups in FOLDER or under s3://BUCKET/PREFIX/, the newest first.
 
-    These are the files that end in .backup. The list tells whether each is complete; only `verify`
-    reads all of a backup.
+    Backups are the files whose names end in .backup. The list shows whether each file is complete.
+    To check the whole content of a backup, use `taskq backup verify`.
     """
-    store = located(folder, folder=True).store
-    found = series.backups(store)
+    store = locate_backup(folder, folder=True).store
+    backups = series.backups(store)
+    # An entry is None if the backup is archived, so that it cannot be read.
     complete: list[bool | None] = []
-    with status_line() as tell:
-        for one in found:
-            complete.append(series.is_complete(store, one))
-            tell(f"{count_text(len(complete))} of {count_text(len(found))} backups checked")
-    listed = list(zip(found, complete, strict=True))
+    with status_line() as show_status:
+        for backup in backups:
+            complete.append(series.is_complete(store, backup))
+            show_status(
+                f"{count_text(len(complete))} of {count_text(len(backups))} backups checked"
+            )
+    listed = list(zip(backups, complete, strict=True))
     if as_json:
-        print_json({"backups": [_document(store.path(one.name), one, ok) for one, ok in listed]})
-    elif not found:
+        documents = [
+            _document(store.path(backup.name), backup, is_complete)
+            for backup, is_complete in listed
+        ]
+        print_json({"backups": documents})
+    elif not backups:
         print_text(f"There are no backups in {store.path('')}")
     else:
         from taskq.cli.terminal.table import table
@@ -52,13 +59,13 @@ def list_backups(folder: str, as_json: bool) -> None:
         columns = ("name", "taken", "cluster", "size", "complete")
         rows = [
             (
-                one.name,
-                time_text(one.taken) if one.cluster else "",
-                one.cluster,
-                size_text(one.size),
-                {True: "yes", False: "NO", None: "archived"}[ok],
+                backup.name,
+                time_text(backup.taken) if backup.cluster else "",
+                backup.cluster,
+                size_text(backup.size),
+                {True: "yes", False: "NO", None: "archived"}[is_complete],
             )
-            for one, ok in listed
+            for backup, is_complete in listed
         ]
         title = f"Backups in {store.path('')}"
         spare = ("cluster", "taken")
@@ -66,9 +73,14 @@ def list_backups(folder: str, as_json: bool) -> None:
 
 
 def _document(path: str, backup: series.Backup, complete: bool | None) -> dict[str, Any]:
-    taken = backup.taken if backup.cluster else None
-    about = {"taken": taken, "cluster": backup.cluster, "size": backup.size}
-    return {"file": path, **about, "complete": complete}
+    """Returns the entry of a backup in the JSON output of `taskq backup list`."""
+    return {
+        "file": path,
+        "taken": backup.taken if backup.cluster else None,
+        "cluster": backup.cluster,
+        "size": backup.size,
+        "complete": complete,
+    }
 
 
 @click.command("verify", cls=Command)
@@ -78,14 +90,14 @@ def _document(path: str, backup: series.Backup, complete: bool | None) -> dict[s
 def verify_backup(file: str, cluster: str, as_json: bool) -> None:
     """Read all of FILE, check every checksum, and count the tasks.
 
-    FILE is a path, s3://BUCKET/KEY, or - for standard input. A folder, or a prefix that ends in a
-    slash, means its newest complete backup.
+    FILE is a path, s3://BUCKET/KEY, or - for standard input. If FILE is a folder or an S3 prefix
+    that ends in a slash, the newest complete backup in it is used.
     """
     contents = Contents()
-    with opened(file, cluster) as (path, reader, size), size_progress(size) as reach:
+    with opened(file, cluster) as (path, reader, size), size_progress(size) as show_progress:
         for chunk in reader.chunks():
             contents.add(chunk)
-            reach(reader.size)
+            show_progress(reader.size)
         contents.check()
     document = head_document(reader.head) | {
         "size": reader.size,
@@ -99,7 +111,7 @@ def verify_backup(file: str, cluster: str, as_json: bool) -> None:
     if as_json:
         print_json({"file": path, "whole": True, **document})
     else:
-        show(facts(f"Backup {path}: valid", document))
+        show(backup_table(f"Backup {path}: valid", document))
 
 
 @click.group(

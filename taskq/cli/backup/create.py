@@ -1,4 +1,8 @@
-"""`taskq backup create`: reads the state from a node, and writes it to a file or a bucket."""
+"""Implements `taskq backup create`, which copies a node's state to a file or an S3 bucket.
+
+A store is the folder or S3 prefix that receives the backup. A backup's head is its file header,
+which records where and when the backup was taken.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,13 @@ from taskq.backup.fetching import BackupSource, open_backup
 from taskq.backup.file_format import BackupHead, BackupReader, BackupWriter, NotWhole
 from taskq.backup.location import Location
 from taskq.backup.store import StandardOutput, Store, StoreError
-from taskq.cli.backup.files import STANDARD_STREAM, facts, head_document, located, size_progress
+from taskq.cli.backup.files import (
+    STANDARD_STREAM,
+    backup_table,
+    head_document,
+    locate_backup,
+    size_progress,
+)
 from taskq.cli.command import Command, Failure, cluster_options, sentence, warn
 from taskq.cli.stopping import Interrupted, StopSignals
 from taskq.cli.terminal.output import note, print_json, print_text, show
@@ -27,11 +37,11 @@ from taskq.cli.terminal.progress import status_line
 from taskq.cli.terminal.quantity import count_text, counted, size_text
 from taskq.limits import MIB
 
-# So much is read ahead at full speed.
+# `Feed` reads from the node at full speed until this many bytes are buffered.
 AHEAD_SIZE = 8 * MIB
-# Beyond that, one chunk is read in this time, in seconds ...
+# With a fuller buffer, it waits this long between chunks.
 TRICKLE_SECS = 10.0
-# ... up to this size. It is reached after about half an hour without a write.
+# Reading stops at this buffer size, which is reached after about half an hour without a write.
 AHEAD_SIZE_MAX = 64 * MIB
 
 
@@ -49,8 +59,8 @@ AHEAD_SIZE_MAX = 64 * MIB
     "--keep",
     type=click.IntRange(min=1),
     metavar="N",
-    help="Read the new backup back, then delete all but the newest N of this cluster in the folder"
-    " or prefix.",
+    help="Verify the new backup, then keep only this cluster's newest N backups in the folder or"
+    " prefix.",
 )
 @cluster_options
 def create_backup(
@@ -67,11 +77,11 @@ def create_backup(
 
     If FILE is a folder or ends in a slash, the backup is written there under a new name.
 
-    The backup holds everything that was acknowledged before. It is read from a follower if there is
-    one, and the cluster keeps running meanwhile. FILE appears when it is complete. It holds all
-    payloads and results, so only you can read a file on disk.
+    The backup contains every change that was acknowledged before the command started. It is read
+    from a follower if there is one, while the cluster keeps running. FILE appears only when it is
+    complete. A local file is readable only by you, because it contains all payloads and results.
     """
-    target = None if file == STANDARD_STREAM else located(file)
+    target = None if file == STANDARD_STREAM else locate_backup(file)
     if keep and (target is None or target.name):
         raise click.UsageError("--keep needs a folder or a prefix: end FILE with a slash.")
     if target is None and sys.stdout.isatty():
@@ -94,34 +104,41 @@ def create_backup(
     if as_json:
         print_json({"file": path, **document})
         return
-    show(facts(f"Backup {path}", document))
+    show(backup_table(f"Backup {path}", document))
     for deleted in document.get("deleted", ()):
         print_text(f"Deleted {deleted}")
 
 
 def _write(feed: Feed, target: Location | None, overwrite: bool) -> dict[str, Any]:
-    """Raises NotWhole if the state from the node is incomplete."""
+    """Writes the backup to `target`, or to standard output if `target` is None.
+
+    Returns the backup's description for `--json`. Raises NotWhole if the node sent an incomplete
+    state.
+    """
     warning = ""
     with ExitStack() as stack:
         if target is None:
             stack.enter_context(feed)
             writer = BackupWriter(StandardOutput())
-        elif target.name:  # a name that is taken is refused before a node does any work
+        elif target.name:
+            # Create the file first, so that a name conflict is found before a node does any work.
             writer = stack.enter_context(_writer(target, target.name, overwrite))
             warning = _remove_abandoned(target)
             stack.enter_context(feed)
         else:
             warning = _remove_abandoned(target)
-            name = series.name_for(stack.enter_context(feed).source.head)
+            # The file name is generated from the backup's header, so contact the node first.
+            stack.enter_context(feed)
+            name = series.name_for(feed.source.head)
             writer = stack.enter_context(_writer(target, name, overwrite))
         source = feed.source
         writer.begin(source.head, source.size)
         contents = Contents()
-        with size_progress(source.size) as reach:
+        with size_progress(source.size) as show_progress:
             for chunk in feed.chunks():
                 contents.add(chunk)
                 writer.add(chunk)
-                reach(writer.size)
+                show_progress(writer.size)
             contents.check()
             sha256 = writer.finish()
     warn(warning)
@@ -133,11 +150,19 @@ def _writer(target: Location, name: str, overwrite: bool) -> BackupWriter:
 
 
 def _remove_abandoned(target: Location) -> str:
-    """Removes what killed commands have left. Returns a warning if the store refuses, because that
-    must not prevent the backup."""
-    wanted = target.name.__eq__ if target.name else series.is_generated
+    """Removes the partial files of earlier backup commands that were killed.
+
+    Returns a warning if the store refuses the removal, because that must not prevent the new
+    backup. Otherwise returns an empty string.
+    """
+
+    def matches_name(name: str) -> bool:
+        if target.name:
+            return name == target.name
+        return series.is_generated(name)
+
     try:
-        target.store.remove_abandoned(wanted)
+        target.store.remove_abandoned(matches_name)
     except (StoreError, PermissionError) as error:
         if isinstance(error, StoreError) and error.is_fatal:
             raise
@@ -146,14 +171,16 @@ def _remove_abandoned(target: Location) -> str:
 
 
 def _read_back(store: Store, name: str, sha256: str) -> None:
-    """Raises Failure unless the store returns what was written. A damaged backup is deleted, so
-    that it is never taken for the newest."""
+    """Reads the new backup from the store, and raises Failure unless its checksum is `sha256`.
+
+    A damaged backup is deleted, so that a restore never selects it as the newest backup.
+    """
     try:
         stream, size = store.open(name)
-        with stream, size_progress(size, "MiB read") as reach:
+        with stream, size_progress(size, "MiB read") as show_progress:
             reader = BackupReader(stream)
             for _ in reader.chunks():
-                reach(reader.size)
+                show_progress(reader.size)
         if reader.sha256 != sha256:
             raise NotWhole("it differs from what was written")
     except NotWhole as error:
@@ -170,14 +197,14 @@ def _read_back(store: Store, name: str, sha256: str) -> None:
 
 
 def _delete_old(store: Store, head: BackupHead, keep: int) -> list[str]:
-    """Returns the paths of the deleted backups."""
+    """Deletes all but the cluster's newest `keep` backups, and returns the deleted paths."""
     deleted: list[str] = []
     try:
-        with status_line() as tell:
-            for one in reversed(list(series.surplus(store, head, keep))):
-                store.delete(one.name)
-                deleted.append(store.path(one.name))
-                tell(f"{counted(len(deleted), 'old backup')} deleted")
+        with status_line() as show_status:
+            for backup in reversed(list(series.surplus(store, head, keep))):
+                store.delete(backup.name)
+                deleted.append(store.path(backup.name))
+                show_status(f"{counted(len(deleted), 'old backup')} deleted")
     except (StoreError, OSError) as error:
         raise Failure(
             f"The new backup {store.path(series.name_for(head))} is valid, but not all old ones"
@@ -187,22 +214,22 @@ def _delete_old(store: Store, head: BackupHead, keep: int) -> list[str]:
 
 
 class Feed:
-    """Reads a backup from a node in a thread, while the command writes it.
+    """A context manager that downloads a backup in a background thread and buffers its chunks.
 
-    A node closes a backup of which nothing was read for 30 s, and one write may take longer: a part
-    that goes to a slow bucket, a server that restarts, a pipe that nobody reads. So while the
-    writer is behind, a chunk is still read now and then.
+    A node aborts a backup if nothing is read for 30 seconds. A single write may block for longer,
+    for example on a slow bucket or a full pipe. The thread therefore keeps reading slowly while the
+    writer is blocked.
 
-    It is a context manager. `opening()` opens the state; `source` is its result. Entering and
-    `chunks` raise what `opening` and the source raise.
+    Entering the context calls `open_source`, and stores the result in `source`. An exception in the
+    thread is raised again by `__enter__` or `chunks`.
     """
 
-    def __init__(self, opening: Callable[[], Awaitable[BackupSource]]) -> None:
-        self._opening = opening
-        # The source, its chunks, and then None or an exception.
+    def __init__(self, open_source: Callable[[], Awaitable[BackupSource]]) -> None:
+        self._open_source = open_source
+        # The thread puts the source here, then each chunk, and finally None or an exception.
         self._items: queue.SimpleQueue[Any] = queue.SimpleQueue()
-        self._ahead = 0
-        self._room = asyncio.Event()
+        self._buffered_size = 0
+        self._chunk_consumed = asyncio.Event()
 
     def __enter__(self) -> Self:
         self._loop = asyncio.new_event_loop()
@@ -222,18 +249,19 @@ class Feed:
         self._loop.close()
 
     def chunks(self) -> Iterator[bytes]:
-        """All chunks, in order."""
+        """Yields the chunks of the backup in order."""
         while chunk := self._take():
-            self._loop.call_soon_threadsafe(self._taken, len(chunk))
+            self._loop.call_soon_threadsafe(self._on_chunk_consumed, len(chunk))
             yield chunk
 
     def _take(self) -> Any:
+        """Waits for the next item from the thread. If the item is an exception, it is raised."""
         item = self._items.get()
         if isinstance(item, Exception):
             raise item
         return item
 
-    # --- in the thread ----------------------------------------------------------------------------
+    # The remaining methods run in the background thread.
 
     def _run(self) -> None:
         with suppress(asyncio.CancelledError):
@@ -242,24 +270,24 @@ class Feed:
 
     async def _read(self) -> None:
         try:
-            async with await self._opening() as source:
+            async with await self._open_source() as source:
                 self._items.put(source)
                 async for chunk in source.chunks():
-                    self._ahead += len(chunk)
+                    self._buffered_size += len(chunk)
                     self._items.put(chunk)
                     with suppress(TimeoutError):
                         async with asyncio.timeout(TRICKLE_SECS):
-                            await self._below(AHEAD_SIZE)
-                    await self._below(AHEAD_SIZE_MAX)
+                            await self._wait_until_buffer_below(AHEAD_SIZE)
+                    await self._wait_until_buffer_below(AHEAD_SIZE_MAX)
             self._items.put(None)
         except Exception as error:  # noqa: BLE001 - raised by `_take`
             self._items.put(error)
 
-    async def _below(self, size: int) -> None:
-        while self._ahead >= size:
-            self._room.clear()
-            await self._room.wait()
+    async def _wait_until_buffer_below(self, size: int) -> None:
+        while self._buffered_size >= size:
+            self._chunk_consumed.clear()
+            await self._chunk_consumed.wait()
 
-    def _taken(self, size: int) -> None:
-        self._ahead -= size
-        self._room.set()
+    def _on_chunk_consumed(self, size: int) -> None:
+        self._buffered_size -= size
+        self._chunk_consumed.set()

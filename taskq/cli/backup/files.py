@@ -1,4 +1,8 @@
-"""Shared by the commands: finds and opens the backup that an argument means, and describes it."""
+"""Locates, opens and describes backups for the `taskq backup` commands.
+
+A store is a local folder or a prefix in an S3 bucket. A backup's head is its file header, which
+records where and when the backup was taken.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from functools import partial
-from typing import Any, BinaryIO, NamedTuple
+from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
 
 import click
 
@@ -24,15 +28,18 @@ from taskq.cli.terminal.quantity import count_text, size_text
 from taskq.limits import MIB
 from taskq.text.duration import duration_text
 
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+
 STANDARD_STREAM = "-"
-# Smaller backups get no progress bar: they are done at once. MiB.
-SHOWN_MIN = 16
+# Smaller backups finish so quickly that they need no progress bar.
+PROGRESS_MIB_MIN = 16
 
 cluster_option = click.option(
     "--cluster",
     default="",
     metavar="ID",
-    help="Take the newest backup of this cluster, if the folder or prefix has those of several.",
+    help="Use the newest backup of this cluster, if several clusters share the folder or prefix.",
 )
 
 
@@ -44,8 +51,11 @@ class Opened(NamedTuple):
     size: int
 
 
-def located(file: str, *, folder: bool = False) -> Location:
-    """As `locate`, with the errors of a command."""
+def locate_backup(file: str, *, folder: bool = False) -> Location:
+    """Splits a path or an S3 URL into a store and a file name. The name is empty for a folder.
+
+    Raises click.BadParameter if `file` is invalid, and Failure if S3 support is not installed.
+    """
     try:
         return locate(file, folder=folder, warn=warn)
     except ValueError as error:
@@ -57,24 +67,29 @@ def located(file: str, *, folder: bool = False) -> Location:
 
 @contextmanager
 def opened(file: str, cluster_id: str) -> Iterator[Opened]:
-    """Opens a backup, the newest of a folder or prefix, or standard input."""
+    """Opens the backup at `file`, or standard input if `file` is "-".
+
+    If `file` is a folder or an S3 prefix, its newest complete backup is opened. Raises Failure
+    unless the id of the backup's cluster begins with `cluster_id`.
+    """
     if file == STANDARD_STREAM:
-        yield _checked(Opened(file, BackupReader(sys.stdin.buffer), 0), cluster_id)
+        yield _require_cluster(Opened(file, BackupReader(sys.stdin.buffer), size=0), cluster_id)
         return
-    store, name = located(file)
-    found = _open_unless_prefix(file) if name else None
-    if found is None:
+    store, name = locate_backup(file)
+    stream_and_size = _open_unless_prefix(file) if name else None
+    if stream_and_size is None:
         if name:
-            store = located(file, folder=True).store
+            store = locate_backup(file, folder=True).store
         name = series.newest(store, cluster_id, partial(_warn_skipped, store)).name
         file = store.path(name)
         note(f"The newest backup is {file}")
-        found = store.open(name)
-    stream, size = found
+        stream_and_size = store.open(name)
+    stream, size = stream_and_size
     with stream:
-        if not size and isinstance(store, Bucket):  # as some servers answer for a prefix
+        # Some S3 servers return an empty object when the key is a prefix.
+        if not size and isinstance(store, Bucket):
             raise Failure(f"{file} is empty, and there are no backups under {file}/.")
-        yield _checked(Opened(file, BackupReader(stream), size), cluster_id)
+        yield _require_cluster(Opened(file, BackupReader(stream), size), cluster_id)
 
 
 def _warn_skipped(store: Store, backup: series.Backup) -> None:
@@ -82,40 +97,49 @@ def _warn_skipped(store: Store, backup: series.Backup) -> None:
 
 
 def _open_unless_prefix(file: str) -> tuple[BinaryIO, int] | None:
-    """As `Store.open`; None for the URL of a prefix with backups, without its slash."""
-    store, name = located(file)
+    """Opens `file`, and returns its stream and its size.
+
+    Returns None if `file` turns out to be an S3 prefix that contains backups. This happens when the
+    user omits the trailing slash.
+    """
+    store, name = locate_backup(file)
     if isinstance(store, Bucket) and not name.endswith(series.SUFFIX):
         with suppress(FileNotFoundError):
             stream, size = store.open(name)
             if size:
                 return stream, size
             stream.close()
-        if located(file, folder=True).store.sizes(series.SUFFIX):
+        if locate_backup(file, folder=True).store.sizes(series.SUFFIX):
             return None
     return store.open(name)
 
 
-def _checked(backup: Opened, cluster_id: str) -> Opened:
-    found = backup.reader.head.cluster_id
-    if not found.startswith(cluster_id):
-        raise Failure(f"{backup.path} is a backup of cluster {found}, not of {cluster_id}.")
+def _require_cluster(backup: Opened, cluster_id: str) -> Opened:
+    """Returns `backup`, or raises Failure if it belongs to another cluster."""
+    actual_id = backup.reader.head.cluster_id
+    if not actual_id.startswith(cluster_id):
+        raise Failure(f"{backup.path} is a backup of cluster {actual_id}, not of {cluster_id}.")
     return backup
 
 
 @contextmanager
 def size_progress(size: int, label: str = "MiB") -> Iterator[Callable[[int], None]]:
-    """A progress bar for about `size` bytes, unless they are few. Yields `reach(bytes so far)`."""
+    """Shows a progress bar for a transfer of about `size` bytes, unless the transfer is small.
+
+    Yields a function that the caller calls with the number of bytes transferred so far.
+    """
     total = size // MIB
-    if total < SHOWN_MIN:
+    if total < PROGRESS_MIB_MIN:
         yield lambda done: None
         return
     with progress([label], total) as step:
+        # `size` is an estimate, so the bar stays below 100% until the transfer has ended.
         yield lambda done: step(label, min(done // MIB, total - 1))
         step(label, total)
 
 
 def head_document(head: BackupHead) -> dict[str, Any]:
-    """The head, for `--json`."""
+    """Returns the fields of a backup's header for JSON output."""
     return {
         "cluster_id": head.cluster_id,
         "node_id": head.node_id,
@@ -128,12 +152,12 @@ def head_document(head: BackupHead) -> dict[str, Any]:
 
 
 def time_text(moment: datetime) -> str:
-    """A time in UTC, to the second."""
+    """Formats a UTC time in ISO 8601, with whole seconds."""
     return f"{moment:%Y-%m-%dT%H:%M:%SZ}"
 
 
-def facts(title: str, document: dict[str, Any]) -> Any:
-    """A table with the facts of a backup."""
+def backup_table(title: str, document: dict[str, Any]) -> RenderableType:
+    """Returns a table that describes a backup, built from the command's JSON `document`."""
     from taskq.cli.terminal.table import pairs
 
     rows = [
@@ -151,10 +175,8 @@ def facts(title: str, document: dict[str, Any]) -> Any:
             ("queues", count_text(document["queues"])),
             ("workers", count_text(document["workers"])),
             ("tasks", count_text(document["tasks"])),
-            *(
-                (f"  {name}", count_text(count))
-                for name, count in document["states"].items()
-                if count
-            ),
         ]
+        for state, count in document["states"].items():
+            if count:
+                rows.append((f"  {state}", count_text(count)))
     return pairs(title, rows)

@@ -1,4 +1,8 @@
-"""`taskq backup restore` and `taskq backup bootstrap`."""
+"""Implements `taskq backup restore` and `taskq backup bootstrap`.
+
+Both create the data folder of a new cluster's first node from a backup. `restore` is run by hand.
+`bootstrap` is for start-up scripts, and does nothing if a cluster already exists.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +41,8 @@ if TYPE_CHECKING:
 @click.option(
     "--form",
     type=click.Choice(["cluster", "single"]),
-    help="cluster for raft.enabled true, single for false. Default: as in the backup.",
+    help="Use cluster if the node will have raft.enabled, otherwise single. Default: as in the"
+    " backup.",
 )
 @cluster_option
 @json_option
@@ -46,14 +51,18 @@ def restore_backup(
 ) -> None:
     """Create the data folder of a new cluster from FILE.
 
-    FILE is a path, s3://BUCKET/KEY, or - for standard input. A folder, or a prefix that ends in a
-    slash, means its newest complete backup.
+    FILE is a path, s3://BUCKET/KEY, or - for standard input. If FILE is a folder or an S3 prefix
+    that ends in a slash, the newest complete backup in it is used.
 
-    Nothing is overwritten. The new cluster has one member, this node; `taskq cluster add` adds
-    others. It continues from the moment of the backup: tasks that ran later run again.
+    Nothing is overwritten. This node is the only member of the new cluster; add others with `taskq
+    cluster add`. The cluster continues from the time of the backup, so tasks that have run since
+    then will run again.
     """
     require_broker("backup restore")
-    document = _restore(file, cluster, data_dir, node_id, form == "cluster" if form else None)
+    raft_enabled = None
+    if form:
+        raft_enabled = form == "cluster"
+    document = _restore(file, cluster, data_dir, node_id, raft_enabled)
     print_answer(document, _summary(document), as_json)
     if as_json:
         return
@@ -71,8 +80,11 @@ def restore_backup(
 
 
 def steps_to_grow(node_id: str) -> str:
-    """What follows when a node was made the only member of a new cluster. The order matters: an
-    empty node would join the old cluster if one of its nodes still ran."""
+    """Returns instructions for adding nodes to a new cluster whose only member is `node_id`.
+
+    All old nodes must be stopped first. Otherwise a node with an empty folder would join the old
+    cluster.
+    """
     return (
         "To bring the other nodes back:\n"
         "1. Stop all of them, and empty their data folders.\n"
@@ -104,62 +116,86 @@ def bootstrap_backup(file: str, path: Path | None, cluster: str, as_json: bool) 
     from cluster.config_translation import group_of
 
     config = load_config(path, os.environ, {})
-    group, data_dir = group_of(config), Path(config.persistence.data_dir)
+    group = group_of(config)  # The Raft settings, or None if Raft is disabled.
+    data_dir = Path(config.persistence.data_dir)
     node_id = config.raft.node_id
-    if reason := _reason_against(group, data_dir):
+    reason = _reason_to_skip_restore(group, data_dir)
+    if reason:
         document = {"restored": None, "reason": reason}
         print_answer(document, f"Nothing was restored: {reason}.", as_json)
         return
-    is_known = group is not None and (config.raft.advertise or config.raft.peers)
-    address = group.members[node_id] if group and is_known else ""
+    address = ""
+    if group and (config.raft.advertise or config.raft.peers):
+        address = group.members[node_id]
     restored = _restore(file, cluster, data_dir, node_id, group is not None, address)
     print_answer({"restored": restored, "reason": None}, _summary(restored), as_json)
 
 
-def _reason_against(group: GroupSettings | None, data_dir: Path) -> str:
-    """Why this node must not restore; empty if it must."""
+def _reason_to_skip_restore(group: GroupSettings | None, data_dir: Path) -> str:
+    """Returns why this node must not restore the backup, or an empty string if it should."""
     from cluster.replication.offline.existing import existing_cluster
     from cluster.replication.offline.restoring import ACT
     from cluster.storage.errors import StorageError
     from cluster.storage.offline.new_folder import clear_unfinished, is_unused
 
-    # No cluster is founded without the node with the lowest id, so the others need not wait here.
-    if group is not None and (first := min(group.members)) != group.node_id:
-        return f"only the first node restores, which is {first}"
+    # The other nodes can start at once, because they cannot found a cluster without the first node.
+    if group is not None:
+        first = min(group.members)
+        if first != group.node_id:
+            return f"only the first node restores, which is {first}"
     try:
         clear_unfinished(data_dir, ACT)
         if not is_unused(data_dir):
             return f"{data_dir} is already in use"
     except StorageError as error:
         raise Failure(str(error)) from error
-    if group is not None and (found := asyncio.run(existing_cluster(group, note))):
+    if group is None:
+        return ""
+    existing = asyncio.run(existing_cluster(group, note))
+    if existing:
         note("To replace an existing cluster with the backup, empty the data folders of all nodes.")
-        return f"{found.node_id} already belongs to cluster {found.cluster_id}"
+        return f"{existing.node_id} already belongs to cluster {existing.cluster_id}"
     return ""
 
 
 def _restore(
-    file: str, cluster: str, data_dir: Path, node_id: str, member: bool | None, address: str = ""
+    file: str,
+    cluster: str,
+    data_dir: Path,
+    node_id: str,
+    raft_enabled: bool | None,
+    address: str = "",
 ) -> dict[str, Any]:
-    """`member` None means as in the backup. Returns the document for `--json`."""
+    """Restores a backup into `data_dir`, and returns the document for `--json`.
+
+    If `raft_enabled` is None, Raft is enabled if the backup's cluster had several members.
+    """
     from cluster.replication.offline.restoring import restore
 
     with opened(file, cluster) as (_, reader, size):
-        if member is None:
-            member = reader.head.member_count > 1
-        with _whole_or_none(data_dir.absolute()) as folder, size_progress(size) as reach:
-            done = restore(
-                reader, folder, node_id, member=member, address=address, on_progress=reach
+        if raft_enabled is None:
+            raft_enabled = reader.head.member_count > 1
+        with (
+            _discarded_on_failure(data_dir.absolute()) as folder,
+            size_progress(size) as show_progress,
+        ):
+            restored = restore(
+                reader,
+                folder,
+                node_id,
+                member=raft_enabled,
+                address=address,
+                on_progress=show_progress,
             )
     return {
         "data_dir": str(data_dir),
         "node_id": node_id,
-        "cluster_id": done.cluster_id,
-        "raft_enabled": member,
-        "backup_cluster_id": done.head.cluster_id,
-        "index": done.head.index,
-        "tasks": done.contents.tasks,
-        "states": done.contents.states,
+        "cluster_id": restored.cluster_id,
+        "raft_enabled": raft_enabled,
+        "backup_cluster_id": restored.head.cluster_id,
+        "index": restored.head.index,
+        "tasks": restored.contents.tasks,
+        "states": restored.contents.states,
     }
 
 
@@ -171,21 +207,24 @@ def _summary(document: dict[str, Any]) -> str:
 
 
 @contextmanager
-def _whole_or_none(folder: Path) -> Iterator[Path]:
-    """Removes what was written if the block fails. Raises Failure with the storage's message."""
+def _discarded_on_failure(folder: Path) -> Iterator[Path]:
+    """Yields `folder`, and removes the partly restored data if the `with` block fails.
+
+    A storage error is converted to a Failure with the same message.
+    """
     from cluster.replication.offline.restoring import ACT
     from cluster.storage.errors import FolderInUse, NotEmpty, StorageError, Unfinished
     from cluster.storage.offline.new_folder import discard_folder
 
-    there = folder.exists()
+    already_existed = folder.exists()
     try:
         yield folder
     except (FolderInUse, NotEmpty, Unfinished) as error:
         raise Failure(str(error)) from error
     except BaseException as error:
-        # If it cannot be removed, every node refuses the folder and says what to do.
+        # A failed removal is safe, because nodes refuse to start from an unfinished folder.
         with contextlib.suppress(OSError, StorageError):
-            discard_folder(folder, ACT, keep=there)
+            discard_folder(folder, ACT, keep=already_existed)
         if isinstance(error, StorageError):
             raise Failure(str(error)) from error
         raise

@@ -1,1 +1,1 @@
-"""Commands that say when tasks run: schedules, limits, lanes, blocks."""
+"""Commands that control when tasks run: schedules, limits, lanes and blocks."""

@@ -1,4 +1,8 @@
-"""`taskq block`, `taskq unblock` and `taskq blocks`."""
+"""Implements `taskq block`, `taskq unblock` and `taskq blocks`.
+
+A block prevents tasks from starting. It selects them by task name, by lane, or by both. A lane
+groups the tasks of one tenant in a queue.
+"""
 
 from __future__ import annotations
 
@@ -17,24 +21,33 @@ from taskq.text.waiting_text import block_words
 
 
 def end_of(text: str, now: datetime) -> datetime:
-    """The moment that `--until` means: a time of day, a date, or a duration with a unit. Without a
-    time zone, that of this machine counts. Raises click.BadParameter."""
+    """Parses the value of `--until`, and returns the time at which the block ends.
+
+    `text` is a time of day, a date, or a duration with a unit. The default time zone is the local
+    one. Raises click.BadParameter if `text` is invalid.
+    """
     warn(duration_warning(text))
     text = plain(text).upper()
     try:
         if re.match("[0-9]{1,2}:", text):
-            clock = time.fromisoformat("0" * (text[1] == ":") + text)
-            today = datetime.combine(now.astimezone(clock.tzinfo).date(), clock)
-            return (today if today.astimezone() > now else today + timedelta(days=1)).astimezone()
+            if text[1] == ":":
+                text = "0" + text  # The ISO format requires two digits for the hour.
+            time_of_day = time.fromisoformat(text)
+            today = now.astimezone(time_of_day.tzinfo).date()
+            end = datetime.combine(today, time_of_day)
+            if end.astimezone() <= now:
+                end += timedelta(days=1)
+            return end.astimezone()
         if "-" in text:
             return datetime.fromisoformat(text).astimezone()
         return now + timedelta(milliseconds=int(parse_duration_ms(text)))
     except (ValueError, OverflowError):
-        what = "a time of day, a date or a duration, such as 14:00, 2027-01-31T08:00Z or 2h"
-        raise click.BadParameter(what, param_hint="--until") from None
+        expected = "a time of day, a date or a duration, such as 14:00, 2027-01-31T08:00Z or 2h"
+        raise click.BadParameter(expected, param_hint="--until") from None
 
 
-def _named(name: str, lane: str) -> str:
+def _describe_target(name: str, lane: str) -> str:
+    """Describes which tasks a block selects. Raises click.UsageError if both values are empty."""
     if not (name or lane):
         raise click.UsageError(
             "Specify a task NAME, --lane, or both. `taskq blocks` lists the current blocks."
@@ -72,11 +85,11 @@ def block_command(
     taskq block shop.charge --until 14:00 --note "refund bug"
     taskq block --lane acme
     """
-    words = _named(name, lane)
+    target = _describe_target(name, lane)
     end = None if until is None else end_of(until, datetime.now(UTC)).astimezone(UTC)
     with connected(url, request_timeout) as client:
         client.blocks.put(name, lane=lane, until=end, note=why)
-    text = f"Tasks of {words} are blocked until {date_text(end) or '`taskq unblock`'}."
+    text = f"Tasks of {target} are blocked until {date_text(end) or '`taskq unblock`'}."
     print_answer({"name": name, "lane": lane, "blocked": True, "until": end}, text, as_json)
 
 
@@ -88,10 +101,10 @@ def unblock_command(
     name: str, lane: str, url: str | None, request_timeout: float, as_json: bool
 ) -> None:
     """Remove a block."""
-    words = _named(name, lane)
+    target = _describe_target(name, lane)
     with connected(url, request_timeout) as client:
         client.blocks.lift(name, lane=lane)
-    text = f"The block of {words} is lifted."
+    text = f"The block of {target} is lifted."
     print_answer({"name": name, "lane": lane, "blocked": False, "until": None}, text, as_json)
 
 
@@ -109,11 +122,11 @@ def blocks_command(client: Client, as_json: bool) -> None:
     else:
         rows = [
             (
-                block_words(one.name, one.lane),
-                count_text(one.waiting),
-                date_text(one.until),
-                one.note,
+                block_words(block.name, block.lane),
+                count_text(block.waiting),
+                date_text(block.until),
+                block.note,
             )
-            for one in blocks
+            for block in blocks
         ]
         show(table("Blocks", ("tasks", "waiting", "until", "note"), rows, numbers=("waiting",)))

@@ -1,4 +1,8 @@
-"""`taskq lanes`: list, weight."""
+"""Implements `taskq lanes list` and `taskq lanes weight`.
+
+A lane groups the tasks of one tenant in a queue. Lanes share the workers' time in proportion to
+their weights.
+"""
 
 from __future__ import annotations
 
@@ -22,11 +26,14 @@ def lanes_command() -> None:
 @click.option("--limit", type=click.IntRange(1), help="Maximum number of lanes to show.")
 @pass_client
 def list_lanes(client: Client, queue: str | None, limit: int | None, as_json: bool) -> None:
-    """Show lanes that have tasks or a weight, and which are held back."""
+    """Show the lanes that have tasks or a weight, and why any of them cannot start tasks."""
     from taskq.cli.terminal.table import table
 
-    lanes = client.lanes.list(queue=queue, limit=limit and limit + 1)
-    more, lanes = limit is not None and len(lanes) > limit, lanes[:limit]
+    # Fetch one extra lane to find out whether the list is truncated.
+    fetch_count = None if limit is None else limit + 1
+    lanes = client.lanes.list(queue=queue, limit=fetch_count)
+    has_more = limit is not None and len(lanes) > limit
+    lanes = lanes[:limit]
     if as_json:
         print_json({"lanes": lanes})
     elif not lanes:
@@ -34,19 +41,19 @@ def list_lanes(client: Client, queue: str | None, limit: int | None, as_json: bo
     else:
         rows = [
             (
-                one.lane,
-                one.queue or "",
-                count_text(one.weight),
-                f"{one.started:,} of {one.rate}" if one.rate else "",
-                f"{one.running:,}" + (f" of {one.concurrency:,}" if one.concurrency else ""),
-                count_text(one.waiting),
-                one.holding.replace("_", " "),
+                lane.lane,
+                lane.queue or "",
+                count_text(lane.weight),
+                f"{lane.started:,} of {lane.rate}" if lane.rate else "",
+                f"{lane.running:,}" + (f" of {lane.concurrency:,}" if lane.concurrency else ""),
+                count_text(lane.waiting),
+                lane.holding.replace("_", " "),
             )
-            for one in lanes
+            for lane in lanes
         ]
         numbers = ("weight", "started", "running", "waiting")
         show(table("Lanes", ("lane", "queue", *numbers, "held back"), rows, numbers=numbers))
-    if more:
+    if has_more:
         note("There are more lanes. Without --limit all are shown.")
 
 

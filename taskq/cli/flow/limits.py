@@ -1,4 +1,8 @@
-"""`taskq limits`: list, put, close, open, delete."""
+"""Implements `taskq limits list`, `put`, `close`, `open` and `delete`.
+
+A limit is a named maximum start rate or concurrency that applies across all workers. While a limit
+is closed, no task that uses it can start.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,7 @@ def limits_command() -> None:
 @limits_command.command("list")
 @pass_client
 def list_limits(client: Client, as_json: bool) -> None:
-    """Show all limits, and what each holds back."""
+    """Show all limits, and how many tasks are waiting for each."""
     from taskq.cli.terminal.table import table
 
     limits = client.limits.list()
@@ -34,15 +38,15 @@ def list_limits(client: Client, as_json: bool) -> None:
     else:
         rows = [
             (
-                one.name,
-                f"{one.started:,} of {one.rate}" if one.rate else "",
-                f"{one.running:,}" + (f" of {one.concurrency:,}" if one.concurrency else ""),
-                count_text(one.waiting),
-                one.holding.removeprefix("limit_").replace("_", " ") or "open",
-                date_text(one.until),
-                one.note,
+                limit.name,
+                f"{limit.started:,} of {limit.rate}" if limit.rate else "",
+                f"{limit.running:,}" + (f" of {limit.concurrency:,}" if limit.concurrency else ""),
+                count_text(limit.waiting),
+                limit.holding.removeprefix("limit_").replace("_", " ") or "open",
+                date_text(limit.until),
+                limit.note,
             )
-            for one in limits
+            for limit in limits
         ]
         numbers = ("started", "running", "waiting")
         columns = ("limit", *numbers, "state", "until", "note")
@@ -69,12 +73,15 @@ def put_limit(
     """Create or replace a limit. An omitted option means unlimited."""
     warn(duration_warning(rate or ""))
     try:
-        rate = None if rate is None else rate_text(*parse_rate(plain(rate)))
+        if rate is not None:
+            rate = rate_text(*parse_rate(plain(rate)))  # Validate and normalize the text.
     except ValueError as error:
         raise click.BadParameter(str(error).removeprefix("rate: "), param_hint="--rate") from None
     with connected(url, request_timeout) as client:
         client.limits.put(name, rate=rate, concurrency=concurrency)
-    _done(as_json, name, "put", f"{rate or 'any rate'}, {concurrency or 'any number'} at once")
+    _print_outcome(
+        as_json, name, "put", f"{rate or 'any rate'}, {concurrency or 'any number'} at once"
+    )
 
 
 @limits_command.command("close")
@@ -87,7 +94,7 @@ def put_limit(
 def close_limit(client: Client, name: str, secs: float, why: str, as_json: bool) -> None:
     """Stop a limit's tasks from starting for a time. Running tasks continue."""
     client.limits.close(name, secs, note=why)
-    _done(as_json, name, "closed", f"closed for {duration_text(secs)}")
+    _print_outcome(as_json, name, "closed", f"closed for {duration_text(secs)}")
 
 
 @limits_command.command("open")
@@ -96,7 +103,7 @@ def close_limit(client: Client, name: str, secs: float, why: str, as_json: bool)
 def open_limit(client: Client, name: str, as_json: bool) -> None:
     """Reopen a closed limit early."""
     client.limits.open(name)
-    _done(as_json, name, "opened", "open")
+    _print_outcome(as_json, name, "opened", "open")
 
 
 @limits_command.command("delete")
@@ -105,8 +112,8 @@ def open_limit(client: Client, name: str, as_json: bool) -> None:
 def delete_limit(client: Client, name: str, as_json: bool) -> None:
     """Delete a limit. Its tasks still run; new ones that use it are refused."""
     client.limits.delete(name)
-    _done(as_json, name, "deleted", "deleted; new tasks that use it are refused")
+    _print_outcome(as_json, name, "deleted", "deleted; new tasks that use it are refused")
 
 
-def _done(as_json: bool, name: str, act: str, words: str) -> None:
-    print_answer({"limit": name, "done": act}, f"Limit {name}: {words}.", as_json)
+def _print_outcome(as_json: bool, name: str, action: str, description: str) -> None:
+    print_answer({"limit": name, "done": action}, f"Limit {name}: {description}.", as_json)

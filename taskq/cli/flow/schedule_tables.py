@@ -1,83 +1,96 @@
-"""Schedules for people. Dates are shown in the zone of their schedule."""
+"""Formats the output of `taskq schedules`. Dates are shown in the schedule's time zone."""
 
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import Any
+from typing import TYPE_CHECKING
 
 from taskq.cli.terminal.output import state_text
 from taskq.cli.terminal.quantity import count_text
 from taskq.client.features.schedules import ScheduledRun, ScheduleStatus
 from taskq.text.duration import duration_text
 
+if TYPE_CHECKING:
+    from rich.console import RenderableType
 
-def schedule_rows(schedules: list[ScheduleStatus]) -> Any:
-    """A table with a row for each."""
+
+def schedule_rows(schedules: list[ScheduleStatus]) -> RenderableType:
+    """Returns a table with one row per schedule."""
     from taskq.cli.terminal.table import table
 
     columns = ("schedule", "task", "queue", "when", "next", "last run", "runs", "note")
     rows = [
         (
-            one.name,
-            one.task,
-            one.queue,
-            _when(one),
-            _away(one),
-            _state(one.recent[0]) if one.recent else "",
-            count_text(one.runs),
-            one.note or one.waits,
+            schedule.name,
+            schedule.task,
+            schedule.queue,
+            _recurrence_text(schedule),
+            _time_until_due(schedule),
+            _state_cell(schedule.recent[0]) if schedule.recent else "",
+            count_text(schedule.runs),
+            schedule.note or schedule.waits,
         )
-        for one in schedules
+        for schedule in schedules
     ]
     return table("Schedules", columns, rows, numbers=("runs",), spare=("queue", "runs", "task"))
 
 
-def schedule_parts(one: ScheduleStatus) -> list[Any]:
-    """Everything about one."""
+def schedule_parts(schedule: ScheduleStatus) -> list[RenderableType]:
+    """Returns the tables for `taskq schedules show`: the schedule's details and its last runs."""
     from taskq.cli.terminal.table import pairs, table
 
     rows = [
-        ("task", one.task),
-        ("queue", one.queue),
-        ("made", f"in the code of {one.app}" if one.app else "at run time"),
-        ("when", _when(one)),
-        ("start", _date(one.start)),
-        ("end", _date(one.end)),
-        ("jitter", duration_text(one.jitter) if one.jitter else ""),
-        ("overlap", one.overlap),
-        ("catch-up", f"{one.catch_up}, after a grace period of {duration_text(one.grace)}"),
-        ("runs", f"{one.runs:,} created, {one.skipped:,} skipped, {one.missed:,} missed"),
-        ("next", next_text(one)),
-        *(("", _date(due)) for due in one.next[1:]),
-        ("note", one.note or one.waits),
-        *(("warning", text) for text in one.warnings),
+        ("task", schedule.task),
+        ("queue", schedule.queue),
+        ("made", f"in the code of {schedule.app}" if schedule.app else "at run time"),
+        ("when", _recurrence_text(schedule)),
+        ("start", _date_text(schedule.start)),
+        ("end", _date_text(schedule.end)),
+        ("jitter", duration_text(schedule.jitter) if schedule.jitter else ""),
+        ("overlap", schedule.overlap),
+        (
+            "catch-up",
+            f"{schedule.catch_up}, after a grace period of {duration_text(schedule.grace)}",
+        ),
+        (
+            "runs",
+            f"{schedule.runs:,} created, {schedule.skipped:,} skipped, {schedule.missed:,} missed",
+        ),
+        ("next", next_text(schedule)),
+        *(("", _date_text(due)) for due in schedule.next[1:]),
+        ("note", schedule.note or schedule.waits),
+        *(("warning", text) for text in schedule.warnings),
     ]
-    head = pairs(f"Schedule {one.name}", rows)
-    runs = [(_date(run.due), str(run.id), _state(run)) for run in one.recent]
+    details = pairs(f"Schedule {schedule.name}", rows)
+    runs = [(_date_text(run.due), str(run.id), _state_cell(run)) for run in schedule.recent]
     if not runs:
-        return [head]
-    return [head, "", table("Last runs", ("due", "id", "state"), runs, keep=("id",))]
+        return [details]
+    return [details, "", table("Last runs", ("due", "id", "state"), runs, keep=("id",))]
 
 
-def next_text(one: ScheduleStatus) -> str:
-    """Its next due time and how far away that is, or why it has none."""
-    return f"{_date(one.next[0])} ({_away(one)})" if one.next else _away(one)
+def next_text(schedule: ScheduleStatus) -> str:
+    """Formats the next due time. Returns "paused" or "never" if there is no such time."""
+    if not schedule.next:
+        return _time_until_due(schedule)
+    return f"{_date_text(schedule.next[0])} ({_time_until_due(schedule)})"
 
 
-def _away(one: ScheduleStatus) -> str:
-    if not one.next:
-        return "paused" if one.paused else "never"
-    secs = round((one.next[0] - datetime.now(UTC)).total_seconds())
+def _time_until_due(schedule: ScheduleStatus) -> str:
+    if not schedule.next:
+        return "paused" if schedule.paused else "never"
+    secs = round((schedule.next[0] - datetime.now(UTC)).total_seconds())
     return f"in {duration_text(secs)}" if secs >= 0 else f"{duration_text(-secs)} ago"
 
 
-def _when(one: ScheduleStatus) -> str:
-    return f"every {duration_text(one.every)}" if one.every else f"{one.cron} {one.timezone}"
+def _recurrence_text(schedule: ScheduleStatus) -> str:
+    if schedule.every:
+        return f"every {duration_text(schedule.every)}"
+    return f"{schedule.cron} {schedule.timezone}"
 
 
-def _date(moment: datetime | None) -> str:
+def _date_text(moment: datetime | None) -> str:
     return "" if moment is None else f"{moment:%Y-%m-%d %H:%M:%S %Z}"
 
 
-def _state(run: ScheduledRun) -> Any:
+def _state_cell(run: ScheduledRun) -> RenderableType:
     return "not kept" if run.state is None else state_text(run.state.name.lower())

@@ -1,4 +1,8 @@
-"""`taskq schedules`: list, show, put, pause, resume, trigger, backfill, delete, sync."""
+"""Implements the `taskq schedules` commands.
+
+A schedule makes the cluster submit a task repeatedly. A due time is a time at which the schedule
+submits its task. A backfill submits tasks for due times in the past.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +31,7 @@ from taskq.cli.completion import COMPLETION_TIMEOUT_SECS, queue_names
 from taskq.cli.flow.schedule_tables import next_text, schedule_parts, schedule_rows
 from taskq.cli.submit.option_flags import task_flags
 from taskq.cli.submit.payload_file import warn_unless_json
-from taskq.cli.submit.submit import payload_of, tell_joined, with_headers
+from taskq.cli.submit.submit import payload_of, report_joined, with_headers
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text, show
 from taskq.cli.terminal.quantity import counted
 from taskq.client import Client
@@ -53,36 +57,44 @@ from taskq.worker.declaration import sentences
 _REMEDY = "To run every due time, give the schedule a task without a unique key."
 
 
-def _names(context: click.Context, _: click.Parameter, incomplete: str) -> list[CompletionItem]:
-    """Names of schedules that begin with `incomplete`; none if no node answers in time."""
+def _complete_name(
+    context: click.Context, _: click.Parameter, incomplete: str
+) -> list[CompletionItem]:
+    """Returns the schedule names that begin with `incomplete`, or an empty list after an error."""
     try:
         with connected(context.params.get("url"), COMPLETION_TIMEOUT_SECS) as client:
-            page = client.call(ListSchedules(after=incomplete.encode()[:-1] or None))
+            # Schedules are listed in order, so start just before the first name that can match.
+            before = incomplete.encode()[:-1] or None
+            page = client.call(ListSchedules(after=before))
     except (TaskqError, click.UsageError):
         return []
-    return [CompletionItem(one.name) for one in page.schedules if one.name.startswith(incomplete)]
+    return [
+        CompletionItem(schedule.name)
+        for schedule in page.schedules
+        if schedule.name.startswith(incomplete)
+    ]
 
 
-name_argument = click.argument("name", shell_complete=_names)
+name_argument = click.argument("name", shell_complete=_complete_name)
 
 
-def _date(text: str, timezone: str, option: str) -> datetime:
-    """A date. If it names no zone, it is in that of the schedule."""
+def _parse_date(text: str, timezone: str, option: str) -> datetime:
+    """Parses the ISO date that was passed to `option`. `timezone` is the default time zone."""
     try:
         moment = datetime.fromisoformat(plain(text).upper())
     except ValueError:
-        what = f"{text} is not a date such as 2027-01-31, 2027-01-31T08:00 or 2027-01-31T08:00Z"
-        raise click.BadParameter(what, param_hint=option) from None
+        message = f"{text} is not a date such as 2027-01-31, 2027-01-31T08:00 or 2027-01-31T08:00Z"
+        raise click.BadParameter(message, param_hint=option) from None
     return moment if moment.tzinfo else moment.replace(tzinfo=zone_of(zone_name(timezone)))
 
 
-def _past(text: str, timezone: str, option: str) -> datetime:
-    """A date, or how long ago it was."""
+def _parse_past_time(text: str, timezone: str, option: str) -> datetime:
+    """Parses a date, or a duration that is counted back from now."""
     warn(duration_warning(text))
     try:
         return datetime.now(UTC) - timedelta(milliseconds=float(parse_duration_ms(plain(text))))
     except (ValueError, OverflowError):
-        return _date(text, timezone, option)
+        return _parse_date(text, timezone, option)
 
 
 @click.group("schedules", cls=CommandGroup)
@@ -95,11 +107,11 @@ def schedules_command() -> None:
 @pass_client
 def list_schedules(client: Client, queue: str | None, as_json: bool) -> None:
     """Show all schedules with their next due time."""
-    found = client.schedules.list(queue=queue)
+    schedules = client.schedules.list(queue=queue)
     if as_json:
-        print_json({"schedules": found})
-    elif found:
-        show(schedule_rows(found))
+        print_json({"schedules": schedules})
+    elif schedules:
+        show(schedule_rows(schedules))
     else:
         note("No schedules: `taskq schedules put` and @app.periodic create them.")
 
@@ -118,7 +130,10 @@ def list_schedules(client: Client, queue: str | None, as_json: bool) -> None:
 def show_schedule(client: Client, name: str, count: int, as_json: bool) -> None:
     """Show a schedule, its next due times and its last runs."""
     status = client.schedules[name].status(count)
-    print_json(status) if as_json else show(*schedule_parts(status))
+    if as_json:
+        print_json(status)
+    else:
+        show(*schedule_parts(status))
 
 
 @schedules_command.command("put")
@@ -143,7 +158,9 @@ def show_schedule(client: Client, name: str, count: int, as_json: bool) -> None:
     type=click.Choice(CATCH_UPS, case_sensitive=False),
     help="Which due times to run after an outage. Default: last.",
 )
-@click.option("--grace", type=DURATION, help="A run at most this late still runs. Default: 10s.")
+@click.option(
+    "--grace", type=DURATION, help="How late a run may be before it counts as missed. Default: 10s."
+)
 @click.option("--json-args", metavar="JSON", help="Arguments of the task, as for `taskq submit`.")
 @click.option("--file", type=click.File("rb"), help="File with the payload; - is standard input.")
 @task_flags(*SET_BY_SCHEDULE)
@@ -160,28 +177,30 @@ def put_schedule(
 ) -> None:
     """Create or replace a schedule that submits TASK to QUEUE.
 
-    The task has only the options of the flags. Those of @app.task or @app.workflow, such as
-    max_retries, timeout and unique, do not apply (docs/functions.md).
+    The task's options come only from this command's flags. Options set in @app.task or
+    @app.workflow, such as max_retries, timeout and unique, do not apply (docs/functions.md).
 
     \b
     taskq schedules put report default shop.report --cron '30 2 * * *' --timezone Europe/Berlin
     taskq schedules put sync-7 default shop.sync --json-args '[7]' --every 10m --overlap skip
     """
-    given = {option: options.pop(option) for option in ScheduleOptions.__annotations__}
-    when: Any = {option: value for option, value in given.items() if value is not None}
+    # Take the schedule's options out of `options`. The remaining options belong to the task.
+    schedule_flags = {option: options.pop(option) for option in ScheduleOptions.__annotations__}
+    timing: Any = {option: value for option, value in schedule_flags.items() if value is not None}
     payload, headers = payload_of(json_args, file)
     options["headers"] = with_headers(headers, options["headers"])
     warn_unless_json(file, payload, options["headers"])
     spec = TaskSpec(name=task, payload=payload, **options)
     try:
-        zone = translate(when.get("cron", "")).timezone or when["timezone"]
-        for option in when.keys() & {"start", "end"}:
-            when[option] = _date(when[option], zone, f"--{option}")
-        with warnings.catch_warnings(record=True, action="always") as warned:
-            command = put_command(name, spec, when)
+        # A time zone in the cron expression takes precedence over --timezone.
+        zone = translate(timing.get("cron", "")).timezone or timing["timezone"]
+        for option in timing.keys() & {"start", "end"}:
+            timing[option] = _parse_date(timing[option], zone, f"--{option}")
+        with warnings.catch_warnings(record=True, action="always") as caught_warnings:
+            command = put_command(name, spec, timing)
     except ValueError as error:
         raise click.UsageError(f"{error}.") from None
-    for warning in warned:
+    for warning in caught_warnings:
         warn(str(warning.message))
     with connected(url, request_timeout) as client:
         client.call(command)
@@ -196,7 +215,7 @@ def put_schedule(
 def pause_schedule(client: Client, name: str, why: str, as_json: bool) -> None:
     """Pause a schedule. Tasks that it has submitted are not affected."""
     client.schedules[name].pause(why)
-    _done(as_json, name, "paused")
+    _print_outcome(as_json, name, "paused")
 
 
 @schedules_command.command("resume")
@@ -205,7 +224,7 @@ def pause_schedule(client: Client, name: str, why: str, as_json: bool) -> None:
 def resume_schedule(client: Client, name: str, as_json: bool) -> None:
     """Resume a schedule at its next due time."""
     client.schedules[name].resume()
-    _done(as_json, name, "resumed")
+    _print_outcome(as_json, name, "resumed")
 
 
 @schedules_command.command("delete")
@@ -215,7 +234,7 @@ def delete_schedule(client: Client, name: str, as_json: bool) -> None:
     """Delete a schedule. Tasks that it has submitted are not affected."""
     app = client.schedules[name].status(0).app
     client.schedules.delete(name)
-    _done(as_json, name, "deleted")
+    _print_outcome(as_json, name, "deleted")
     if app:
         note(f"It is defined in the code of {app}: the next worker to start will restore it.")
 
@@ -226,7 +245,7 @@ def delete_schedule(client: Client, name: str, as_json: bool) -> None:
 def trigger_schedule(client: Client, name: str, as_json: bool) -> None:
     """Submit a schedule's task now and print its id."""
     handle = client.schedules[name].trigger()
-    joined = tell_joined(handle, as_json=as_json)
+    joined = report_joined(handle, as_json=as_json)
     print_answer({"id": handle.id, **joined}, str(handle.id), as_json)
 
 
@@ -252,13 +271,13 @@ def backfill_schedule(
 ) -> None:
     """Submit a task for each past due time that has none.
 
-    A date without a time zone is in that of the schedule.
+    Dates without a time zone are read in the schedule's time zone.
     """
     schedule = client.schedules[name]
     zone = schedule.status(0).timezone
-    last = None if until is None else _past(until, zone, "--until")
+    last = None if until is None else _parse_past_time(until, zone, "--until")
     try:
-        handles = schedule.backfill(_past(since, zone, "--since"), last, limit=limit)
+        handles = schedule.backfill(_parse_past_time(since, zone, "--since"), last, limit=limit)
     except TaskqError as error:
         for line in getattr(error, "__notes__", ()):
             note(line)
@@ -267,34 +286,39 @@ def backfill_schedule(
 
 
 def _report_backfill(name: str, handles: Sequence[TaskHandle], *, as_json: bool) -> None:
-    """Says how many tasks were made, and why they are fewer than the due times. `handles` has one
-    for each due time."""
-    made = [handle for handle in handles if not handle.joined]
-    replaced = _replaced_count(made)
+    """Prints how many tasks a backfill created, and explains why any due times got no new task.
+
+    `handles` has one handle per due time. A handle is `joined` if it refers to a task that already
+    existed.
+    """
+    created = [handle for handle in handles if not handle.joined]
+    replaced = _replaced_count(created)
     if as_json:
         ids = [handle.id for handle in handles]
-        print_json({"schedule": name, "ids": ids, "made": len(made), "replaced": replaced})
+        print_json({"schedule": name, "ids": ids, "made": len(created), "replaced": replaced})
         return
     times = counted(len(handles), "due time")
-    print_text(f"Schedule {name}: {times}, {counted(len(made), 'task')} created.")
+    print_text(f"Schedule {name}: {times}, {counted(len(created), 'task')} created.")
     distinct = len({handle.id for handle in handles})
     if distinct < len(handles):
         note(f"They have the same unique key, and so share {counted(distinct, 'task')}. {_REMEDY}")
-    elif len(made) < len(handles):
-        had = counted(len(handles) - len(made), "due time")
-        note(f"{had} already had a task, or joined one with the same unique key.")
+    elif len(created) < len(handles):
+        existing_text = counted(len(handles) - len(created), "due time")
+        note(f"{existing_text} already had a task, or joined one with the same unique key.")
     if replaced:
         note(f"{counted(replaced, 'task')} replaced by the next one (on_conflict). {_REMEDY}")
 
 
-def _replaced_count(made: Sequence[TaskHandle]) -> int:
+def _replaced_count(created: Sequence[TaskHandle]) -> int:
+    """Counts the new tasks that were cancelled by a later task with the same unique key."""
     count = 0
-    for handle in made[:-1]:
-        with contextlib.suppress(NotFound):  # it has ended, and is no longer kept
+    for handle in created[:-1]:
+        with contextlib.suppress(NotFound):  # The task has finished and been removed.
             status = handle.status()
             if status.terms.get("on_conflict") != REPLACE:
                 break
-            count += status.state is TaskState.CANCELLED
+            if status.state is TaskState.CANCELLED:
+                count += 1
     return count
 
 
@@ -313,8 +337,8 @@ def sync_schedules(
 ) -> None:
     """Declare the schedules in an app's code, as a worker does.
 
-    The exit code is 1 if the cluster does not have them all afterwards. With --force, the app's
-    published functions also become those of this code.
+    The exit code is 1 if the cluster did not accept all of the schedules. --force also replaces
+    the app's published functions with the functions in this code.
     """
     app = load_app(target)
     command = app.worker_schedules()._replace(force=force)
@@ -326,13 +350,13 @@ def sync_schedules(
         warn(text)
     if as_json:
         document = {"app": command.app, **answer._asdict()}
-        del document["repeat"]  # only for workers
+        del document["repeat"]  # Only workers use this field.
         print_json(document)
     else:
-        said = "\n".join(sentence for _, sentence in sentences(command, answer))
-        print_text(said or f"{command.app} has no schedules.")
+        summary = "\n".join(sentence for _, sentence in sentences(command, answer))
+        print_text(summary or f"{command.app} has no schedules.")
     ctx.exit(exits.FAILED if answer.outdated or answer.taken else exits.OK)
 
 
-def _done(as_json: bool, name: str, what: str) -> None:
-    print_answer({"schedule": name, "done": what}, f"Schedule {name} {what}.", as_json)
+def _print_outcome(as_json: bool, name: str, action: str) -> None:
+    print_answer({"schedule": name, "done": action}, f"Schedule {name} {action}.", as_json)

@@ -1,1 +1,1 @@
-"""`taskq up`, `taskq dev` and `taskq demo`: whole clusters on this machine."""
+"""Commands that run a whole cluster on this machine: `taskq up`, `taskq dev` and `taskq demo`."""

@@ -16,8 +16,11 @@ from taskq.client.runtime.parent import end_with_parent
 
 
 def broker(parent_pid: int, arguments: Sequence[str], scratch: str) -> None:
-    """Runs a node that ends with its parent. `scratch`: a folder to remove if the parent was killed
-    and cannot do it; empty for none."""
+    """Runs a node that stops when its parent process exits.
+
+    `scratch` is the parent's temporary folder, or an empty string. If the parent was killed, the
+    node removes that folder.
+    """
     end_with_parent(parent_pid, signal.SIGTERM)
     sys.argv = ["tq-broker", *arguments]
     try:
@@ -30,13 +33,17 @@ def broker(parent_pid: int, arguments: Sequence[str], scratch: str) -> None:
 
 
 def worker(parent_pid: int, arguments: Sequence[str], _: str) -> None:
-    """Runs `taskq worker ...` or `manage.py ...`. SIGTERM drains it; a SIGINT then hurries it."""
+    """Runs `taskq worker` or Django's `manage.py`, depending on the first argument.
+
+    After SIGTERM, the worker waits for its running tasks. A subsequent SIGINT ends that wait.
+    """
     end_with_parent(parent_pid, signal.SIGTERM)
     from taskq.cli.main import run
     from taskq.worker import supervision
     from taskq.worker.executors import signals
 
     signals.is_supervised = True
+    # This has an effect only if the parent wants a trial import of the app (see `replacement.py`).
     supervision.begin_rehearsal()
     if arguments[0] == "worker":
         sys.exit(run(arguments))

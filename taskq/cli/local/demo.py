@@ -1,7 +1,8 @@
-"""`taskq demo`: starts a cluster and a worker, and gives them real work.
+"""Implements `taskq demo`, which shows that a cluster survives the loss of its leader.
 
-It submits a task for each file, kills the leader half-way, and compares the sum of the results with
-a direct count. All processes end with the command.
+The demo starts three nodes and a worker, and submits tasks that each count the words of one file.
+It kills the leader half-way, and then compares the sum of the results with a direct count. All
+processes stop when the command ends.
 """
 
 from __future__ import annotations
@@ -43,28 +44,37 @@ from taskq.typed.codec import CONTENT_TYPE_HEADER, CONTENT_TYPE_JSON
 NODE_COUNT = 3
 # How often the child processes are checked.
 WATCH_SECS = 0.2
-
-
+# The interval between the requests that measure the outage.
 PROBE_SECS = 0.01
-# If there is no new leader after this time, the demo fails. Seconds.
+# The demo fails if there is no new leader after this time.
 RECOVERY_SECS = 30.0
 QUEUE = "demo"
 FUNCTION = "taskq.cli.local.wordcount:count_file"
-# Tasks in one frame.
+# The number of tasks that are submitted in one request.
 BATCH_COUNT = 100
 # How many results are waited for at the same time.
-ASKED_COUNT = 50
-SUBMITTED, COUNTED = "submitted", "counted"
+COLLECTOR_COUNT = 50
+# The labels of the two progress bars.
+SUBMITTED = "submitted"
+COUNTED = "counted"
 
 
 @click.command("demo", cls=Command)
 @click.option("--once", is_flag=True, help="Exit after printing the totals.")
-@click.option("--data", type=click.Path(file_okay=False, path_type=Path),
-              help="Data folder. Default: a temporary folder.")  # fmt: skip
-@click.option("--concurrency", type=click.IntRange(1), default=os.cpu_count() or 2,
-              help="Number of concurrent tasks. Default: the number of processors.")  # fmt: skip
-@click.option("--files", "file_count", type=click.IntRange(1), help="Count at most N files.",
-              metavar="N")  # fmt: skip
+@click.option(
+    "--data",
+    type=click.Path(file_okay=False, path_type=Path),
+    help="Data folder. Default: a temporary folder.",
+)
+@click.option(
+    "--concurrency",
+    type=click.IntRange(1),
+    default=os.cpu_count() or 2,
+    help="Number of concurrent tasks. Default: the number of processors.",
+)
+@click.option(
+    "--files", "file_count", type=click.IntRange(1), help="Count at most N files.", metavar="N"
+)
 @json_option
 @click.pass_context
 def demo_command(
@@ -77,59 +87,61 @@ def demo_command(
 ) -> None:
     """Run everything once: a cluster of three nodes, a worker and real work.
 
-    Counts lines and words of every Python file of this interpreter's standard library, one task
-    per file, and compares the totals with a direct count. Half-way the leader is killed. Then the
-    cluster keeps running for you to try, until Ctrl-C; --once ends after the totals.
+    The demo counts the lines and words of Python's standard library, with one task per file, and
+    compares the totals with a direct count. The leader is killed half-way. Afterwards the cluster
+    keeps running until Ctrl-C, so that you can try it. With --once, the command exits instead.
     """
     require_broker("demo")
-    with StopSignals() as stops, contextlib.ExitStack() as ends:
-        ends.callback(stops.ignore)
+    with StopSignals() as stop_signals, contextlib.ExitStack() as cleanup:
+        cleanup.callback(stop_signals.ignore)
         try:
-            cluster, worker = _start(stops, ends, data, concurrency)
-            equal = _run(stops, cluster, worker, file_count, as_json)
+            cluster, worker = _start(stop_signals, cleanup, data, concurrency)
+            equal = _run(stop_signals, cluster, worker, file_count, as_json)
             if not once and not as_json:
-                _stay(cluster, worker)
+                _run_until_stopped(cluster, worker)
         except Interrupted as stop:
             note("\nStopped.")
             ctx.exit(stop.code)
         except BaseExceptionGroup as group:
-            # The first task that failed; the others were cancelled because of it.
+            # Report the first failure. The other asyncio tasks were cancelled because of it.
             raise group.exceptions[0] from None
     ctx.exit(exits.OK if equal else exits.FAILED)
 
 
 def _start(
-    stops: StopSignals, ends: contextlib.ExitStack, data: Path | None, concurrency: int
+    stop_signals: StopSignals, cleanup: contextlib.ExitStack, data: Path | None, concurrency: int
 ) -> tuple[LocalCluster, ChildProcess]:
-    """Starts three nodes and a worker, each in a process of its own. `ends` ends them in the
-    opposite order: the worker first, so that it can report its results, the scratch folder last."""
-    with stops.held():
+    """Starts three nodes and a worker, each in its own process.
+
+    Closing `cleanup` stops the worker first, so that it can still report its results. Then the
+    nodes are stopped, and the temporary folder is removed.
+    """
+    with stop_signals.held():
         scratch = Path(tempfile.mkdtemp(prefix="taskq-demo-"))
-        ends.callback(shutil.rmtree, scratch, ignore_errors=True)
+        cleanup.callback(shutil.rmtree, scratch, ignore_errors=True)
         cluster = LocalCluster(
             data or scratch / "data",
             scratch,
             free_ports(NODE_COUNT),
-            held=stops.held,
+            held=stop_signals.held,
             remove_scratch=True,
         )
-        ends.callback(cluster.stop)
-        ends.callback(stops.ignore)
+        cleanup.callback(cluster.stop)
+        cleanup.callback(stop_signals.ignore)
     cluster.wait_ready()
-    # Two slots even on one processor: a claim is under way while a task runs.
+    # Use a concurrency of at least 2, so that the worker can fetch tasks while another task runs.
     arguments = ["worker", FUNCTION, f"--queue={QUEUE}", f"--concurrency={max(2, concurrency)}"]
     arguments += [f"--url={cluster.url}", "--name=demo", "--prefetch=20"]
-    with stops.held():
+    with stop_signals.held():
         worker = ChildProcess("worker", arguments, scratch / "worker.log")
-        ends.callback(worker.stop)
-        ends.callback(stops.ignore)
+        cleanup.callback(worker.stop)
+        cleanup.callback(stop_signals.ignore)
     return cluster, worker
 
 
-def _look(cluster: LocalCluster, worker: ChildProcess) -> None:
-    """Restarts nodes that have ended. Raises Failure if the cluster or the worker ended for
-    good."""
-    for text in cluster.look():
+def _check_children(cluster: LocalCluster, worker: ChildProcess) -> None:
+    """Restarts any node that has exited. Raises Failure if the worker or the cluster is lost."""
+    for text in cluster.poll():
         note(text)
     if cluster.given_up:
         raise Failure("All nodes of the cluster keep failing.")
@@ -138,13 +150,13 @@ def _look(cluster: LocalCluster, worker: ChildProcess) -> None:
 
 
 def _run(
-    stops: StopSignals,
+    stop_signals: StopSignals,
     cluster: LocalCluster,
     worker: ChildProcess,
     file_count: int | None,
     as_json: bool,
 ) -> bool:
-    """Counts both ways and shows the totals. Returns whether they are equal."""
+    """Counts the words with and without the queue, and returns whether the printed totals match."""
     files = standard_library()[:file_count]
     note(
         f"{NODE_COUNT} nodes on {', '.join(cluster.addresses.values())}. Counting the words of "
@@ -152,8 +164,10 @@ def _run(
     )
     began = time.perf_counter()
     with progress([SUBMITTED, COUNTED], len(files)) as step:
-        work = _count_and_kill_leader(cluster, files, step, lambda: _look(cluster, worker))
-        totals, outage = stops.run(work)
+        work = _count_and_kill_leader(
+            cluster, files, step, lambda: _check_children(cluster, worker)
+        )
+        totals, outage = stop_signals.run(work)
     secs = time.perf_counter() - began
     direct_began = time.perf_counter()
     direct = count_directly(files)
@@ -178,8 +192,8 @@ def _show_totals(totals: Totals, secs: float, direct: Totals, direct_secs: float
     from taskq.cli.terminal.table import table
 
     rows: list[tuple[str, str, str]] = [
-        (name, count_text(ours), count_text(theirs))
-        for name, ours, theirs in zip(Totals._fields, totals, direct, strict=True)
+        (name, count_text(queued_count), count_text(direct_count))
+        for name, queued_count, direct_count in zip(Totals._fields, totals, direct, strict=True)
     ]
     rows.append(("time", f"{secs:.2f} s", f"{direct_secs:.2f} s"))
     rows.append(("tasks/s", f"{totals.files / secs:,.0f}", ""))
@@ -198,9 +212,10 @@ def _show_outage(outage: _Outage) -> None:
     )
 
 
-def _stay(cluster: LocalCluster, worker: ChildProcess) -> None:
-    """Waits for a signal, which is the normal end."""
+def _run_until_stopped(cluster: LocalCluster, worker: ChildProcess) -> None:
+    """Prints commands for the user to try, and keeps the cluster running until a stop signal."""
     program = "taskq"
+    # Print the path of this program if the shell would not find it under the name "taskq".
     if shutil.which("taskq") != str(Path(sys.argv[0]).absolute()) and "taskq" in sys.argv[0]:
         program = shlex.quote(os.path.relpath(sys.argv[0]))
     example = shlex.quote('["/etc/hosts"]')
@@ -215,38 +230,37 @@ def _stay(cluster: LocalCluster, worker: ChildProcess) -> None:
     )
     try:
         while True:
-            _look(cluster, worker)
+            _check_children(cluster, worker)
             time.sleep(WATCH_SECS)
     except Interrupted:
         note("\nStopping the worker and the cluster ...")
 
 
 class _Outage(NamedTuple):
-    """`killed`: the old leader. `leader`: the new one. `secs`: how long no command was carried
-    out."""
+    """The measured effect of killing the leader."""
 
-    killed: str
-    leader: str
-    secs: float
+    killed: str  # The id of the old leader.
+    leader: str  # The id of the new leader.
+    secs: float  # How long the cluster executed no commands.
 
 
 async def _count_and_kill_leader(
-    cluster: LocalCluster, files: list[str], step: Step, look: Callable[[], None]
+    cluster: LocalCluster, files: list[str], step: Step, check_children: Callable[[], None]
 ) -> tuple[Totals, _Outage]:
     """Counts the words of `files`, and kills the leader when half of them are counted.
 
-    `look` is called regularly. It restarts nodes, and raises if the demo cannot go on.
+    `check_children` is called regularly. It restarts nodes, and raises if the demo cannot continue.
     """
-    half = asyncio.Event()
+    half_done = asyncio.Event()
 
-    def step_and_tell(label: str, count: int) -> None:
+    def on_progress(label: str, count: int) -> None:
         step(label, count)
         if label == COUNTED and 2 * count >= len(files):
-            half.set()
+            half_done.set()
 
-    killing = asyncio.create_task(_kill_leader(cluster, half))
+    killing = asyncio.create_task(_kill_leader(cluster, half_done))
     try:
-        totals = await _count_by_tasks(cluster.url, files, step_and_tell, look)
+        totals = await _count_by_tasks(cluster.url, files, on_progress, check_children)
         return totals, await killing
     finally:
         killing.cancel()
@@ -281,6 +295,7 @@ async def _count_by_tasks(
 
 
 async def _count(client: AsyncClient, files: list[str], step: Step) -> Totals:
+    """Submits the tasks in batches while concurrent collectors add up the results."""
     handles: asyncio.Queue[tuple[str, AsyncTaskHandle] | None] = asyncio.Queue()
     totals = Totals()
 
@@ -293,8 +308,8 @@ async def _count(client: AsyncClient, files: list[str], step: Step) -> Totals:
                     raise answer
                 handles.put_nowait((path, answer))
             step(SUBMITTED, first + len(batch))
-        for _ in range(ASKED_COUNT):
-            handles.put_nowait(None)
+        for _ in range(COLLECTOR_COUNT):
+            handles.put_nowait(None)  # Each None stops one collector.
 
     async def collect() -> None:
         nonlocal totals
@@ -309,7 +324,7 @@ async def _count(client: AsyncClient, files: list[str], step: Step) -> Totals:
 
     async with asyncio.TaskGroup() as group:
         group.create_task(submit())
-        for _ in range(ASKED_COUNT):
+        for _ in range(COLLECTOR_COUNT):
             group.create_task(collect())
     return totals
 
@@ -324,50 +339,52 @@ def _task(path: str) -> TaskSpec:
     )
 
 
-async def _kill_leader(cluster: LocalCluster, when: asyncio.Event) -> _Outage:
-    """Kills the leader, and waits until another node is the leader and carries commands out."""
+async def _kill_leader(cluster: LocalCluster, half_done: asyncio.Event) -> _Outage:
+    """Kills the leader once `half_done` is set, and waits until a new leader executes commands."""
     async with AsyncClient(cluster.url, name="taskq demo probe") as client:
         probe = _Probe(client)
         probing = asyncio.create_task(probe.run())
         try:
-            await when.wait()
-            killed = await _leader(client, but="")
-            await probe.answer_sent_after(0.0)
+            await half_done.wait()
+            killed = await _wait_for_leader(client, other_than="")
+            await probe.wait_for_probe_sent_after(0.0)
             killed_at = time.perf_counter()
             cluster.kill(killed)
-            leader = await _leader(client, but=killed)
-            await probe.answer_sent_after(killed_at)
+            leader = await _wait_for_leader(client, other_than=killed)
+            await probe.wait_for_probe_sent_after(killed_at)
             return _Outage(killed, leader, probe.longest_gap(killed_at))
         finally:
             probing.cancel()
             await asyncio.gather(probing, return_exceptions=True)
 
 
-async def _leader(client: AsyncClient, but: str) -> str:
+async def _wait_for_leader(client: AsyncClient, other_than: str) -> str:
     deadline = time.perf_counter() + RECOVERY_SECS
     while time.perf_counter() < deadline:
         try:
             leader: str = (await client.call(GetCluster(stale=True), 1.0)).leader
         except TaskqError:
             leader = ""
-        if leader not in ("", but):
+        if leader not in ("", other_than):
             return leader
         await asyncio.sleep(PROBE_SECS)
     raise Failure(f"No node took over within {RECOVERY_SECS:.0f} s.")
 
 
 class _Probe:
-    """Measures how long the cluster carries out no command.
+    """Measures how long the cluster is unable to execute commands.
 
-    It sends one every 10 ms, whether or not the ones before were answered: it cancels a task that
-    does not exist. That changes nothing, but goes through the log like any other command, so an
-    answer means that a majority has it on disk.
+    A probe is a request to cancel a task that does not exist. It changes nothing, but is replicated
+    like any other command. A reply therefore proves that a majority of the nodes can write to disk.
+    A probe is sent every 10 ms, without waiting for earlier replies.
     """
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
-        self._latest_sent = 0.0  # when the latest answered probe was sent
-        self._news = asyncio.Event()
+        # The time at which the newest successful probe was sent.
+        self._latest_sent = 0.0
+        self._answered = asyncio.Event()
+        # The arrival time of each reply.
         self.answers: list[float] = []
 
     async def run(self) -> None:
@@ -384,18 +401,18 @@ class _Probe:
         except NotFound:
             self._latest_sent = max(self._latest_sent, sent)
             self.answers.append(time.perf_counter())
-            self._news.set()
+            self._answered.set()
         except TaskqError:
-            return  # not carried out, or unknown: it belongs to the gap
+            return  # A failed probe counts as part of the outage.
 
-    async def answer_sent_after(self, moment: float) -> None:
-        """Waits until a command that was sent after `moment` was carried out."""
+    async def wait_for_probe_sent_after(self, moment: float) -> None:
+        """Waits for the reply to any probe that was sent after `moment`."""
         while self._latest_sent <= moment:
-            self._news.clear()
-            await self._news.wait()
+            self._answered.clear()
+            await self._answered.wait()
 
     def longest_gap(self, since: float) -> float:
-        """The longest time between two answers, from the last one before `since` on. Seconds."""
+        """Returns the longest gap between two replies that ended after `since`, in seconds."""
         before = [moment for moment in self.answers if moment <= since][-1:]
         after = [moment for moment in self.answers if moment > since]
         return max((later - earlier for earlier, later in pairwise(before + after)), default=0.0)

@@ -1,4 +1,4 @@
-"""`taskq dev`: a broker, its web page and a worker that reloads, in one terminal."""
+"""Implements `taskq dev`, which runs a broker, the web UI and an auto-reloading worker."""
 
 from __future__ import annotations
 
@@ -13,13 +13,15 @@ from taskq.cli.local.app_worker import checked_target
 from taskq.cli.local.process import require_broker
 from taskq.cli.local.reloader import Reloader, folders_of
 from taskq.cli.local.up import start_broker
-from taskq.cli.local.worker_process import LOOK_SECS
+from taskq.cli.local.worker_process import POLL_SECS
 from taskq.cli.stopping import Interrupted, StopSignals
 from taskq.cli.terminal.output import Events
 
 
 @click.command("dev", cls=Command, context_settings={"ignore_unknown_options": True})
-@click.argument("words", metavar="MODULE:APP [WORKER OPTIONS]", nargs=-1, type=click.UNPROCESSED)
+@click.argument(
+    "worker_args", metavar="MODULE:APP [WORKER OPTIONS]", nargs=-1, type=click.UNPROCESSED
+)
 @click.option(
     "--data",
     type=click.Path(file_okay=False, path_type=Path),
@@ -31,47 +33,54 @@ from taskq.cli.terminal.output import Events
 @click.option("--json", "as_json", is_flag=True, help="Print each event as a line of JSON.")
 @click.pass_context
 def dev_command(
-    ctx: click.Context, words: tuple[str, ...], data: Path | None, port: int | None, as_json: bool
+    ctx: click.Context,
+    worker_args: tuple[str, ...],
+    data: Path | None,
+    port: int | None,
+    as_json: bool,
 ) -> None:
     """Run a broker, its web page and a worker that restarts when your code changes.
 
-    It listens only on 127.0.0.1. Ctrl-C stops it. Other options go to `taskq worker`.
+    The broker listens only on 127.0.0.1. Ctrl-C stops everything. Options that are not listed here
+    are passed to `taskq worker`.
 
     \b
     taskq dev shop:app
     taskq dev shop:app --data tasks --concurrency 1
     """
-    arguments = [word for word in words if word != "--reload"]
+    arguments = [argument for argument in worker_args if argument != "--reload"]
     target = checked_target(ctx, arguments)
     require_broker("dev")
     events = Events(as_json)
-    with StopSignals() as stops, contextlib.ExitStack() as ends:
+    with StopSignals() as stop_signals, contextlib.ExitStack() as cleanup:
         try:
-            # A node warns of what is meant here, such as an empty data folder.
-            broker = start_broker(stops, ends, data, port, "error")
-            _announce(events, rest=broker.wait_ready().get("rest"), url=broker.url, data=data)
-            arguments = [*arguments, *(["--json"] if as_json else [])]
-            reloader = Reloader(arguments, folders_of(target), events, stops, broker.url)
-            ends.callback(reloader.stop)
+            # Hide the node's warnings. An empty data folder, for example, is normal in development.
+            broker = start_broker(stop_signals, cleanup, data, port, log_level="error")
+            addresses = broker.wait_ready()
+            _announce(events, rest=addresses.get("rest"), url=broker.url, data=data)
+            if as_json:
+                arguments.append("--json")
+            reloader = Reloader(arguments, folders_of(target), events, stop_signals, broker.url)
+            cleanup.callback(reloader.stop)
             reloader.start()
             while broker.status is None:
-                reloader.look()
-                time.sleep(LOOK_SECS)
-            reloader.stop(LOOK_SECS)
+                reloader.poll()
+                time.sleep(POLL_SECS)
+            reloader.stop(POLL_SECS)
             raise Failure(f"The broker exited unexpectedly with status {broker.status}.")
         except Interrupted:
-            events.aside("stopping", "\nStopping the worker and the broker ...")
+            events.log("stopping", "\nStopping the worker and the broker ...")
         finally:
-            stops.ignore()
+            stop_signals.ignore()
 
 
 def _announce(events: Events, *, rest: str | None, url: str, data: Path | None) -> None:
+    """Prints the addresses of the broker and the web UI. `rest` is the HTTP address, if any."""
     page = f"http://{rest}" if rest else None
-    kept = "nothing is kept" if data is None else f"tasks in {data}"
-    lines = [
-        f"Broker on {url.removeprefix('taskq://')}, {kept}. Ctrl-C stops it.",
-        *([f"Page: {page}"] if page else []),
-        f"In another terminal: export TASKQ_URL={url}",
-    ]
+    storage = "nothing is kept" if data is None else f"tasks in {data}"
+    lines = [f"Broker on {url.removeprefix('taskq://')}, {storage}. Ctrl-C stops it."]
+    if page:
+        lines.append(f"Page: {page}")
+    lines.append(f"In another terminal: export TASKQ_URL={url}")
     folder = None if data is None else str(data.absolute())
     events.answer("ready", "\n".join(lines), url=url, page=page, data=folder)

@@ -1,6 +1,7 @@
-"""Notices when any process opens one of some files, by Linux's inotify.
+"""Detects when any process opens a watched file, using Linux's inotify.
 
-The standard library has no binding for it, and the command line needs no compiled package.
+`taskq up` uses this to find out whether a new worker needs the old worker's lock file. The standard
+library has no binding for inotify, so this module uses ctypes to avoid a compiled dependency.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ _IN_OPEN = 0x20
 
 
 class FileWatch:
-    """Watches `paths` until `close`. Without inotify, it notices nothing."""
+    """Watches `paths` until `close` is called. On systems without inotify, it detects nothing."""
 
     def __init__(self, paths: Collection[str]) -> None:
         self._descriptor = -1
@@ -27,7 +28,7 @@ class FileWatch:
                 libc.inotify_add_watch(self._descriptor, os.fsencode(path), _IN_OPEN)
 
     def was_opened(self) -> bool:
-        """Whether one of the files has been opened since the watch began."""
+        """Returns whether any of the files has been opened since the watch began."""
         if self._descriptor < 0:
             return False
         readable, _, _ = select.select([self._descriptor], [], [], 0)

@@ -1,8 +1,11 @@
-"""Several nodes on this machine, for `taskq up --nodes 3` and `taskq demo`.
+"""Runs a cluster of several nodes on this machine, for `taskq up --nodes 3` and `taskq demo`.
 
-Their folder holds the number of nodes, their secret, and each node's data and log:
+The cluster's folder contains:
 
-    cluster.json   raft-secret (0600)   node1/ node2/ ...   node1.log node2.log ...
+    cluster.json                the manifest, which records the number of nodes
+    raft-secret                 the secret with which the nodes authenticate each other
+    node1/, node2/, ...         each node's data
+    node1.log, node2.log, ...   each node's log
 """
 
 from __future__ import annotations
@@ -25,23 +28,30 @@ from taskq.commands import GetCluster
 from taskq.errors import TaskqError
 from taskq.results import ClusterStatus
 
-# After this many short lives in a row, a node is not restarted.
+# A node is no longer restarted after this many quick failures in a row.
 SHORT_LIVES_MAX = 6
-ASK_TIMEOUT_SECS = 1.0
+STATUS_TIMEOUT_SECS = 1.0
+# The format version of the manifest.
 FORMAT = 1
 LOG_SIZE_MAX = 10 * 1024 * 1024
 SECRET_SIZE_MIN = 16
-_NOTE = "cluster.json"
-# The names of all that a cluster keeps in its folder.
-_PATTERNS = (_NOTE, "raft-secret", "node[1-9]", "node[1-9].*")
+_MANIFEST_NAME = "cluster.json"
+# Patterns that match every file in the cluster's folder, for `.gitignore`.
+_PATTERNS = (_MANIFEST_NAME, "raft-secret", "node[1-9]", "node[1-9].*")
 
 
 class LocalCluster:
-    """Nodes with their data below `data`. They listen only on this machine.
+    """Starts and supervises nodes that listen only on this machine.
 
-    `ports`: the ports for clients, one for each node. `rest_ports`, `grpc_ports`: the same
-    for REST and gRPC; None: not served. `scratch`: a folder for temporary files. `held`: makes a
-    block that no signal interrupts. Raises Failure.
+    - `data`: the cluster's folder.
+    - `scratch`: a folder for temporary files.
+    - `ports`: the client port of each node.
+    - `held`: returns a context manager that defers stop signals.
+    - `monitoring_ports`: the metrics port of each node, or None to use free ports.
+    - `rest_ports`, `grpc_ports`: the API ports of each node, or None to disable that API.
+    - `remove_scratch`: whether the nodes remove `scratch` if this process is killed.
+
+    Raises Failure if `data` belongs to a single broker or to a cluster of another size.
     """
 
     def __init__(
@@ -64,28 +74,30 @@ class LocalCluster:
         ignore_in_git(data, _PATTERNS)
         self._held = held
         secret = secret_of(data)
-        others = (monitoring_ports, rest_ports, grpc_ports)
-        raft_ports = free_ports(count, {*ports, *(port for some in others for port in some or ())})
+        used_ports = set(ports)
+        for service_ports in (monitoring_ports, rest_ports, grpc_ports):
+            used_ports.update(service_ports or ())
+        raft_ports = free_ports(count, used_ports)
         ids = [f"node{number}" for number in range(1, count + 1)]
         peers = ",".join(
             f"{name}={LOCAL_HOST}:{port}" for name, port in zip(ids, raft_ports, strict=True)
         )
 
-        def starter(place: int) -> Callable[[], NodeProcess]:
-            name = ids[place]
+        def starter(index: int) -> Callable[[], NodeProcess]:
+            name = ids[index]
 
             def start() -> NodeProcess:
                 return local_node(
                     data / name,
                     scratch,
-                    ports[place],
+                    ports[index],
                     log=log_of(data, name),
                     log_level=log_level,
-                    monitoring_port=0 if monitoring_ports is None else monitoring_ports[place],
-                    rest_port=None if rest_ports is None else rest_ports[place],
-                    grpc_port=None if grpc_ports is None else grpc_ports[place],
+                    monitoring_port=0 if monitoring_ports is None else monitoring_ports[index],
+                    rest_port=None if rest_ports is None else rest_ports[index],
+                    grpc_port=None if grpc_ports is None else grpc_ports[index],
                     remove_scratch=remove_scratch,
-                    member=Member(name, raft_ports[place], peers, secret),
+                    member=Member(name, raft_ports[index], peers, secret),
                 )
 
             return start
@@ -95,32 +107,32 @@ class LocalCluster:
         }
         self.nodes: list[Supervised[NodeProcess]] = []
         try:
-            for place in range(count):
-                self.nodes.append(Supervised(ids[place], starter(place), SHORT_LIVES_MAX))
+            for index in range(count):
+                self.nodes.append(Supervised(ids[index], starter(index), SHORT_LIVES_MAX))
         except BaseException:
             self.stop()
             raise
 
     @property
     def url(self) -> str:
-        """The url for clients."""
+        """The URL with which clients connect to the cluster."""
         return "taskq://" + ",".join(self.addresses.values())
 
     def wait_ready(self) -> dict[str, dict[str, str]]:
-        """Waits until all nodes listen. Returns the addresses that each node serves. Raises
-        Failure."""
+        """Waits until all nodes are listening, and returns their addresses by node id.
+
+        Raises Failure if a node does not start.
+        """
         return {node.name: node.process.wait_ready() for node in self.nodes}
 
-    def look(self) -> list[str]:
-        """Restarts nodes that have ended. Returns sentences about what happened since the last
-        call.
-        """
+    def poll(self) -> list[str]:
+        """Restarts nodes that have exited, and returns a message for each exit and restart."""
         with self._held():
-            return [text for node in self.nodes for text in node.look(time.monotonic())]
+            return [text for node in self.nodes for text in node.poll(time.monotonic())]
 
     @property
     def given_up(self) -> bool:
-        """Whether no node runs or will be restarted."""
+        """Whether every node has failed too often to be restarted."""
         return all(node.given_up for node in self.nodes)
 
     def kill(self, name: str) -> None:
@@ -136,61 +148,66 @@ class LocalCluster:
 
 
 def status_of(client: Client) -> ClusterStatus | None:
-    """The status from the connected node; None if no node answers in time."""
+    """Returns the connected node's view of the cluster, or None if the request fails."""
     try:
-        status: ClusterStatus = client.call(GetCluster(stale=True), ASK_TIMEOUT_SECS)
+        status: ClusterStatus = client.call(GetCluster(stale=True), STATUS_TIMEOUT_SECS)
     except TaskqError:
         return None
     return status
 
 
 def nodes_in(data: Path) -> int | None:
-    """The number of nodes of the cluster in a folder; None if there is no cluster. Raises
-    Failure."""
+    """Returns the size of the cluster in the folder `data`, or None if it contains no cluster.
+
+    Raises Failure if the manifest is invalid or has a newer format.
+    """
     try:
-        note = json.loads((data / _NOTE).read_text())
-        if note["format"] > FORMAT:
+        manifest = json.loads((data / _MANIFEST_NAME).read_text())
+        if manifest["format"] > FORMAT:
             raise Failure(f"{data} was created by a newer version of taskq.")
-        return int(note["nodes"])
+        return int(manifest["nodes"])
     except FileNotFoundError:
         return None
     except (ValueError, KeyError, TypeError) as error:
-        raise Failure(f"{data / _NOTE} is unreadable: {error}") from None
+        raise Failure(f"{data / _MANIFEST_NAME} is unreadable: {error}") from None
 
 
 def claim(data: Path, count: int) -> None:
-    """Marks a new folder as that of a cluster of `count` nodes. If it has a cluster, that must have
-    as many. Raises Failure."""
+    """Writes the manifest for a cluster of `count` nodes, unless the folder already has one.
+
+    Raises Failure if the folder belongs to a single broker or to a cluster of another size.
+    """
     if (data / "node.json").exists():
         raise Failure(
             f"{data} holds the tasks of a single broker. Omit --nodes, or choose another folder"
             " with --data."
         )
-    there = nodes_in(data)
-    if there is not None and there != count:
-        raise Failure(f"{data} holds a cluster of {there} nodes, not of {count}.")
-    if there is None:
+    existing_count = nodes_in(data)
+    if existing_count is not None and existing_count != count:
+        raise Failure(f"{data} holds a cluster of {existing_count} nodes, not of {count}.")
+    if existing_count is None:
         data.mkdir(parents=True, exist_ok=True)
-        aside = data / f"{_NOTE}.new"
-        aside.write_text(json.dumps({"format": FORMAT, "nodes": count}) + "\n")
-        aside.replace(data / _NOTE)
+        temporary = data / f"{_MANIFEST_NAME}.new"
+        temporary.write_text(json.dumps({"format": FORMAT, "nodes": count}) + "\n")
+        temporary.replace(data / _MANIFEST_NAME)
 
 
 def secret_of(data: Path) -> str:
-    """The secret that the nodes of this folder share. Creates it on first use."""
+    """Returns the secret that the cluster's nodes share, and creates it on first use."""
     path = data / "raft-secret"
     with contextlib.suppress(FileNotFoundError):
         secret = path.read_text().strip()
         if len(secret) >= SECRET_SIZE_MIN:
             return secret
-        path.unlink()  # a crash cut it short; only these nodes need it
+        # A crash truncated the file. Replacing it is safe, because only these nodes use it.
+        path.unlink()
     secret = secrets.token_urlsafe(32)
     write_private(path, f"{secret}\n".encode())
     return secret
 
 
 def log_of(data: Path, name: str) -> Path:
-    """The path of a node's log. A large log is renamed first, and replaces the last renamed one."""
+    """Returns the path of a node's log. A large log is first rotated to `NAME.log.1`."""
     path = data / f"{name}.log"
     if path.exists() and path.stat().st_size > LOG_SIZE_MAX:
         path.replace(path.with_name(f"{name}.log.1"))

@@ -1,7 +1,7 @@
-"""Starts and ends the child processes of `taskq up` and `taskq demo`.
+"""Starts and stops the child processes of `taskq up`, `taskq dev` and `taskq demo`.
 
-Each child has a session of its own, so that Ctrl-C at the terminal reaches only the command itself.
-The command then ends its children one by one. If it is killed, they end by themselves.
+Each child runs in its own session, so that Ctrl-C in the terminal reaches only the parent. The
+parent then stops its children in order. If the parent is killed, the children exit by themselves.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from taskq.cli.terminal.quantity import list_text
 from taskq.compiled.choice import ROOT
 from taskq.worker.supervision import REPORT_VARIABLE
 
-# A node checks its folder before it serves. That takes a while for a large one.
+# A node checks its data folder at start-up, which takes a while if the folder is large.
 READY_TIMEOUT_SECS = 120.0
-# How long a child may take to end by itself.
+# How long a child may take to exit before it is killed.
 STOP_TIMEOUT_SECS = 15.0
 POLL_SECS = 0.02
 LOCAL_HOST = "127.0.0.1"
-# The modules that a node needs, by the names of their distributions in the extra [broker].
+# Maps each package of the `broker` extra to the module that it provides.
 BROKER_MODULES = {
     "plyvel": "plyvel_next" if importlib.util.find_spec("plyvel_next") else "plyvel",
     "pysyncobj": "pysyncobj",
@@ -43,9 +43,13 @@ BROKER_MODULES = {
     "prometheus-client": "prometheus_client",
 }
 
-# After a rollback, the child may import an older version of taskq. If that makes no reports, the
-# file for them is deleted, so that nobody waits for one.
-# Our modules are frozen, so that no garbage collection examines them, not even those at the exit.
+# The program that each child runs with `python -c`. It does the following:
+# 1. It reads its parameters from a JSON argument. It appends `path` to `sys.path` if `keeps` is
+#    true, and otherwise replaces `sys.path`.
+# 2. It imports taskq and calls `gc.freeze`, so that garbage collection skips taskq's modules.
+# 3. It deletes the worker's start-up report file if this taskq is too old to write a report, which
+#    can happen after a rollback. The missing file tells the parent not to wait for the report.
+# 4. It calls the function `entry` in `child.py`.
 _BOOT = (
     "import gc, importlib.util, json, os, sys; gc.disable(); "
     "keeps, path, entry, parent, arguments, scratch = json.loads(sys.argv.pop()); "
@@ -57,22 +61,29 @@ _BOOT = (
 )
 
 
-def require_broker(what: str) -> None:
-    """Raises Failure if packages of the broker are missing, and says how to install them."""
+def require_broker(command_name: str) -> None:
+    """Raises Failure, with installation instructions, if the broker's packages are missing."""
     missing = [
         name for name, module in BROKER_MODULES.items() if importlib.util.find_spec(module) is None
     ]
     if missing:
         raise Failure(
-            f"`taskq {what}` needs the broker, and {list_text(missing)} "
+            f"`taskq {command_name}` needs the broker, and {list_text(missing)} "
             f"{'is' if len(missing) == 1 else 'are'} not installed: {install_command('broker')}"
         )
 
 
 class ChildProcess:
-    """A child process. `log`: the file for its output; None: this process's standard error.
-    `environment`: added to that of this process. `output`: without a log, another place for its
-    standard output. `folder`: its working folder, whose latest release it runs."""
+    """Starts and controls a child process.
+
+    - `entry`: the function in `child.py` to run, either "broker" or "worker".
+    - `arguments`: the child's command line.
+    - `log`: the file for the child's output. By default, output goes to standard error.
+    - `scratch`: a temporary folder that a broker removes if this process is killed.
+    - `environment`: additional environment variables.
+    - `output`: the stream for the child's standard output, if there is no `log`.
+    - `folder`: the working folder. The child runs the release that is currently deployed there.
+    """
 
     def __init__(
         self,
@@ -86,9 +97,13 @@ class ChildProcess:
     ) -> None:
         self.log = log
         self.python = folder.python() if folder else sys.executable
-        # A deploy may add packages, so the child then finds its own module path.
+        # With `folder`, the child builds its own `sys.path`, because a deploy may add packages.
         path = [folder.follow(ROOT)] if folder else sys.path
         boot = [bool(folder), path, entry, os.getpid(), list(arguments), str(scratch or "")]
+        variables = dict(os.environ)
+        if folder:
+            variables.update(folder.variables())
+        variables.update(environment or {})
         with contextlib.ExitStack() as open_files:
             stream: IO[bytes] | None = None
             if log is not None:
@@ -98,7 +113,7 @@ class ChildProcess:
                 stdin=subprocess.DEVNULL,
                 stdout=stream or output or sys.stderr,
                 stderr=stream,
-                env={**os.environ, **(folder.variables() if folder else {}), **(environment or {})},
+                env=variables,
                 cwd=folder.path if folder else None,
                 start_new_session=True,
             )
@@ -109,32 +124,35 @@ class ChildProcess:
 
     @property
     def status(self) -> int | None:
-        """Its exit status; None while it runs."""
+        """The exit status, or None while the process is running."""
         return self._process.poll()
 
     def wait(self) -> int:
-        """Blocks until it has ended. It polls: the handler of a signal that arrives just before a
-        blocking call would not run until that call returns."""
+        """Waits until the process exits, and returns its exit status.
+
+        This polls instead of blocking. If a signal arrived just before a blocking call, Python
+        would not run its handler until the call returned.
+        """
         while (code := self._process.poll()) is None:
             time.sleep(0.1)
         return code
 
     def terminate(self) -> None:
-        """Asks it to end."""
+        """Sends SIGTERM if the process is still running."""
         if self._process.poll() is None:
             self._process.terminate()
 
     def interrupt(self) -> None:
-        """Sends it SIGINT. On Windows, `terminate` has ended it already."""
+        """Sends SIGINT. Does nothing on Windows, where `terminate` already kills the process."""
         if sys.platform != "win32":
             self._process.send_signal(signal.SIGINT)
 
     def kill(self) -> None:
-        """Kills it, as a crash would."""
+        """Kills the process immediately."""
         self._process.kill()
 
     def stop(self, timeout_secs: float = STOP_TIMEOUT_SECS) -> None:
-        """Asks it to end. Kills it after the time-out."""
+        """Sends SIGTERM, and kills the process if it has not exited after `timeout_secs`."""
         self.terminate()
         try:
             self._process.wait(timeout_secs)
@@ -143,7 +161,7 @@ class ChildProcess:
             self._process.wait()
 
     def last_words(self, count: int = 15) -> str:
-        """The last lines of its log."""
+        """Returns the last `count` lines of the log, indented for use in an error message."""
         if self.log is None or not self.log.exists():
             return ""
         lines = self.log.read_text(errors="replace").splitlines()
@@ -151,15 +169,18 @@ class ChildProcess:
 
 
 class Member(NamedTuple):
-    """The settings of one node of a local cluster. `peers`: "node1=127.0.0.1:7001,node2=..."."""
+    """The Raft settings of one node in a local cluster."""
 
     node_id: str
     raft_port: int
-    peers: str
-    secret: str
+    peers: str  # All members, in the form "node1=127.0.0.1:7001,node2=127.0.0.1:7002".
+    secret: str  # The shared secret with which the nodes authenticate each other.
 
     def settings(self) -> dict[str, Any]:
-        """The settings by path, without the secret: everybody can read a command line."""
+        """Returns the settings for the node's command line.
+
+        The secret is omitted, because other users can read a command line.
+        """
         return {
             "raft.enabled": "true",
             "raft.node_id": self.node_id,
@@ -169,8 +190,11 @@ class Member(NamedTuple):
 
 
 class NodeProcess(ChildProcess):
-    """A node whose `settings`, by path, override the file `config` and the environment. `url` is
-    set when `wait_ready` has returned."""
+    """A child process that runs a node.
+
+    `settings` maps names such as "broker.port" to values, which override the `config` file and the
+    environment. `address` and `url` are valid after `wait_ready` has returned.
+    """
 
     def __init__(
         self,
@@ -186,37 +210,43 @@ class NodeProcess(ChildProcess):
     ) -> None:
         self.name = name
         self.address = ""
-        # The system may clean up temporary folders while a service runs.
+        # Recreate the folder, in case the system has cleaned up temporary files in the meantime.
         scratch.mkdir(mode=0o700, exist_ok=True)
-        self._ready = scratch / f"{name}.json"
-        # A file that a killed node left behind would say "ready" too early.
-        self._ready.unlink(missing_ok=True)
+        self._ready_file = scratch / f"{name}.json"
+        # The node creates this file when it is ready, so remove any file left by a killed node.
+        self._ready_file.unlink(missing_ok=True)
         arguments = [f"--set={path}={value}" for path, value in settings.items()]
-        arguments += ["--ready-file", str(self._ready), *([f"--config={config}"] if config else [])]
-        removed = scratch if remove_scratch else None
-        super().__init__("broker", arguments, log, removed, environment, folder=folder)
+        arguments += ["--ready-file", str(self._ready_file)]
+        if config:
+            arguments.append(f"--config={config}")
+        folder_to_remove = scratch if remove_scratch else None
+        super().__init__("broker", arguments, log, folder_to_remove, environment, folder=folder)
 
     def wait_ready(self) -> dict[str, Any]:
-        """Waits until it listens. Returns {"broker": "host:port", "monitoring": ..., "rest": ...,
-        "pid": ...}."""
-        who = "The broker" if self.name == "broker" else self.name
+        """Waits until the node is listening, and returns the content of its ready file.
+
+        The result has a "host:port" address under keys such as "broker", "monitoring" and "rest",
+        and the process id under "pid". Raises Failure if the node exits or takes too long.
+        """
+        subject = "The broker" if self.name == "broker" else self.name
         deadline = time.monotonic() + READY_TIMEOUT_SECS
         while not self.is_ready():
             if self.status is not None:
-                words = self.last_words()
+                log_tail = self.last_words()
                 raise Failure(
-                    f"{who} did not start (exit {self.status})" + (f":\n{words}" if words else ".")
+                    f"{subject} did not start (exit {self.status})"
+                    + (f":\n{log_tail}" if log_tail else ".")
                 )
             if time.monotonic() > deadline:
-                raise Failure(f"{who} was not ready within {READY_TIMEOUT_SECS:.0f} s.")
+                raise Failure(f"{subject} was not ready within {READY_TIMEOUT_SECS:.0f} s.")
             time.sleep(POLL_SECS)
-        served: dict[str, Any] = json.loads(self._ready.read_text())
-        self.address = served["broker"]
-        return served
+        addresses: dict[str, Any] = json.loads(self._ready_file.read_text())
+        self.address = addresses["broker"]
+        return addresses
 
     def is_ready(self) -> bool:
-        """Whether it listens."""
-        return self._ready.exists()
+        """Returns whether the node has started listening."""
+        return self._ready_file.exists()
 
     @property
     def url(self) -> str:
@@ -236,9 +266,10 @@ def local_node(
     remove_scratch: bool = False,
     member: Member | None = None,
 ) -> NodeProcess:
-    """Starts a node that only this machine can reach: alone or, with `member`, in a cluster.
+    """Starts a node that only this machine can reach.
 
-    `port` 0 takes any free one, and so do `rest_port` and `grpc_port`; None: not served.
+    The node is part of a cluster if `member` is given. A port of 0 selects any free port. If
+    `rest_port` or `grpc_port` is None, that API is disabled.
     """
     settings = {
         "broker.host": LOCAL_HOST,

@@ -1,6 +1,7 @@
-"""A worker that starts anew when a source file changes: `taskq worker --reload` and `taskq dev`.
+"""Restarts a worker when a source file changes, for `taskq worker --reload` and `taskq dev`.
 
-The worker is a child process. This process never imports the app, so it outlives a mistake there.
+The worker is a child process. The parent never imports the app, so an error in the app cannot crash
+it.
 """
 
 from __future__ import annotations
@@ -15,96 +16,104 @@ from importlib.machinery import PathFinder
 from pathlib import Path
 
 from taskq.cli import exits
-from taskq.cli.local.worker_process import LOOK_SECS, WorkerProcess
+from taskq.cli.local.worker_process import POLL_SECS, WorkerProcess
 from taskq.cli.stopping import Interrupted, StopSignals
 from taskq.cli.terminal.output import Events
 
-# After a change, running tasks may go on for this long. Then they are given back, and the new code
-# runs them: a person waits for it.
+# How long running tasks may continue after a change. Unfinished tasks then return to their queue.
+# The time is short, because a developer is waiting for the new code.
 DRAIN_SECS = 2.0
-
-
-# The pause between two scans, at least. Seconds.
+# The minimum pause between two scans of the source files.
 SCAN_SECS = 0.25
-# In a large tree the pause is this many times as long as a scan, to leave the processor to others.
+# The pause is also at least this multiple of a scan's duration, to limit CPU use in large projects.
 PAUSE_FACTOR = 10
-_FOREIGN_FOLDERS = {"__pycache__", "node_modules", "site-packages", "dist-packages"}
-# A folder with one of these is an environment of venv or conda, whatever its name.
+_IGNORED_FOLDERS = {"__pycache__", "node_modules", "site-packages", "dist-packages"}
+# A folder that contains one of these names is a venv or conda environment.
 _ENVIRONMENT_MARKS = {"pyvenv.cfg", "conda-meta"}
 
 
 class Reloader:
-    """Runs `taskq worker ARGUMENTS`, and again after each change of a file below `folders`."""
+    """Runs `taskq worker ARGUMENTS`, and restarts it whenever a file in `folders` changes."""
 
     def __init__(
         self,
         arguments: Sequence[str],
         folders: Iterable[Path],
         events: Events,
-        stops: StopSignals,
+        stop_signals: StopSignals,
         url: str | None = None,
     ) -> None:
         self._arguments = arguments
         self._url = url
         self._events = events
-        self._stops = stops
+        self._stop_signals = stop_signals
         self._sources = SourceFiles(folders)
         # None before the start, and after the worker has ended by itself.
         self._worker: WorkerProcess | None = None
 
     def start(self) -> None:
         """Starts the worker."""
-        with self._stops.held():
+        with self._stop_signals.held():
             self._worker = WorkerProcess(self._arguments, self._url)
 
-    def look(self) -> None:
-        """Replaces the worker if a file has changed, or if it has given up on the broker. Says so
-        if it has ended by itself."""
-        if changed := self._sources.changed(time.monotonic()):
+    def poll(self) -> None:
+        """Restarts the worker if a file has changed or the worker could not reach the broker.
+
+        If the worker exits for any other reason, it is restarted at the next change.
+        """
+        changed = self._sources.changed(time.monotonic())
+        if changed:
             self._replace(changed)
-        elif self._worker is not None and (code := self._worker.status) is not None:
-            self._worker = None
-            is_outage = code == exits.UNREACHABLE  # no change of a file would help
-            when = "now" if is_outage else "when a file changes"
-            text = f"The worker exited with status {code}. It will restart {when}."
-            self._events.aside("worker", text)
-            if is_outage:
-                self.start()
+            return
+        if self._worker is None:
+            return
+        code = self._worker.status
+        if code is None:
+            return
+        self._worker = None
+        is_outage = code == exits.UNREACHABLE
+        when = "now" if is_outage else "when a file changes"
+        text = f"The worker exited with status {code}. It will restart {when}."
+        self._events.log("worker", text)
+        if is_outage:
+            self.start()
 
     def _replace(self, changed: list[Path]) -> None:
         first = changed[0]
         shown = first.relative_to(Path.cwd()) if first.is_relative_to(Path.cwd()) else first
         more = f" and {len(changed) - 1} more" if len(changed) > 1 else ""
-        self._events.aside("reload", f"{shown}{more} changed: restarting the worker.")
+        self._events.log("reload", f"{shown}{more} changed: restarting the worker.")
         self.stop(DRAIN_SECS)
         for path in changed:
             drop_bytecode(path)
         self.start()
 
     def stop(self, drain_secs: float = float("inf")) -> None:
-        """Ends the worker. Running tasks go back after `drain_secs`, or at a second Ctrl-C."""
+        """Stops the worker. Running tasks are requeued after `drain_secs` or a second Ctrl-C."""
         if self._worker is None:
             return
         deadline = time.monotonic() + drain_secs
-        self._worker.drain(lambda: time.monotonic() < deadline and not self._stops.repeated)
+        self._worker.drain(lambda: time.monotonic() < deadline and not self._stop_signals.repeated)
         self._worker = None
 
 
 def run_reloading(
     target: str, arguments: Sequence[str], *, as_json: bool, folders: Sequence[Path] = ()
 ) -> int:
-    """Runs `taskq worker ARGUMENTS` until a signal stops it; returns the exit code.
+    """Runs an auto-reloading worker until a signal stops it, and returns the exit code.
 
-    `arguments` include `target`, the "module:app", and not `--reload`. `folders` are watched; by
-    default those of the target.
+    - `target`: the app, as "module:app".
+    - `arguments`: the arguments for `taskq worker`, including `target` but without `--reload`.
+    - `as_json`: whether status messages are printed as JSON.
+    - `folders`: the folders to watch. The default is `folders_of(target)`.
     """
-    with StopSignals() as stops:
-        reloader = Reloader(arguments, folders or folders_of(target), Events(as_json), stops)
+    with StopSignals() as stop_signals:
+        reloader = Reloader(arguments, folders or folders_of(target), Events(as_json), stop_signals)
         try:
             reloader.start()
             while True:
-                reloader.look()
-                time.sleep(LOOK_SECS)
+                reloader.poll()
+                time.sleep(POLL_SECS)
         except Interrupted:
             return exits.OK
         finally:
@@ -112,72 +121,85 @@ def run_reloading(
 
 
 class SourceFiles:
-    """The Python files below some folders, except hidden ones and installed packages.
+    """Detects changes to the Python files in `folders`, except hidden files and installed packages.
 
-    The files are polled. That needs no compiled package, and it works on folders that are mounted
-    into a container, where the system sends no notice of changes.
+    The files are polled. Polling needs no compiled dependency. It also works on folders that are
+    mounted into a container, where change notifications may not arrive.
     """
 
     def __init__(self, folders: Iterable[Path]) -> None:
         self._folders = list(folders)
-        self._stamps = dict(self._scan())
+        self._fingerprints = dict(self._scan())
         self._unreported: set[str] = set()
         self._next_scan = 0.0
 
     def changed(self, now: float) -> list[Path]:
-        """The files that were written, made or removed since the last answer that named any.
+        """Returns the files that were modified, created or deleted, and have not been reported yet.
 
-        They are named when a scan finds no further change: editors and git write in several steps.
+        Editors and git write in several steps, so files are reported only after a scan finds no
+        further changes.
         """
         if now < self._next_scan:
             return []
         began = time.process_time()
-        before, self._stamps = self._stamps, dict(self._scan())
+        before = self._fingerprints
+        self._fingerprints = dict(self._scan())
         self._next_scan = now + max(SCAN_SECS, PAUSE_FACTOR * (time.process_time() - began))
-        if before != self._stamps:
-            self._unreported |= {path for path, _ in before.items() ^ self._stamps.items()}
+        if before != self._fingerprints:
+            differences = before.items() ^ self._fingerprints.items()
+            self._unreported.update(path for path, _ in differences)
             return []
-        paths, self._unreported = self._unreported, set()
+        paths = self._unreported
+        self._unreported = set()
         return sorted(map(Path, paths))
 
     def _scan(self) -> Iterator[tuple[str, tuple[int, int, int]]]:
+        """Yields each file's path with its fingerprint: modification time, size and inode."""
         for folder in self._folders:
             for path in _python_files(folder):
-                with contextlib.suppress(OSError):  # removed meanwhile, or a link to nothing
-                    found = os.stat(path)
-                    yield path, (found.st_mtime_ns, found.st_size, found.st_ino)
+                with contextlib.suppress(OSError):  # The file was deleted, or is a broken link.
+                    stat = os.stat(path)
+                    yield path, (stat.st_mtime_ns, stat.st_size, stat.st_ino)
 
 
 def _python_files(top: Path) -> Iterator[str]:
-    for folder, inner, names in os.walk(top):
-        if folder != str(top) and not _ENVIRONMENT_MARKS.isdisjoint([*inner, *names]):
-            inner.clear()
+    for folder, subfolders, names in os.walk(top):
+        is_environment = not _ENVIRONMENT_MARKS.isdisjoint([*subfolders, *names])
+        if is_environment and folder != str(top):
+            subfolders.clear()  # This stops `os.walk` from descending.
             continue
-        inner[:] = [name for name in inner if name[0] != "." and name not in _FOREIGN_FOLDERS]
+        subfolders[:] = [
+            name for name in subfolders if name[0] != "." and name not in _IGNORED_FOLDERS
+        ]
         for name in names:
             if name.endswith(".py") and name[0] != ".":
                 yield os.path.join(folder, name)
 
 
 def folders_of(target: str) -> list[Path]:
-    """The working folder, and the folder of the package of "module:app" if it lies elsewhere.
-    Imports nothing."""
-    here = Path.cwd()
-    top = target.partition(":")[0].partition(".")[0]
-    if not top.isidentifier():
-        return [here]
-    # The second finds packages that are installed as editable.
-    spec = PathFinder.find_spec(top, [str(here), *sys.path]) or importlib.util.find_spec(top)
+    """Returns the folders to watch for `target` ("module:app"), without importing the app.
+
+    These are the working folder and, if it is located elsewhere, the folder of the app's package.
+    """
+    cwd = Path.cwd()
+    package = target.partition(":")[0].partition(".")[0]
+    if not package.isidentifier():
+        return [cwd]
+    # `importlib.util.find_spec` also finds packages that are installed in editable mode.
+    spec = PathFinder.find_spec(package, [str(cwd), *sys.path]) or importlib.util.find_spec(package)
     if spec is None:
-        return [here]
-    places = spec.submodule_search_locations or [os.path.dirname(spec.origin or "")]
-    found = [Path(place).resolve() for place in places]
-    own = [one for one in found if _FOREIGN_FOLDERS.isdisjoint(one.parts)]
-    return [here, *(one for one in own if not one.is_relative_to(here))]
+        return [cwd]
+    locations = spec.submodule_search_locations or [os.path.dirname(spec.origin or "")]
+    folders = [Path(location).resolve() for location in locations]
+    project_folders = [folder for folder in folders if _IGNORED_FOLDERS.isdisjoint(folder.parts)]
+    return [cwd, *(folder for folder in project_folders if not folder.is_relative_to(cwd))]
 
 
 def drop_bytecode(path: Path) -> None:
-    """Removes the compiled form of a file. Python compares only the size and whole seconds, so it
-    would miss a small change that follows another one closely."""
+    """Deletes the cached bytecode of a source file.
+
+    Python validates the cache by the file's size and its modification time in whole seconds. It
+    could therefore miss a second edit within the same second.
+    """
     with contextlib.suppress(OSError):
         os.unlink(importlib.util.cache_from_source(str(path)))

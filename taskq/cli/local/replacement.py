@@ -1,11 +1,13 @@
-"""A new worker that starts while the old one serves, and whether the old one is in its way.
+"""Detects whether the old worker prevents a new worker from starting during a reload.
 
-If an app takes a port or a lock at its start, the new worker cannot start until the old one has
-ended. But a deploy that is merely broken must leave the old worker alone. So a conflict needs
-evidence from both sides: the old worker holds something, and the new one was refused it.
+If an app acquires a port or a lock at start-up, the new worker cannot start until the old worker
+has exited. But if the new code is simply broken, the old worker must keep running. A conflict is
+therefore assumed only if the old worker holds a resource and the new worker failed to acquire it.
+The evidence comes from each worker's start-up report, which is `Ready` or `Failed`.
 
-A refused port ends the import before it reaches any mistake in the rest of the code. So a
-*rehearsal* follows: a worker that gets other ports, imports the whole app, and exits.
+A port conflict aborts the import of the app, and may hide errors in the remaining code. It is
+therefore followed by a *rehearsal*: a trial worker that uses other ports, imports the whole app,
+and exits.
 """
 
 from __future__ import annotations
@@ -18,19 +20,20 @@ from taskq.cli.local.worker_process import ReloadableWorker
 from taskq.worker import holdings
 from taskq.worker.supervision import Failed, Ready
 
-# A new worker that has opened a locked file is taken to wait for the lock once its start has taken
-# this many times as long as that of the old worker, and this many seconds more.
+# A new worker is overdue once its start-up has taken this many times as long as the old worker's.
 LOCK_WAIT_FACTOR = 2
+# If a worker has opened a locked file and is this much overdue, it is probably awaiting the lock.
 LOCK_WAIT_SECS = 5.0
-# The same for one that is connected to a server to which the old worker has been connected since
-# its start, as for a lock in PostgreSQL. That is weaker evidence, so it gets more time.
+# A lock may also be held in a server, such as PostgreSQL. The only evidence is that both workers
+# connected to the same server at start-up. That is weak, so the worker must be more overdue.
 SERVER_WAIT_SECS = 30.0
 
 
 class Replacement:
-    """The worker that `start` makes, which is to replace `old`. Raises OSError.
+    """Starts a new worker by calling `start`, and monitors it for conflicts with the `old` worker.
 
-    Both connect to `broker_ports`, which says nothing about a lock.
+    Connections to `broker_ports` are ignored, because every worker has them. Raises OSError if the
+    process cannot be started.
     """
 
     def __init__(
@@ -43,12 +46,12 @@ class Replacement:
         self._old = old
         self._start = start
         self._has_rehearsed = False
-        self._held = report if isinstance(report, Ready) else Ready()
-        self._locked_files = FileWatch(self._held.locked_files)
-        self._server_ports = set(self._held.server_ports).difference(broker_ports)
+        self._old_resources = report if isinstance(report, Ready) else Ready()
+        self._locked_files = FileWatch(self._old_resources.locked_files)
+        self._server_ports = set(self._old_resources.server_ports).difference(broker_ports)
         self._is_blocked = False
-        # Whether the log has said that the start takes long.
-        self.was_called_slow = False
+        # Whether the message about a slow start has been logged.
+        self.has_logged_slow_start = False
         try:
             self.worker = start()
         except OSError:
@@ -56,32 +59,32 @@ class Replacement:
             raise
 
     def needs_rehearsal(self) -> bool:
-        """Whether the new worker was refused a port, and the old one would have to retire."""
+        """Returns whether the new worker failed with a port conflict, and a rehearsal is due."""
         report = self.worker.report()
         was_refused_port = isinstance(report, Failed) and report.is_port_in_use
-        return was_refused_port and self._held.holds_port and self._may_rehearse()
+        return was_refused_port and self._old_resources.holds_port and self._may_rehearse()
 
     def rehearse(self) -> None:
-        """Replaces `worker`, which has failed, with a rehearsal. Raises OSError."""
+        """Starts a rehearsal in place of the failed worker. Raises OSError if it cannot start."""
         self._has_rehearsed = True
         self.worker = self._start(is_rehearsal=True)
 
     def is_blocked(self) -> bool:
-        """Whether the new worker has failed or waits because of what the old one holds."""
-        # The evidence may vanish, such as a pid file that the old worker deletes as it ends.
+        """Returns whether a resource of the old worker makes the new worker fail or wait."""
+        # Remember a conflict, because evidence such as a pid file vanishes with the old worker.
         self._is_blocked = self._is_blocked or self._shows_conflict()
         return self._is_blocked
 
-    def does_without(self) -> bool:
-        """Whether the new worker is ready, but lacks a port or a lock that the old one has."""
+    def lacks_old_resource(self) -> bool:
+        """Returns whether the new worker is ready but lacks a port or a lock of the old worker."""
         report = self.worker.report()
         if not isinstance(report, Ready):
             return False
-        lacks_port = self._held.holds_port and not report.holds_port
-        return lacks_port or len(report.locked_files) < len(self._held.locked_files)
+        lacks_port = self._old_resources.holds_port and not report.holds_port
+        return lacks_port or len(report.locked_files) < len(self._old_resources.locked_files)
 
     def has_opened_lock(self) -> bool:
-        """Whether a file that the old worker has locked was opened since the new one started."""
+        """Returns whether a file locked by the old worker was opened during this reload."""
         return self._locked_files.was_opened()
 
     def close(self) -> None:
@@ -103,18 +106,21 @@ class Replacement:
         return overdue_secs > SERVER_WAIT_SECS and self._shares_a_server()
 
     def _shares_a_server(self) -> bool:
+        """Returns whether the new worker is connected to a server port that the old worker uses."""
         if not self._server_ports:
             return False
         return bool(self._server_ports & holdings.of_family(self.worker.pid, ()).server_ports)
 
     def _was_refused(self, failure: Failed) -> bool:
+        """Returns whether a port, a file or a lock of the old worker explains `failure`."""
         if failure.is_port_in_use:
-            return self._held.holds_port and not self._may_rehearse()
+            return self._old_resources.holds_port and not self._may_rehearse()
         if failure.existing_file:
             return self._was_written_at_old_start(failure.existing_file)
         return failure.may_be_locked_out and self.has_opened_lock()
 
     def _was_written_at_old_start(self, path: str) -> bool:
+        """Returns whether a file, such as a pid file, was written while the old worker started."""
         try:
             written_wall = os.lstat(path).st_mtime
         except OSError:

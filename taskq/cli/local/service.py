@@ -1,7 +1,10 @@
-"""The settings of the node of `taskq up MODULE:APP`.
+"""Determines the settings of the node that `taskq up MODULE:APP` runs.
 
-It is configured like any node, but listens on 127.0.0.1 by default, and elsewhere only with keys.
-Its addresses and its folder are chosen once, so that they are the same after a restart.
+The node reads the usual configuration, but listens on 127.0.0.1 by default. Listening on the
+network requires API keys. The addresses and the data folder are chosen once, so that they stay the
+same when the node restarts.
+
+A setting is identified by its dotted path, such as "broker.port".
 """
 
 from __future__ import annotations
@@ -29,14 +32,14 @@ from taskq.errors import ConnectionFailed
 if TYPE_CHECKING:
     from cluster.config import Config
 
-_PORTS = ("broker.port", "api.rest_port", "api.grpc_port", "monitoring.prometheus_port")
+_PORT_SETTINGS = ("broker.port", "api.rest_port", "api.grpc_port", "monitoring.prometheus_port")
 
 
 class Service(NamedTuple):
-    """`config`: as the user gave it. `settings`: what overrides it at each start, by path."""
+    """Everything that is needed to start and restart the node."""
 
-    config: Config
-    settings: dict[str, Any]
+    config: Config  # The user's configuration.
+    settings: dict[str, Any]  # Values that override the configuration, by path.
     folder: WorkingFolder
 
     def start(self, scratch: Path) -> NodeProcess:
@@ -45,13 +48,16 @@ class Service(NamedTuple):
         return NodeProcess("broker", scratch, self.settings, config=file, folder=self.folder)
 
     def url(self, address: str) -> str:
-        """The URL of the node that serves at `address`. A certificate has the advertised name."""
+        """Returns the URL of the node that listens on `address`.
+
+        With TLS, the advertised address is preferred, because the certificate contains that name.
+        """
         if self.config.api.enable_tls:
             return f"taskqs://{self.config.broker.advertise or address}"
         return f"taskq://{address}"
 
     def check_address(self, url: str) -> None:
-        """With TLS, raises Failure if the worker would reach another cluster, or none."""
+        """Raises Failure if TLS is enabled and `url` is unreachable or leads to another cluster."""
         from cluster.storage.folder.identity import require_identity
 
         if not self.config.api.enable_tls:
@@ -64,8 +70,8 @@ class Service(NamedTuple):
                 f"The worker cannot connect to {url}: {error}\nSet broker.advertise to a name in"
                 " the certificate, and TASKQ_CA_FILE to its authority."
             ) from None
-        own = require_identity(self.settings["persistence.data_dir"])
-        if status.cluster_id not in ("", own.cluster_id):
+        identity = require_identity(self.settings["persistence.data_dir"])
+        if status.cluster_id not in ("", identity.cluster_id):
             raise Failure(
                 f"Another cluster answers at {url}, and the worker would run its tasks. Set"
                 " broker.advertise to the address of this node."
@@ -73,42 +79,45 @@ class Service(NamedTuple):
 
 
 def plan_service(
-    file: Path | None, options: Mapping[str, Any], ends: contextlib.ExitStack, *, as_json: bool
+    file: Path | None, options: Mapping[str, Any], cleanup: contextlib.ExitStack, *, as_json: bool
 ) -> Service:
-    """Reads and checks the configuration, and puts the worker's part into the environment.
+    """Loads and validates the configuration, and exports the worker's settings to the environment.
 
-    `options`: the settings of the command line, by path. The ports are reserved until `ends` ends.
-    Raises Failure.
+    `options` contains the settings from the command line, by path. The ports stay reserved until
+    `cleanup` is closed. Raises Failure if the configuration is invalid.
     """
     from cluster.config import ConfigError, load_config
 
     folder = WorkingFolder()
+    config_path = folder.path / file if file else None
     try:
-        config = load_config(file and folder.path / file, os.environ, options)
+        config = load_config(config_path, os.environ, options)
     except ConfigError as error:
         raise Failure(str(error)) from None
-    data = folder.lasting(config.persistence.data_dir)
+    data = folder.checked_data_folder(config.persistence.data_dir)
     _refuse_other_files(config)
-    settings = {**options, **_hosts(config), **_ports(config, options, ends)}
+    settings = {**options, **_choose_hosts(config), **_choose_ports(config, options, cleanup)}
     settings["persistence.data_dir"] = data
-    # If the keys are removed from the file, a restart must not open the ports to everybody.
+    # Pin this setting, so that editing the file cannot disable authentication at a later restart.
     settings["auth.enabled"] = config.auth.enabled
     if not _is_set(config, "monitoring.json_logging"):
         settings["monitoring.json_logging"] = as_json
     if config.auth.enabled:
-        _pass_on_key(config)
-    for name, value in config.worker:  # `taskq worker` reads no file
+        _prepare_worker_key(config)
+    # `taskq worker` reads no configuration file, so pass its settings as environment variables.
+    for name, value in config.worker:
         if _is_set(config, f"worker.{name}"):
             os.environ[f"TASKQ_WORKER__{name.upper()}"] = str(value)
     return Service(config, settings, folder)
 
 
 def _refuse_other_files(config: Config) -> None:
+    """Raises Failure if the default data folder is used and contains another program's files."""
     from cluster.storage.folder.identity import IDENTITY_NAME
 
     data = config.persistence.data_dir
-    # A node locks its folder before it writes anything else.
-    names = {one.name for one in data.glob("[!.]*")} - {"lost+found"}
+    # A node creates the file "lock" first, so even a partly initialized folder is recognized.
+    names = {entry.name for entry in data.glob("[!.]*")} - {"lost+found"}
     is_foreign = names and names.isdisjoint({"lock", IDENTITY_NAME}) and nodes_in(data) is None
     if is_foreign and not _is_set(config, "persistence.data_dir"):
         raise Failure(f"The folder {data} has other files. Choose one for the tasks with --data.")
@@ -120,7 +129,8 @@ def _is_set(config: Config, path: str) -> bool:
     return config.source(path) != DEFAULT
 
 
-def _hosts(config: Config) -> dict[str, str]:
+def _choose_hosts(config: Config) -> dict[str, str]:
+    """Returns the hosts to listen on. Raises Failure if any is exposed without API keys."""
     from cluster.config.checks import is_open
 
     if config.raft.enabled and not _is_set(config, "broker.host"):
@@ -129,7 +139,7 @@ def _hosts(config: Config) -> dict[str, str]:
     hosts = {
         "broker.host": host,
         "api.host": config.api.host or host,
-        # Metrics need no key, so they do not follow `broker.host` to the network.
+        # Metrics are served without authentication, so by default they stay on this machine.
         "monitoring.host": config.monitoring.host or (LOCAL_HOST if is_open(host) else host),
     }
     for path, value in hosts.items():
@@ -142,47 +152,62 @@ def _hosts(config: Config) -> dict[str, str]:
     return hosts
 
 
-def _ports(
-    config: Config, options: Mapping[str, Any], ends: contextlib.ExitStack
+def _choose_ports(
+    config: Config, options: Mapping[str, Any], cleanup: contextlib.ExitStack
 ) -> dict[str, int]:
-    """Programs are configured with the broker's port, so no other one may replace it."""
-    ports: dict[str, int] = {path: attrgetter(path)(config) for path in _PORTS}
+    """Returns the ports to listen on. A default port that is in use is replaced with a free port.
+
+    The broker's port is never replaced, because client programs are configured with it.
+    """
+    ports: dict[str, int] = {path: attrgetter(path)(config) for path in _PORT_SETTINGS}
     enabled = {"api.rest_port": config.api.enable_rest, "api.grpc_port": config.api.enable_grpc}
-    is_typed = "broker.port" in options or not _is_set(config, "broker.port")
-    if is_typed and not _is_set(config, "broker.host"):
-        choose_port(config.broker.port, ends)
+    is_option_or_default = "broker.port" in options or not _is_set(config, "broker.port")
+    if is_option_or_default and not _is_set(config, "broker.host"):
+        choose_port(config.broker.port, cleanup)  # This raises Failure if the port is in use.
     for path, port in ports.items():
         may_move = path != "broker.port" and enabled.get(path, True) and not _is_set(config, path)
-        if may_move and ([*ports.values()].count(port) > 1 or not take([port], ends)):
+        is_duplicate = list(ports.values()).count(port) > 1
+        if may_move and (is_duplicate or not take([port], cleanup)):
             note(f"Port {port} is in use; using a free port (choose one with {path}).")
             port = 0
         ports[path] = port or free_ports(1, {*ports.values(), config.raft.port})[0]
     return ports
 
 
-def _pass_on_key(config: Config) -> None:
-    """Checks the worker's key, with which it would otherwise be restarted for ever."""
+def _prepare_worker_key(config: Config) -> None:
+    """Validates the worker's API key, and makes it available in the environment.
+
+    Raises Failure for a missing or unsuitable key. Without this check, the worker would fail and be
+    restarted forever.
+    """
     try:
         url_key = parse_url(os.environ.get(URL_VARIABLE) or URL_DEFAULT).key
         key = Credential(url_key, os.environ).now()
     except ValueError as error:
         raise Failure(str(error)) from None
-    where = URL_VARIABLE if url_key else KEY_VARIABLE
+    key_variable = URL_VARIABLE if url_key else KEY_VARIABLE
     if key is None:
         raise Failure(f"The worker needs an API key: set {KEY_VARIABLE} for this command.")
-    role = {one.hash: one.role for one in config.auth.api_keys}.get(hash_of(key))
+    roles_by_hash = {entry.hash: entry.role for entry in config.auth.api_keys}
+    role = roles_by_hash.get(hash_of(key))
     if role is None:
-        raise Failure(f"The key in {where} is not one of auth.api_keys.")
+        raise Failure(f"The key in {key_variable} is not one of auth.api_keys.")
     if role not in ("worker", "admin"):
-        raise Failure(f"The key in {where} has the role {role}; the worker needs admin or worker.")
-    if url_key:  # the worker gets another URL, on a command line that everybody can read
+        raise Failure(
+            f"The key in {key_variable} has the role {role}; the worker needs admin or worker."
+        )
+    if url_key:
+        # The worker's URL must not contain the key, because other users can read a command line.
         os.environ[KEY_VARIABLE] = url_key
-    # The nodes on other machines accept an admin's key, but would not know one that is made here.
+    # In a cluster, prefer an admin key. Nodes on other machines would not know a relay key.
     if not (config.raft.enabled and role == "admin"):
         issue_relay_key()
 
 
 def issue_relay_key() -> None:
-    """Makes a key with which the worker relays an outbox, because its own key may not submit.
-    The processes that are started from now on find it in the environment."""
+    """Generates a relay key, and exports it to the child processes that start afterwards.
+
+    The worker uses this key to submit the tasks in an outbox, which is a table in the app's
+    database. The worker's own key may lack the permission to submit.
+    """
     os.environ[RELAY_KEY_VARIABLE] = secrets.token_urlsafe()

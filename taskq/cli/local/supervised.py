@@ -1,4 +1,4 @@
-"""A child process that is restarted after a pause. The pause grows if it ends again soon."""
+"""Restarts a child process when it exits, with a growing delay if it keeps failing."""
 
 from __future__ import annotations
 
@@ -11,15 +11,18 @@ from taskq.cli.local.process import ChildProcess
 
 Child = TypeVar("Child", bound=ChildProcess)
 
-# Pauses before each restart, in seconds. The last one counts for all later restarts.
+# The delays before consecutive restarts. The last value applies to all further restarts.
 PAUSES_SECS = (0.2, 1.0, 2.0, 5.0)
-# A process that ran for this long starts again with the first pause.
+# A process that runs longer than this is considered healthy, and the delay is reset.
 LIVED_SECS = 30.0
 
 
 class Supervised(Generic[Child]):
-    """The current or last process, and when the next one starts. After `short_lives_max` short
-    lives in a row there is no next one."""
+    """Starts a process by calling `start`, and restarts it as long as `poll` is called regularly.
+
+    A "short life" is a run that ends within `LIVED_SECS`. After `short_lives_max` consecutive short
+    lives, the process is no longer restarted.
+    """
 
     def __init__(
         self, name: str, start: Callable[[], Child], short_lives_max: float = math.inf
@@ -28,58 +31,73 @@ class Supervised(Generic[Child]):
         self._short_lives_max = short_lives_max
         self._start = start
         self.process = start()
-        self._started = time.monotonic()
-        self._again_at: float | None = None
+        self._started_at = time.monotonic()
+        # The monotonic time of the next restart, or None if no restart is pending.
+        self._restart_at: float | None = None
         self._killed = False
         self.short_lives = 0
 
     @property
     def given_up(self) -> bool:
+        """Whether the process has failed too often to be restarted."""
         return self.short_lives >= self._short_lives_max
 
-    def look(self, now: float) -> list[str]:
-        """Restarts the process if it has ended. Returns sentences about what happened."""
+    def poll(self, now: float) -> list[str]:
+        """Checks whether the process has exited or is due to restart. Returns messages to log."""
         if self.given_up:
             return []
-        if self._again_at is None:
-            return [] if self.process.status is None else [self._ended(now)]
-        if now < self._again_at:
+        if self._restart_at is None:
+            if self.process.status is None:
+                return []
+            return [self._schedule_restart(now)]
+        if now < self._restart_at:
             return []
         try:
-            self.process, self._started, self._again_at = self._start(), now, None
+            self.process = self._start()
         except OSError as error:
-            self._again_at = now + PAUSES_SECS[-1]
+            self._restart_at = now + PAUSES_SECS[-1]
             return [f"Cannot restart {self.name} yet: {error}"]
+        self._started_at = now
+        self._restart_at = None
         self._killed = False
         return [f"Restarting {self.name}."]
 
     def adopt(self, process: Child) -> None:
-        """Supervises `process` from now on. The caller must end the one before."""
+        """Supervises `process` from now on. The caller must stop the previous process."""
         self.process = process
-        self._started = time.monotonic()
-        self._again_at = None
+        self._started_at = time.monotonic()
+        self._restart_at = None
         self.short_lives = 0
 
     def kill(self) -> None:
-        """Kills the process, as a crash would. It is restarted as after any other end."""
+        """Kills the process to simulate a crash. It is then restarted as usual."""
         self._killed = True
         self.process.kill()
 
-    def _ended(self, now: float) -> str:
-        lived = now - self._started
-        self.short_lives = 1 if lived > LIVED_SECS else self.short_lives + 1
+    def _schedule_restart(self, now: float) -> str:
+        """Sets the time of the restart, and returns a message that describes the exit."""
+        uptime_secs = now - self._started_at
+        if uptime_secs > LIVED_SECS:
+            self.short_lives = 0
+        self.short_lives += 1
         pause = PAUSES_SECS[min(self.short_lives, len(PAUSES_SECS)) - 1]
-        self._again_at = now + pause
+        self._restart_at = now + pause
         if self._killed:
             return f"{self.name} was killed."
-        words = self.process.last_words(3)
-        text = f"{self.name} exited ({how_it_ended(self.process.status)})"
+        log_tail = self.process.last_words(3)
+        text = f"{self.name} exited ({exit_status_text(self.process.status)})"
         if self.given_up:
             text += f" {self.short_lives} times and will not be restarted"
-        log = f" Its log: {self.process.log}." if self.process.log else ""
-        return f"{text}.{log}" + (f" Last lines:\n{words}" if words else "")
+        text += "."
+        if self.process.log:
+            text += f" Its log: {self.process.log}."
+        if log_tail:
+            text += f" Last lines:\n{log_tail}"
+        return text
 
 
-def how_it_ended(status: int | None) -> str:
-    """An exit status in words, such as "status 2" or "signal 9"."""
-    return f"signal {-status}" if status is not None and status < 0 else f"status {status}"
+def exit_status_text(status: int | None) -> str:
+    """Formats an exit status, for example as "status 2" or "signal 9"."""
+    if status is not None and status < 0:
+        return f"signal {-status}"
+    return f"status {status}"

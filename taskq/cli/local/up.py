@@ -1,4 +1,8 @@
-"""`taskq up`: runs a broker or a cluster on this machine, and the worker of an app."""
+"""Implements `taskq up`, which runs a broker or a cluster on this machine.
+
+If an app is given, the command also runs a worker for it. Every node and worker is a child process.
+The exit stack `cleanup` stops the children when the command ends.
+"""
 
 from __future__ import annotations
 
@@ -33,13 +37,14 @@ from taskq.cli.terminal.output import Events
 from taskq.client import Client
 
 NODES_MAX = 7
-# How often the nodes of a cluster are checked. Seconds.
+# How often the child processes are checked.
 WATCH_SECS = 0.3
-# How long to wait for a leader before the addresses are printed without one. Seconds.
+# How long to wait for a leader before the addresses are printed anyway.
 LEADER_SECS = 20.0
-# The SIGHUP of a closed terminal comes within this time. After `disown`, none comes. Seconds.
+# A SIGHUP counts as a hang-up only within this time after the terminal was closed. The limit is
+# needed because a process that was detached with `disown` outlives its terminal.
 HANG_UP_SECS = 3.0
-# The settings of a node for which there are options.
+# Maps each option of this command to the node setting that it overrides.
 _SETTINGS = {
     "data": "persistence.data_dir",
     "port": "broker.port",
@@ -47,7 +52,7 @@ _SETTINGS = {
 }
 
 
-def _odd(_: click.Context, option: click.Parameter, count: int) -> int:
+def _require_odd(_: click.Context, option: click.Parameter, count: int) -> int:
     if count % 2 == 0:
         text = f"must be odd: {count} nodes tolerate no more failures than {count - 1}"
         raise click.BadParameter(text, param=option)
@@ -55,26 +60,27 @@ def _odd(_: click.Context, option: click.Parameter, count: int) -> int:
 
 
 class _UpCommand(Command):
-    """Leaves the options that it does not know to the worker, if there is an app."""
+    """A command that passes unknown options to the worker if an app is given."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Reads the command line."""
+        """Parses the arguments, and accepts unknown options only if an app is given."""
         begins_with_app = bool(args) and not args[0].startswith("-")
-        ctx.ignore_unknown_options = begins_with_app or any(
-            ":" in word or is_django(word) for word in args
-        )
+        contains_app = any(":" in argument or is_django(argument) for argument in args)
+        ctx.ignore_unknown_options = begins_with_app or contains_app
         return super().parse_args(ctx, args)
 
 
 @click.command("up", cls=_UpCommand)
-@click.argument("words", metavar="[MODULE:APP [WORKER OPTIONS]]", nargs=-1, type=click.UNPROCESSED)
+@click.argument(
+    "app_and_options", metavar="[MODULE:APP [WORKER OPTIONS]]", nargs=-1, type=click.UNPROCESSED
+)
 @click.option(
     "--nodes",
     "count",
     type=click.IntRange(1, NODES_MAX),
     default=1,
     show_default=True,
-    callback=_odd,
+    callback=_require_odd,
     help="Number of nodes. A cluster of 3 tolerates the failure of one.",
 )
 @click.option(
@@ -87,8 +93,8 @@ class _UpCommand(Command):
 @click.option(
     "--port",
     type=click.IntRange(0, 65535),
-    help="Port of the first node; the others use the following ports. Default: 6379, or without"
-    " an app free ports.",
+    help="Port of the first node; the others use the following ports. Default: 6379. Without an"
+    " app, free ports are used if that port is taken.",
 )
 @click.option(
     "--config",
@@ -107,7 +113,7 @@ class _UpCommand(Command):
 @click.pass_context
 def up_command(
     ctx: click.Context,
-    words: tuple[str, ...],
+    app_and_options: tuple[str, ...],
     count: int,
     data: Path,
     port: int | None,
@@ -118,21 +124,21 @@ def up_command(
 ) -> None:
     """Start a broker or a cluster on this machine, and a worker for an app.
 
-    It listens on 127.0.0.1, and keeps the tasks in the folder --data. Ctrl-C stops it.
+    The broker listens on 127.0.0.1, and stores the tasks in the --data folder. Ctrl-C stops it.
 
-    With an app it is a small production: it restarts the broker and the worker if they die, and
-    listens on broker.host once there are API keys. SIGHUP deploys new code without interrupting
-    any task. Other options go to `taskq worker`.
+    With an app, this command can run a small production system. It restarts the broker and the
+    worker if they die, and listens on broker.host if API keys are configured. SIGHUP deploys new
+    code without interrupting any task. Options not listed here are passed to `taskq worker`.
 
     \b
     taskq up
     taskq up shop:app --preload --concurrency 8
     taskq up manage.py
     """
-    worker = _worker_arguments(ctx, words)
-    if config is not None and (count > 1 or not worker):
+    worker_arguments = _worker_arguments(ctx, app_and_options)
+    if config is not None and (count > 1 or not worker_arguments):
         raise click.UsageError("--config is for one node with an app. Use taskq broker --config.")
-    if preload and not worker:
+    if preload and not worker_arguments:
         raise click.UsageError("--preload is for an app: taskq up MODULE:APP --preload.")
     events = Events(as_json)
     require_broker("up")
@@ -140,39 +146,43 @@ def up_command(
 
     with (
         unread_streams(),
-        StopSignals(_closed_terminal()) as stops,
-        contextlib.ExitStack() as ends,
+        StopSignals(_hang_up_detector()) as stop_signals,
+        contextlib.ExitStack() as cleanup,
     ):
-        what = ("worker and the " if worker else "") + ("broker" if count == 1 else "cluster")
+        components = "broker" if count == 1 else "cluster"
+        if worker_arguments:
+            components = f"worker and the {components}"
         try:
             if count > 1:
-                if worker:
-                    data = WorkingFolder().lasting(data)
+                if worker_arguments:
+                    data = WorkingFolder().checked_data_folder(data)
                     issue_relay_key()
-                ports = choose_ports(port, count, ends)
-                _run_cluster(events, stops, ends, data, ports, log_level, worker)
-            elif worker:
-                typed = filter(on_command_line, _SETTINGS)
-                options = {_SETTINGS[name]: str(ctx.params[name]) for name in typed}
-                service = plan_service(config, options, ends, as_json=as_json)
-                _run_service(events, stops, ends, service, worker)
+                ports = choose_ports(port, count, cleanup)
+                _run_cluster(
+                    events, stop_signals, cleanup, data, ports, log_level, worker_arguments
+                )
+            elif worker_arguments:
+                explicit_options = filter(on_command_line, _SETTINGS)
+                options = {_SETTINGS[name]: str(ctx.params[name]) for name in explicit_options}
+                service = plan_service(config, options, cleanup, as_json=as_json)
+                _run_service(events, stop_signals, cleanup, service, worker_arguments)
             else:
-                _run_broker(events, stops, ends, data, port, log_level)
+                _run_broker(events, stop_signals, cleanup, data, port, log_level)
             ctx.exit(exits.FAILED)
         except Interrupted:
-            events.aside("stopping", f"\nStopping the {what} ...")
+            events.log("stopping", f"\nStopping the {components} ...")
         finally:
-            stops.ignore()
+            stop_signals.ignore()
 
 
-def _worker_arguments(ctx: click.Context, words: Sequence[str]) -> list[str]:
-    """The arguments of `taskq worker`; none without an app. Raises UsageError."""
-    if not words:
+def _worker_arguments(ctx: click.Context, app_and_options: Sequence[str]) -> list[str]:
+    """Validates and returns the arguments for `taskq worker`. The list is empty without an app."""
+    if not app_and_options:
         return []
-    if "--reload" in words:
+    if "--reload" in app_and_options:
         raise click.UsageError("--reload is for development: use taskq dev.")
-    checked_target(ctx, words)
-    arguments = list(words)
+    checked_target(ctx, app_and_options)
+    arguments = list(app_and_options)
     if ctx.params["preload"]:
         arguments.append("--preload")
     if on_command_line("log_level"):
@@ -182,228 +192,256 @@ def _worker_arguments(ctx: click.Context, words: Sequence[str]) -> list[str]:
     return arguments
 
 
-def _closed_terminal() -> Callable[[], bool]:
-    """A function that says whether the terminal of this process has just been closed. Only then
-    SIGHUP stops the nodes. Otherwise it replaces the worker, if there is one."""
+def _hang_up_detector() -> Callable[[], bool]:
+    """Returns a function that checks whether this process's terminal has just been closed.
+
+    SIGHUP stops the command only in that case. Any other SIGHUP reloads the worker.
+    """
     from cluster.early_signals import has_terminal
 
-    had_terminal, first_missed = has_terminal(), cache(time.monotonic)
-    return lambda: (
-        had_terminal and not has_terminal() and first_missed() + HANG_UP_SECS > time.monotonic()
-    )
+    had_terminal = has_terminal()
+    # Because of the cache, this function always returns the time of its first call.
+    closed_at = cache(time.monotonic)
+
+    def is_hang_up() -> bool:
+        if not had_terminal or has_terminal():
+            return False
+        return closed_at() + HANG_UP_SECS > time.monotonic()
+
+    return is_hang_up
 
 
-def _scratch(ends: contextlib.ExitStack) -> Path:
+def _temporary_folder(cleanup: contextlib.ExitStack) -> Path:
     folder = tempfile.TemporaryDirectory(prefix="taskq-up-")
-    return Path(ends.enter_context(folder))
+    return Path(cleanup.enter_context(folder))
 
 
 def _refuse_cluster(data: Path) -> None:
-    if (there := nodes_in(data)) is not None:
-        raise Failure(f"{data} holds a cluster: taskq up --nodes {there} --data {data}")
+    """Raises Failure if the folder belongs to a cluster rather than a single broker."""
+    node_count = nodes_in(data)
+    if node_count is not None:
+        raise Failure(f"{data} holds a cluster: taskq up --nodes {node_count} --data {data}")
 
 
 def start_broker(
-    stops: StopSignals,
-    ends: contextlib.ExitStack,
+    stop_signals: StopSignals,
+    cleanup: contextlib.ExitStack,
     data: Path | None,
     port: int | None,
     log_level: str,
 ) -> NodeProcess:
-    """Starts a single broker, on the usual ports if they are free. It stops when `ends` ends.
-    Without `data` its tasks are removed then."""
+    """Starts a single broker, on the default ports if they are free.
+
+    The broker stops when `cleanup` is closed. If `data` is None, the tasks are stored in a
+    temporary folder.
+    """
     if data is not None:
         _refuse_cluster(data)
-    chosen = choose_port(port, ends)
-    [monitoring], [rest], [grpc] = other_ports(1, ends)
+    client_port = choose_port(port, cleanup)
+    [monitoring], [rest], [grpc] = other_ports(1, cleanup)
     note_overridden(data, log_level)
-    with stops.held():
-        scratch = _scratch(ends)
+    with stop_signals.held():
+        scratch = _temporary_folder(cleanup)
         broker = local_node(
             data or scratch / "data",
             scratch,
-            chosen,
+            client_port,
             log_level=log_level,
             monitoring_port=monitoring,
             rest_port=rest,
             grpc_port=grpc,
             remove_scratch=data is None,
         )
-        ends.callback(broker.stop)
+        cleanup.callback(broker.stop)
     return broker
 
 
 def _run_broker(
     events: Events,
-    stops: StopSignals,
-    ends: contextlib.ExitStack,
+    stop_signals: StopSignals,
+    cleanup: contextlib.ExitStack,
     data: Path,
     port: int | None,
     log_level: str,
 ) -> None:
-    """Runs a broker. Returns if it ends by itself."""
-    broker = start_broker(stops, ends, data, port, log_level)
+    """Runs a single broker without a worker. Returns only if the broker exits unexpectedly."""
+    broker = start_broker(stop_signals, cleanup, data, port, log_level)
     served = broker.wait_ready()
     with Client(broker.url, name="taskq up") as client:
         leader = wait_for_leader(client, lambda: None)
-    _announce(events, _node(leader, served), broker.url, data, leader)
+    _announce(events, _node_fields(leader, served), broker.url, data, leader)
     code = broker.wait()
-    events.aside("ended", f"The broker exited unexpectedly with status {code}.")
+    events.log("ended", f"The broker exited unexpectedly with status {code}.")
 
 
 def _run_service(
     events: Events,
-    stops: StopSignals,
-    ends: contextlib.ExitStack,
+    stop_signals: StopSignals,
+    cleanup: contextlib.ExitStack,
     service: Service,
-    worker: Sequence[str],
+    worker_arguments: Sequence[str],
 ) -> None:
-    """Runs a broker and a worker, and restarts them for ever."""
+    """Runs a broker and a worker, and restarts them whenever they exit."""
     config = service.config
-    data, raft = config.persistence.data_dir, config.raft
+    data = config.persistence.data_dir
+    raft = config.raft
     _refuse_cluster(data)
-    with stops.held():
-        broker = Supervised("broker", partial(service.start, _scratch(ends)))
-        ends.callback(lambda: broker.process.stop())  # noqa: PLW0108 - the process changes
+    with stop_signals.held():
+        broker = Supervised("broker", partial(service.start, _temporary_folder(cleanup)))
+        cleanup.callback(lambda: broker.process.stop())  # noqa: PLW0108 - the process changes
     served = broker.process.wait_ready()
     url = service.url(served["broker"])
     service.check_address(url)
     tls = {"api_tls": config.api.enable_tls, "metrics_tls": config.monitoring.enable_tls}
-    node = _node(raft.node_id, served, **tls)
-    _announce(events, node, url, data, "" if raft.enabled else raft.node_id)
-    if (host := service.settings["broker.host"]) in ("0.0.0.0", "::"):
-        events.aside("node", f"It also listens on all other addresses of this machine ({host}).")
-    look_at_broker = partial(_keep_running, events, stops, broker, service.folder)
-    look = AppWorker(worker, url, look_at_broker, events, stops, ends).look
+    node = _node_fields(raft.node_id, served, **tls)
+    leader = "" if raft.enabled else raft.node_id
+    _announce(events, node, url, data, leader)
+    host = service.settings["broker.host"]
+    if host in ("0.0.0.0", "::"):
+        events.log("node", f"It also listens on all other addresses of this machine ({host}).")
+    poll_broker = partial(_keep_running, events, stop_signals, broker, service.folder)
+    worker = AppWorker(worker_arguments, url, poll_broker, events, stop_signals, cleanup)
     while True:
-        look()
+        worker.poll()
         time.sleep(WATCH_SECS)
 
 
 def _keep_running(
-    events: Events, stops: StopSignals, broker: Supervised[NodeProcess], folder: WorkingFolder
+    events: Events,
+    stop_signals: StopSignals,
+    broker: Supervised[NodeProcess],
+    folder: WorkingFolder,
 ) -> None:
-    # Its release was deleted, and it may still have to import a module.
+    """Restarts the broker if it has exited, or if a deploy has deleted its Python environment."""
+    # Without its environment, the broker would fail at its next import.
     if not os.path.lexists(broker.process.python) and os.path.lexists(folder.python()):
         broker.process.terminate()
-    with stops.held():
-        for text in broker.look(time.monotonic()):
-            events.aside("node", text)
+    with stop_signals.held():
+        for text in broker.poll(time.monotonic()):
+            events.log("node", text)
 
 
 def _announce(events: Events, node: dict[str, Any], url: str, data: Path, leader: str) -> None:
     """Prints the addresses of a broker."""
-    lines = [
-        f"Broker on {node['address']}, tasks in {data}. Ctrl-C stops it.",
-        *([f"Metrics: {node['metrics']}"] if node["metrics"] else []),
-        *_api_lines([node]),
-        f"In another terminal: export TASKQ_URL={url}",
-    ]
-    events.answer("ready", "\n".join(lines), **_ready(url, data, leader, [node]))
+    lines = [f"Broker on {node['address']}, tasks in {data}. Ctrl-C stops it."]
+    if node["metrics"]:
+        lines.append(f"Metrics: {node['metrics']}")
+    lines += _api_lines([node])
+    lines.append(f"In another terminal: export TASKQ_URL={url}")
+    events.answer("ready", "\n".join(lines), **_ready_fields(url, data, leader, [node]))
 
 
-def _node(
+def _node_fields(
     node_id: str, served: Mapping[str, str], *, api_tls: bool = False, metrics_tls: bool = False
 ) -> dict[str, Any]:
-    """The fields of a node in the event "ready"."""
-    metrics, rest = served["monitoring"], served.get("rest")
+    """Returns a node's entry in the "ready" event. `served` maps its services to addresses."""
+    metrics = served["monitoring"]
+    rest = served.get("rest")
+    metrics_scheme = "https" if metrics_tls else "http"
+    rest_scheme = "https" if api_tls else "http"
     return {
         "node_id": node_id,
         "address": served["broker"],
-        "metrics": f"{'https' if metrics_tls else 'http'}://{metrics}/metrics" if metrics else None,
-        "rest": f"{'https' if api_tls else 'http'}://{rest}" if rest else None,
+        "metrics": f"{metrics_scheme}://{metrics}/metrics" if metrics else None,
+        "rest": f"{rest_scheme}://{rest}" if rest else None,
         "grpc": served.get("grpc") or None,
     }
 
 
 def _api_lines(nodes: list[dict[str, Any]]) -> list[str]:
-    """A line each for REST, gRPC and the web page, with the first node that serves it."""
-    rest = [one["rest"] for one in nodes if one["rest"]]
-    grpc = [f"gRPC: {one['grpc']}" for one in nodes if one["grpc"]]
-    return [f"REST: {rest[0]}", *grpc[:1], f"Page: {rest[0]}"] if rest else grpc[:1]
+    """Returns lines with the first available address of REST, gRPC and the web UI."""
+    rest = [node["rest"] for node in nodes if node["rest"]]
+    grpc = [f"gRPC: {node['grpc']}" for node in nodes if node["grpc"]]
+    if not rest:
+        return grpc[:1]
+    return [f"REST: {rest[0]}", *grpc[:1], f"Page: {rest[0]}"]
 
 
-def _ready(url: str, data: Path, leader: str, nodes: list[dict[str, Any]]) -> dict[str, Any]:
-    """The fields of the event "ready". `leader` is empty if there is none yet."""
+def _ready_fields(url: str, data: Path, leader: str, nodes: list[dict[str, Any]]) -> dict[str, Any]:
+    """Returns the fields of the "ready" event. `leader` is empty if none has been elected yet."""
     return {"url": url, "data": str(data.absolute()), "leader": leader, "nodes": nodes}
 
 
 def _run_cluster(
     events: Events,
-    stops: StopSignals,
-    ends: contextlib.ExitStack,
+    stop_signals: StopSignals,
+    cleanup: contextlib.ExitStack,
     data: Path,
     ports: list[int],
     log_level: str,
-    worker: Sequence[str],
+    worker_arguments: Sequence[str],
 ) -> None:
-    """Runs a cluster, and a worker if there are arguments for one. Returns if no node can be
-    kept running."""
-    monitoring, rest, grpc = other_ports(len(ports), ends)
+    """Runs a cluster, and a worker if an app is given. Returns only if all nodes keep failing."""
+    monitoring, rest, grpc = other_ports(len(ports), cleanup)
     note_overridden(data, log_level)
-    with stops.held():
+    with stop_signals.held():
         cluster = LocalCluster(
             data,
-            _scratch(ends),
+            _temporary_folder(cleanup),
             ports,
-            held=stops.held,
+            held=stop_signals.held,
             log_level=log_level,
             monitoring_ports=monitoring if monitoring[0] else None,
             rest_ports=rest,
             grpc_ports=grpc,
         )
-        ends.callback(cluster.stop)
+        cleanup.callback(cluster.stop)
     served = cluster.wait_ready()
-    nodes = [_node(name, addresses) for name, addresses in served.items()]
+    nodes = [_node_fields(name, addresses) for name, addresses in served.items()]
     with Client(cluster.url, name="taskq up") as client:
-        leader = wait_for_leader(client, lambda: _look(events, cluster))
+        leader = wait_for_leader(client, lambda: _poll_cluster(events, cluster))
         lines = [
             f"Cluster of {len(ports)} nodes, tasks and logs in {data}. Ctrl-C stops it.",
-            *(f"  {one['node_id']}  {one['address']}  metrics {one['metrics']}" for one in nodes),
+            *(
+                f"  {node['node_id']}  {node['address']}  metrics {node['metrics']}"
+                for node in nodes
+            ),
             *_api_lines(nodes),
             f"{leader} is the leader." if leader else "THERE IS NO LEADER YET: see the logs.",
             f"In another terminal: export TASKQ_URL={cluster.url}",
         ]
-        events.answer("ready", "\n".join(lines), **_ready(cluster.url, data, leader, nodes))
-        look: Callable[[], None] = partial(_look, events, cluster)
-        if worker:
-            look = AppWorker(worker, cluster.url, look, events, stops, ends).look
-        _watch(events, client, cluster, leader, look)
-    events.aside("ended", "All nodes keep failing.")
+        events.answer("ready", "\n".join(lines), **_ready_fields(cluster.url, data, leader, nodes))
+        poll: Callable[[], None] = partial(_poll_cluster, events, cluster)
+        if worker_arguments:
+            worker = AppWorker(worker_arguments, cluster.url, poll, events, stop_signals, cleanup)
+            poll = worker.poll  # This also polls the cluster.
+        _watch(events, client, cluster, leader, poll)
+    events.log("ended", "All nodes keep failing.")
 
 
-def _look(events: Events, cluster: LocalCluster) -> None:
+def _poll_cluster(events: Events, cluster: LocalCluster) -> None:
     """Restarts nodes that have ended, and prints what happened."""
-    for text in cluster.look():
-        events.aside("node", text)
+    for text in cluster.poll():
+        events.log("node", text)
 
 
-def wait_for_leader(client: Client, look: Callable[[], None]) -> str:
-    """Waits for a leader and returns its id; empty if that takes too long. Meanwhile it calls
-    `look`.
+def wait_for_leader(client: Client, poll: Callable[[], None]) -> str:
+    """Waits for a leader and returns its id, or an empty string after a timeout.
+
+    `poll` is called regularly during the wait.
     """
     deadline = time.monotonic() + LEADER_SECS
     while time.monotonic() < deadline:
         status = status_of(client)
         if status is not None and status.leader:
             return status.leader
-        look()
+        poll()
         time.sleep(WATCH_SECS / 10)
     return ""
 
 
 def _watch(
-    events: Events, client: Client, cluster: LocalCluster, leader: str, look: Callable[[], None]
+    events: Events, client: Client, cluster: LocalCluster, leader: str, poll: Callable[[], None]
 ) -> None:
     """Keeps the nodes running, and prints each change of leader, until no node is left."""
     while not cluster.given_up:
-        look()
+        poll()
         status = status_of(client)
-        now = "" if status is None else status.leader
-        if status is not None and now and now != leader:
-            text = f"{now} is now the leader (term {status.term})."
-            events.aside("leader", text, leader=now, term=status.term)
-        elif leader and not now:
-            events.aside("leader", "There is no leader now.", leader="", term=None)
-        leader = now
+        current_leader = "" if status is None else status.leader
+        if status is not None and current_leader and current_leader != leader:
+            text = f"{current_leader} is now the leader (term {status.term})."
+            events.log("leader", text, leader=current_leader, term=status.term)
+        elif leader and not current_leader:
+            events.log("leader", "There is no leader now.", leader="", term=None)
+        leader = current_leader
         time.sleep(WATCH_SECS)

@@ -1,5 +1,7 @@
-"""The work of `taskq demo`: counts lines, words and bytes of files, and does it without the queue,
-too."""
+"""Counts the lines, words and bytes of files, as the workload of `taskq demo`.
+
+The demo runs `count_file` as a task for each file, and checks the sum against `count_directly`.
+"""
 
 from __future__ import annotations
 
@@ -9,11 +11,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 # Folders of installed packages, which are not part of the standard library.
-_NOT_OURS = {"site-packages", "dist-packages", "__pycache__"}
+_EXCLUDED_FOLDERS = {"site-packages", "dist-packages", "__pycache__"}
 
 
 class Totals(NamedTuple):
-    """Counts over files."""
+    """The summed counts of several files."""
 
     files: int = 0
     lines: int = 0
@@ -21,7 +23,7 @@ class Totals(NamedTuple):
     bytes: int = 0
 
     def plus(self, counts: dict[str, int]) -> Totals:
-        """These counts and those of one more file."""
+        """Returns new totals that include the `counts` of one more file."""
         return Totals(
             self.files + 1,
             self.lines + counts["lines"],
@@ -31,19 +33,24 @@ class Totals(NamedTuple):
 
 
 def count_file(path: str) -> dict[str, int]:
-    """The task of the demo: counts lines, words and bytes of one file."""
+    """Counts the lines, words and bytes of one file."""
     content = Path(path).read_bytes()
-    unended = bool(content) and not content.endswith(b"\n")
+    line_count = content.count(b"\n")
+    if content and not content.endswith(b"\n"):
+        line_count += 1
     return {
-        "lines": content.count(b"\n") + unended,
+        "lines": line_count,
         "words": len(content.split()),
         "bytes": len(content),
     }
 
 
 def count_directly(paths: Iterable[str]) -> Totals:
-    """The same counts, made another way: line by line, in this process."""
-    files = lines = words = size = 0
+    """Counts all files in this process, line by line, as an independent check of the tasks."""
+    files = 0
+    lines = 0
+    words = 0
+    size = 0
     for path in paths:
         files += 1
         with open(path, "rb") as file:
@@ -55,10 +62,10 @@ def count_directly(paths: Iterable[str]) -> Totals:
 
 
 def standard_library() -> list[str]:
-    """The Python files of the running interpreter's standard library, in order."""
+    """Returns the sorted paths of the Python files in this interpreter's standard library."""
     root = Path(sysconfig.get_path("stdlib"))
     return sorted(
         str(path)
         for path in root.rglob("*.py")
-        if not _NOT_OURS.intersection(path.relative_to(root).parts) and path.is_file()
+        if not _EXCLUDED_FOLDERS.intersection(path.relative_to(root).parts) and path.is_file()
     )

@@ -1,4 +1,8 @@
-"""`taskq worker` or `manage.py taskq_worker` as a child process of `taskq up` or a reloader."""
+"""Runs a worker as a child process of `taskq up`, `taskq dev` or `taskq worker --reload`.
+
+A worker can end in two ways. A *terminated* worker gives its running tasks a limited time to
+finish. A *retired* worker claims no new tasks, and waits until all its running tasks have finished.
+"""
 
 from __future__ import annotations
 
@@ -16,17 +20,20 @@ from taskq.client.network.address import APP_URL_VARIABLE
 from taskq.worker import supervision
 from taskq.worker.supervision import Failed, Ready
 
-LOOK_SECS = 0.05
+# How often the parent checks on a worker process.
+POLL_SECS = 0.05
 
 
-def is_django(word: str) -> bool:
-    """Whether this stands for the tasks of a Django project, instead of a "module:app"."""
-    return os.path.basename(word) == "manage.py"
+def is_django(argument: str) -> bool:
+    """Returns whether an argument is the path of a Django project's `manage.py`."""
+    return os.path.basename(argument) == "manage.py"
 
 
 class WorkerProcess(ChildProcess):
-    """Runs `taskq worker ARGUMENTS`. With `url` it takes its tasks from there, and tasks submit
-    there, too, even if the app names another cluster."""
+    """A process that runs `taskq worker ARGUMENTS`, or `manage.py taskq_worker` for Django.
+
+    `url` overrides the app's own URL, both for the worker and for any submits that its tasks make.
+    """
 
     def __init__(
         self,
@@ -36,22 +43,24 @@ class WorkerProcess(ChildProcess):
         variables: dict[str, str] | None = None,
     ) -> None:
         script = next(filter(is_django, arguments), None)
-        words = [script, "taskq_worker", "--no-reload"] if script else ["worker"]
+        command = [script, "taskq_worker", "--no-reload"] if script else ["worker"]
         environment = dict(variables or {})
         if url:
-            words.append(f"--url={url}")
+            command.append(f"--url={url}")
             environment[APP_URL_VARIABLE] = url
-        words += [word for word in arguments if word != script]
+        command += [argument for argument in arguments if argument != script]
         super().__init__(
-            "worker", words, None, environment=environment, output=sys.__stdout__, folder=folder
+            "worker", command, None, environment=environment, output=sys.__stdout__, folder=folder
         )
 
     def drain(self, may_wait: Callable[[], bool]) -> None:
-        """Ends the worker. Its running tasks may finish while `may_wait()`; then they are given
-        back."""
+        """Stops the worker, and waits for its running tasks as long as `may_wait()` returns True.
+
+        Tasks that are still running after that are returned to their queues.
+        """
         self.terminate()
         while self.status is None:
-            time.sleep(LOOK_SECS)
+            time.sleep(POLL_SECS)
             if not may_wait():
                 self.interrupt()
                 break
@@ -59,10 +68,11 @@ class WorkerProcess(ChildProcess):
 
 
 class ReloadableWorker(WorkerProcess):
-    """A worker of `taskq up`, which reports how its start went and can be retired.
+    """A worker of `taskq up` that reports the outcome of its start-up and can be retired.
 
-    `scratch` is a folder for the report. `is_replacement` says that another worker still serves.
-    With `is_rehearsal` it only imports the app (`supervision.begin_rehearsal`).
+    - `scratch`: the folder in which the worker writes its start-up report.
+    - `is_replacement`: whether an older worker is still running tasks.
+    - `is_rehearsal`: whether the worker only imports the app, as a test, and then exits.
     """
 
     def __init__(
@@ -75,19 +85,19 @@ class ReloadableWorker(WorkerProcess):
         is_replacement: bool,
         is_rehearsal: bool = False,
     ) -> None:
-        # The system may clean up temporary folders while a service runs.
+        # Recreate the folder, in case the system has cleaned up temporary files in the meantime.
         scratch.mkdir(mode=0o700, exist_ok=True)
         self._report_file = scratch / f"worker-{uuid.uuid4().hex}"
         self._report_file.touch()
         self._report: Ready | Failed | None = None
         self._can_retire = True
         self._retired_at: float | None = None
-        # While the app is imported, its own handler or `nohup` may swallow a signal.
+        # During the app's import, a SIGHUP may be lost to the app's own handler or to `nohup`.
         self._may_have_missed_signal = False
         self._started_at = time.monotonic()
-        # The time of day, to compare with that of files.
+        # The wall-clock time of the start, for comparison with the modification times of files.
         self.started_wall = time.time()
-        # How long it took to start, once it has reported.
+        # The duration of the start-up. It is set when the report arrives.
         self.start_secs = 0.0
         variables = {
             supervision.REPORT_VARIABLE: str(self._report_file),
@@ -103,7 +113,7 @@ class ReloadableWorker(WorkerProcess):
 
     @property
     def is_retired(self) -> bool:
-        """Whether it was asked to retire."""
+        """Whether the worker has been asked to retire."""
         return self._retired_at is not None
 
     @property
@@ -111,13 +121,13 @@ class ReloadableWorker(WorkerProcess):
         return self.status is None and isinstance(self.report(), Ready) and not self.is_retired
 
     def report(self) -> Ready | Failed | None:
-        """Returns what the worker has said about its start, or None."""
+        """Returns the worker's start-up report, or None if the worker has not written it yet."""
         if self._report is not None:
             return self._report
         try:
             self._report = supervision.read_report(self._report_file)
         except FileNotFoundError:
-            # Its release has a version of taskq that makes no reports (see `process._BOOT`).
+            # The child deletes the file if its taskq is too old to report (see `process._BOOT`).
             self._report = Ready()
             self._can_retire = False
         if self._report is not None:
@@ -126,7 +136,7 @@ class ReloadableWorker(WorkerProcess):
         return self._report
 
     def retire(self) -> None:
-        """Asks it to claim nothing more, and to end when its running tasks have finished."""
+        """Asks the worker to claim no new tasks, and to exit after its running tasks."""
         if self.is_retired:
             return
         self._retired_at = time.monotonic()
@@ -134,20 +144,20 @@ class ReloadableWorker(WorkerProcess):
         self._send_retirement()
 
     def terminate(self) -> None:
-        """Asks it to stop, within its time limit."""
+        """Asks the worker to stop within its shutdown timeout."""
         if not isinstance(self.report(), Ready):
-            self.retire()  # which does not wait for start hooks
+            self.retire()  # Unlike SIGTERM, this does not wait for the app's start hooks.
         super().terminate()
 
     def enforce_retirement(self) -> None:
-        """Makes sure that a worker ends which was retired while it started. Call it regularly."""
+        """Ensures that the worker exits if it was retired during start-up. Call this regularly."""
         if self._retired_at is None or not self._may_have_missed_signal:
             return
         if isinstance(self.report(), Ready):
             self._may_have_missed_signal = False
             self._send_retirement()
         elif time.monotonic() > self._retired_at + STOP_TIMEOUT_SECS:
-            self.kill()  # it hangs in its start, and so has no tasks
+            self.kill()  # The worker is stuck in start-up, so no task is interrupted.
 
     def _send_retirement(self) -> None:
         if sys.platform != "win32" and self._can_retire:

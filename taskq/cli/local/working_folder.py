@@ -1,4 +1,9 @@
-"""The working folder of `taskq up MODULE:APP`, which may be in a release behind a link."""
+"""Finds the currently deployed release of the app that `taskq up MODULE:APP` runs.
+
+Many deployment tools put each release in its own folder, and point a symbolic link at the active
+release. `taskq up` keeps running across deploys. It must therefore follow that link again whenever
+it starts a child process.
+"""
 
 from __future__ import annotations
 
@@ -8,54 +13,69 @@ from pathlib import Path
 
 from taskq.cli.command import Failure
 
-# What deployment tools call the link to the release that runs.
+# The conventional name of the link to the active release.
 CURRENT = "current"
 
 
 class WorkingFolder:
-    """`path` leads through the link, if there is one, and so into each later release."""
+    """The command's working folder.
+
+    `path` contains the unresolved release link, if there is one, so it always refers to the active
+    release.
+    """
 
     def __init__(self) -> None:
         self.path = Path.cwd()
-        # By what they were at the start, the names that a deploy may point elsewhere.
-        self._names: dict[Path, Path] = {}
-        link = _link_to(self.path)
+        # Maps the initial folders of the release and of the virtual environment to their stable
+        # paths. A stable path may contain a link that a deploy changes.
+        self._stable_paths: dict[Path, Path] = {}
+        link = _find_release_link(self.path)
         if link is not None:
             self.path = link / self.path.relative_to(link.resolve())
+        # In a virtual environment, this program is ENVIRONMENT/bin/taskq.
         environment = (self.path / sys.argv[0]).parent.parent
         if environment.resolve() == Path(sys.prefix).resolve():
-            self._names[Path(sys.prefix)] = environment
+            self._stable_paths[Path(sys.prefix)] = environment
         if link is not None:
-            self._names[link.resolve()] = link
+            self._stable_paths[link.resolve()] = link
 
     def follow(self, path: str) -> str:
-        """For a path in the first release or environment, returns the same one in today's.
+        """Translates a path in the initial release or environment to the currently deployed one.
 
-        A path through the link is resolved too, so that a worker stays in its own release.
+        The release link is resolved, so that a later deploy does not affect a running worker. Paths
+        outside the release and the environment are returned unchanged.
         """
-        for first, name in self._names.items():
-            for root in (first, name):
+        for initial, stable in self._stable_paths.items():
+            for root in (initial, stable):
                 if Path(path).is_relative_to(root):
-                    return str(name.resolve() / Path(path).relative_to(root))
+                    return str(stable.resolve() / Path(path).relative_to(root))
         return path
 
     def python(self) -> str:
-        """Today's interpreter. Its environment may have another version."""
-        found = self.follow(sys.executable)
-        return found if os.path.lexists(found) else str(Path(found).with_name("python"))
+        """Returns the path of the Python interpreter in the currently deployed environment."""
+        interpreter = self.follow(sys.executable)
+        if os.path.lexists(interpreter):
+            return interpreter
+        # A name such as "python3.12" is missing if the new environment has another version.
+        return str(Path(interpreter).with_name("python"))
 
     def variables(self) -> dict[str, str]:
-        """Those of the environment that have paths, for today's release."""
-        return {
-            name: os.pathsep.join(map(self.follow, os.environ[name].split(os.pathsep)))
-            for name in ("PATH", "PYTHONPATH", "VIRTUAL_ENV")
-            if name in os.environ
-        }
+        """Returns PATH, PYTHONPATH and VIRTUAL_ENV, translated to the active release."""
+        translated = {}
+        for name in ("PATH", "PYTHONPATH", "VIRTUAL_ENV"):
+            if name in os.environ:
+                paths = os.environ[name].split(os.pathsep)
+                translated[name] = os.pathsep.join(map(self.follow, paths))
+        return translated
 
-    def lasting(self, data: Path) -> Path:
-        """The real path of a data folder. Raises Failure if a deploy would leave it behind."""
-        real, named = data.resolve(), Path(os.path.abspath(self.path / data))
-        for link in (named, *named.parents):
+    def checked_data_folder(self, data: Path) -> Path:
+        """Returns the resolved path of a data folder, after checking that it survives deploys.
+
+        Raises Failure if the folder is inside a release, or if its path contains a broken link.
+        """
+        real = data.resolve()
+        unresolved = Path(os.path.abspath(self.path / data))
+        for link in (unresolved, *unresolved.parents):
             if link.is_symlink() and not link.exists():
                 raise Failure(f"{link} is a link to a missing folder. Is its disk mounted?")
             # Other links, such as that of a home folder, are not changed by deploys.
@@ -69,11 +89,17 @@ class WorkingFolder:
         return real
 
 
-def _link_to(real: Path) -> Path | None:
-    """A supervisor changes the folder without setting PWD, so only the name can tell then."""
-    named = Path(os.environ.get("PWD", real))
-    in_name = (named, *named.parents) if named.is_absolute() else ()
-    for link in (*(parent / CURRENT for parent in real.parents), *in_name):
+def _find_release_link(real: Path) -> Path | None:
+    """Returns a symbolic link to the folder `real` or to one of its parents, or None.
+
+    A shell keeps the link in PWD. A process supervisor does not set PWD, so the parent folders are
+    also searched for a link named "current".
+    """
+    candidates = [parent / CURRENT for parent in real.parents]
+    shell_folder = Path(os.environ.get("PWD", real))
+    if shell_folder.is_absolute():
+        candidates += [shell_folder, *shell_folder.parents]
+    for link in candidates:
         if os.path.islink(link) and real.is_relative_to(os.path.realpath(link)):
             return link
     return None

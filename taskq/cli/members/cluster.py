@@ -1,4 +1,8 @@
-"""`taskq cluster status`, `transfer` and `upgrade`, and the group of all commands on members."""
+"""Defines the `taskq cluster` group and its commands `status`, `transfer` and `upgrade`.
+
+`upgrade` raises the feature level, a number that determines which rules all members follow. The
+group's other commands are defined in the neighbouring modules.
+"""
 
 from __future__ import annotations
 
@@ -12,9 +16,9 @@ from taskq.cli.command import CommandGroup, Failure, pass_client, report, senten
 from taskq.cli.members.members import add_member, remove_member, replace_member
 from taskq.cli.members.recover import examine_command, recover_command
 from taskq.cli.members.resize import resize_cluster
-from taskq.cli.members.status import document_of, drawn
+from taskq.cli.members.status import document_of, render_status
 from taskq.cli.members.survey import ask, ask_leader, survey
-from taskq.cli.terminal.output import ask as ask_person
+from taskq.cli.terminal.output import ask as ask_user
 from taskq.cli.terminal.output import (
     note,
     print_answer,
@@ -34,7 +38,7 @@ from taskq.membership.quorum import (
 from taskq.results import ClusterStatus, MemberRole
 
 WATCH_SECS = 1.0
-_CLEAR = "\x1b[H\x1b[2J"
+_CLEAR_SCREEN = "\x1b[H\x1b[2J"
 
 
 @click.group("cluster", cls=CommandGroup)
@@ -60,17 +64,19 @@ for command in (
 def cluster_status(ctx: click.Context, client: Client, watch: bool, as_json: bool) -> None:
     """Show the members, the leader, and how up to date each member is.
 
-    Asks all nodes in the URL and all members. If no leader is found, the exit code is 1. With
-    --watch and --json, it prints one JSON document a line.
+    This queries all nodes in the URL and all members. If no leader is found, the exit code is 1.
+    With --watch and --json, it prints one JSON document per line.
     """
-    if watch:
-        _watch_json(client) if as_json else _watch(client)
-    found = survey(client, ask_leader(client))
-    status = found.status
+    if watch and as_json:
+        _watch_json(client)
+    elif watch:
+        _watch(client)
+    cluster = survey(client, ask_leader(client))
+    status = cluster.status
     if as_json:
-        print_json(document_of(status, found.silent))
+        print_json(document_of(status, cluster.silent))
     else:
-        show(*drawn(status, found.unasked, found.silent), *found.remarks)
+        show(*render_status(status, cluster.unasked, cluster.silent), *cluster.remarks)
     ctx.exit(exits.OK if status.leader else exits.FAILED)
 
 
@@ -78,25 +84,25 @@ def cluster_status(ctx: click.Context, client: Client, watch: bool, as_json: boo
 @click.argument("node", default="")
 @pass_client
 def transfer_lead(client: Client, node: str, as_json: bool) -> None:
-    """Make NODE the leader, or the member that is most up to date.
+    """Make NODE the leader. By default, the most up-to-date member is chosen.
 
-    No request fails meanwhile. The command ends when another node is the leader.
+    No request fails during the transfer. The command waits until the new leader has taken over.
     """
     if node:
         _check_target(node, ask(client))
-    done = client.call(TransferLeadership(node))
-    print_answer(done, f"{done.leader} is now the leader (term {done.term}).", as_json)
+    reply = client.call(TransferLeadership(node))
+    print_answer(reply, f"{reply.leader} is now the leader (term {reply.term}).", as_json)
 
 
 def _check_target(node: str, status: ClusterStatus) -> None:
     """Raises Failure for a node that cannot lead."""
     members = status.members
-    found = [member.role for member in members if member.node_id == node]
-    if not found:
+    roles = [member.role for member in members if member.node_id == node]
+    if not roles:
         names = list_text(member.node_id for member in members)
         raise Failure(f"{node} is not a member of the cluster; the members are {names}.")
-    if found[0] in (MemberRole.UNREACHABLE, MemberRole.NON_VOTING, *OUTSIDE):
-        raise Failure(f"{node} cannot become the leader now: it is {found[0]}.")
+    if roles[0] in (MemberRole.UNREACHABLE, MemberRole.NON_VOTING, *OUTSIDE):
+        raise Failure(f"{node} cannot become the leader now: it is {roles[0]}.")
 
 
 @cluster_command.command("upgrade")
@@ -110,9 +116,9 @@ def _check_target(node: str, status: ClusterStatus) -> None:
 def upgrade_cluster(client: Client, level: int | None, yes: bool, as_json: bool) -> None:
     """Raise the feature level, after every node runs the new version.
 
-    This is the last step of a rolling upgrade. Before it, the cluster uses nothing that the old
-    version does not know, and every node can go back to that version. After it there is no way
-    back: nodes of the old version refuse to start.
+    This is the last step of a rolling upgrade. Until then, the cluster uses no new features, and
+    any node can be downgraded. Afterwards, nodes with the old version refuse to start. This step
+    cannot be undone.
     """
     status: ClusterStatus = client.call(GetCluster())
     target = level or status.level_possible
@@ -120,37 +126,40 @@ def upgrade_cluster(client: Client, level: int | None, yes: bool, as_json: bool)
         question = (
             f"Raise the feature level from {status.level} to {target}? This cannot be undone."
         )
-        if not ask_person(question):
+        if not ask_user(question):
             raise Failure(
                 "Nothing was changed. Pass --yes to raise the level without confirmation."
             )
-    done = client.call(UpgradeCluster(level or 0))
+    reply = client.call(UpgradeCluster(level or 0))
     if as_json:
-        print_json(done)
-    elif done.level == done.before:
-        print_text(f"The cluster is already at feature level {done.level}; nothing was changed.")
+        print_json(reply)
+    elif reply.level == reply.before:
+        print_text(f"The cluster is already at feature level {reply.level}; nothing was changed.")
     else:
-        print_text(f"The cluster is now at feature level {done.level} (it was {done.before}).")
+        print_text(f"The cluster is now at feature level {reply.level} (it was {reply.before}).")
 
 
 def _watch_json(client: Client) -> None:
-    """Prints a document every second, or an error. Ends with Ctrl-C."""
+    """Prints the status or an error as a line of JSON every second, until Ctrl-C."""
     while True:
         try:
-            found = survey(client, ask_leader(client))
-            print_json_line(document_of(found.status, found.silent))
+            cluster = survey(client, ask_leader(client))
+            print_json_line(document_of(cluster.status, cluster.silent))
         except TaskqError as error:
             report(error, as_json=True)
         time.sleep(WATCH_SECS)
 
 
 def _watch(client: Client) -> None:
-    """Shows the status every second, or an error. Ends with Ctrl-C."""
-    clear = _CLEAR if sys.stdout.isatty() else ""
+    """Shows the status or an error every second, until Ctrl-C."""
+    clear = _CLEAR_SCREEN if sys.stdout.isatty() else ""
     while True:
         try:
-            found = survey(client, ask_leader(client))
-            parts = [*drawn(found.status, found.unasked, found.silent), *found.remarks]
+            cluster = survey(client, ask_leader(client))
+            parts = [
+                *render_status(cluster.status, cluster.unasked, cluster.silent),
+                *cluster.remarks,
+            ]
         except TaskqError as error:
             parts = [sentence(error)]
         sys.stdout.write(clear)

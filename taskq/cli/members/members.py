@@ -1,7 +1,7 @@
-"""`taskq cluster add`, `remove` and `replace`.
+"""Implements `taskq cluster add`, `remove` and `replace`.
 
-A change of members can take minutes, and the leader may change meanwhile. So each command repeats
-its request until the answer says that the change is done, and prints the progress.
+A membership change can take minutes, and the leader may change in that time. Each command therefore
+repeats its request and prints the progress until the change is complete.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ from taskq.results import ChangeStage, MemberChange
 from taskq.text.duration import duration_text
 
 TIMEOUT = "10m"
-# Takes the place of an address in raft.peers that the cluster does not know.
-PLACE = "HOST:PORT"
+# Shown in the suggested `raft.peers` if the cluster does not know a member's address.
+ADDRESS_PLACEHOLDER = "HOST:PORT"
 
 timeout_option = click.option(
     "--timeout",
@@ -43,11 +43,11 @@ timeout_option = click.option(
     help="How long to wait. The change may still complete after that.",
 )
 
-
+# The pause before a request is repeated.
 AGAIN_SECS = 0.3
-# Progress is printed when it has changed, at most this often. Seconds.
+# The minimum interval between two progress messages.
 TELL_SECS = 1.0
-# How long to wait for a leader. An election takes a few seconds, a restart of all nodes a few more.
+# How long to wait for a leader. This allows for a restart of all nodes and an election.
 LEADERLESS_SECS = 30.0
 NO_LEADER = (
     "The node that was asked knows no leader, so it cannot change the members. `taskq cluster"
@@ -63,14 +63,14 @@ NO_LEADER = (
 def add_member(client: Client, node: str, address: str, timeout: float, as_json: bool) -> None:
     """Make NODE a member. ADDRESS is its Raft port (host:port).
 
-    Start the node with an empty data folder, raft.enabled, and raft.peers naming the members and
-    itself. The command waits until it is there. It gets the log while the cluster keeps running,
-    and becomes a member when it has caught up.
+    Start the node with an empty data folder and raft.enabled. Its raft.peers must list the members
+    and the node itself. The command waits until the node is reachable. The node copies the log
+    while the cluster keeps running, and becomes a member when it has caught up.
     """
-    done = insist(client, AddMember(node, address), timeout)
-    _tell(done, f"{node} is now a member", as_json)
-    if not as_json and len(done.configured) < len(done.members):
-        print_text(advice(done))
+    reply = insist(client, AddMember(node, address), timeout)
+    _print_outcome(reply, f"{node} is now a member", as_json)
+    if not as_json and len(reply.configured) < len(reply.members):
+        print_text(advice(reply))
 
 
 @click.command("remove", cls=Command)
@@ -83,8 +83,8 @@ def remove_member(client: Client, node: str, timeout: float, as_json: bool) -> N
     It is refused if the remaining members would have no majority. If NODE is the leader, another
     member takes over first. A removed node serves no requests; you can stop it at any time.
     """
-    done = insist(client, RemoveMember(node), timeout)
-    _tell(done, f"{node} was removed", as_json)
+    reply = insist(client, RemoveMember(node), timeout)
+    _print_outcome(reply, f"{node} was removed", as_json)
 
 
 @click.command("replace", cls=Command)
@@ -104,52 +104,61 @@ def replace_member(
 ) -> None:
     """Replace OLD by NEW, whose Raft port is at ADDRESS: add NEW, then remove OLD.
 
-    OLD need not be running. If its removal is refused, NEW stays a member, and the same command
-    continues from there.
+    OLD need not be running. If its removal is refused, NEW stays a member. Run the same command
+    again to retry the removal.
     """
     if old == new:
         raise click.UsageError("OLD and NEW must differ: a new node needs a new id")
-    until = time.monotonic() + timeout
+    deadline = time.monotonic() + timeout
     with connected(url, request_timeout) as client:
         insist(client, AddMember(new, address), timeout)
         try:
-            done = insist(client, RemoveMember(old), until - time.monotonic())
+            reply = insist(client, RemoveMember(old), deadline - time.monotonic())
         except NotFound:
             raise Failure(
                 f"{new} is now a member. {old} was not one, so nothing was removed."
             ) from None
-    _tell(done, f"{new} is now a member; {old} was removed", as_json)
-    if not as_json and len(done.configured) < len(done.members):
-        print_text(advice(done))
+    _print_outcome(reply, f"{new} is now a member; {old} was removed", as_json)
+    if not as_json and len(reply.configured) < len(reply.members):
+        print_text(advice(reply))
 
 
-def _tell(done: MemberChange, text: str, as_json: bool) -> None:
+def _print_outcome(reply: MemberChange, text: str, as_json: bool) -> None:
     if as_json:
-        document: dict[str, Any] = done._asdict()
-        document["members"] = [{"node_id": one, "address": at} for one, at in done.members]
+        document: dict[str, Any] = reply._asdict()
+        document["members"] = [
+            {"node_id": node_id, "address": address} for node_id, address in reply.members
+        ]
         print_json(document)
         return
-    members = list_text(one for one, _ in done.members)
+    members = list_text(node_id for node_id, _ in reply.members)
     print_text(f"{text}: the members are {members}.")
 
 
-def advice(done: MemberChange) -> str:
-    """The raft.peers that all members need: a node that has lost its disk knows the others only
-    from its configuration."""
-    peers = ",".join(f"{one}={at or PLACE}" for one, at in done.members)
+def advice(reply: MemberChange) -> str:
+    """Returns advice to list all members in the `raft.peers` setting.
+
+    A node that has lost its disk can find the other members only through that setting.
+    """
+    peers = ",".join(
+        f"{node_id}={address or ADDRESS_PLACEHOLDER}" for node_id, address in reply.members
+    )
     text = f"Before you restart a member, list all members in its raft.peers: {peers}"
-    unknown = [one for one, at in done.members if not at]
+    unknown = [node_id for node_id, address in reply.members if not address]
     if not unknown:
         return text
-    what = "address of the Raft port" if len(unknown) == 1 else "addresses of the Raft ports"
-    return f"{text}\nReplace {PLACE} with the {what} of {list_text(unknown)}."
+    noun = "address of the Raft port" if len(unknown) == 1 else "addresses of the Raft ports"
+    return f"{text}\nReplace {ADDRESS_PLACEHOLDER} with the {noun} of {list_text(unknown)}."
 
 
 def insist(client: Client, change: AddMember | RemoveMember, timeout: float) -> MemberChange:
-    """Repeats the request until the change is done. Raises TaskqError if the leader refuses it, if
-    no leader is known, or after a time-out."""
+    """Repeats the request `change` until the change is complete, and returns the final reply.
+
+    Raises TaskqError if the leader refuses the change, if there is no leader, or after `timeout`
+    seconds.
+    """
     try:
-        return _asked_until_done(client, change, timeout)
+        return _repeat_until_done(client, change, timeout)
     except KeyboardInterrupt:
         note("")
         text = "If the change has started, it continues; the same command shows its progress"
@@ -159,37 +168,44 @@ def insist(client: Client, change: AddMember | RemoveMember, timeout: float) -> 
         raise click.exceptions.Exit(exits.INTERRUPTED) from None
 
 
-def _asked_until_done(
+def _repeat_until_done(
     client: Client, change: AddMember | RemoveMember, timeout: float
 ) -> MemberChange:
-    answered = time.monotonic()
-    until = answered + timeout
+    last_reply_at = time.monotonic()
+    deadline = last_reply_at + timeout
     progress = ChangeProgress(f"{change.node_id}: ")
-    leaderless, absent = False, ""
+    leaderless = False
+    # Set while the leader cannot reach the new node. It is shown instead of the "connecting" stage.
+    waiting_message = ""
     while True:
         try:
-            # Repeating the request starts no second change: the answer says how far it is.
+            # The request is idempotent. Repeating it only returns the progress of the change.
             reply: MemberChange = client.call(change)
             if reply.stage == ChangeStage.DONE:
                 return reply
-            absent = absent if reply.stage == ChangeStage.CONNECTING else ""
-            text, answered, leaderless = absent or _in_words(reply), time.monotonic(), False
+            if reply.stage != ChangeStage.CONNECTING:
+                waiting_message = ""
+            text = waiting_message or _stage_text(reply)
+            last_reply_at = time.monotonic()
+            leaderless = False
             progress.report(text)
         except (Unavailable, OutcomeUnknown, ConnectionFailed) as error:
             text = str(error)
-            leaderless |= getattr(error, "code", None) == ErrorCode.NO_LEADER
-            if time.monotonic() - answered >= LEADERLESS_SECS:
+            if getattr(error, "code", None) == ErrorCode.NO_LEADER:
+                leaderless = True
+            if time.monotonic() - last_reply_at >= LEADERLESS_SECS:
                 if isinstance(error, ConnectionFailed) or not leaderless:
                     raise
                 raise Failure(NO_LEADER) from error
             progress.trouble(text)
         except RequestRefused as error:
-            text = absent = _still_coming(change, error)
-            if not absent:
+            waiting_message = _waiting_message(change, error)
+            if not waiting_message:
                 raise
-            answered = time.monotonic()
+            text = waiting_message
+            last_reply_at = time.monotonic()
             progress.report(text)
-        if time.monotonic() >= until:
+        if time.monotonic() >= deadline:
             raise Failure(
                 f"Not finished after {duration_text(timeout)} ({change.node_id}: {text})."
                 " The change may still complete. Run the same command again to wait for it."
@@ -197,48 +213,54 @@ def _asked_until_done(
         time.sleep(AGAIN_SECS)
 
 
-def _still_coming(change: AddMember | RemoveMember, refusal: RequestRefused) -> str:
-    """If the leader has not found a node that may yet come: what is waited for. Else empty."""
+def _waiting_message(change: AddMember | RemoveMember, refusal: RequestRefused) -> str:
+    """Returns a progress message if `refusal` only means that the new node is not reachable yet.
+
+    Returns an empty string if waiting would not help.
+    """
     unreached = parse_unreachable(refusal.message)
     if unreached is None or not isinstance(change, AddMember):
         return ""
     host, _, port = change.address.rpartition(":")
     reported_port = unreached.reported_port
-    # A node may have several names, and name servers may not know the given one yet.
+    # If the node reports another port or IP address, the user's address is wrong. A different
+    # host name may still be right: a node can have several names, and DNS may lag behind.
     if reported_port and (reported_port != port or is_number(host.strip("[]"))):
         return ""
     return f"waiting for it at {change.address}. {unreached.hint}"
 
 
 class ChangeProgress:
-    """Prints progress at a pace that people can read, and each problem once. Each line begins with
-    `prefix`."""
+    """Prints throttled progress messages without repetitions. Each line begins with `prefix`."""
 
     def __init__(self, prefix: str = "") -> None:
         self._prefix = prefix
-        self._said, self._said_at = "", -TELL_SECS
-        self._troubles: set[str] = set()
+        self._last_text = ""
+        self._last_printed_at = -TELL_SECS
+        self._printed_problems: set[str] = set()
 
     def report(self, text: str) -> None:
         """Prints the progress that a leader reported."""
-        self._troubles.clear()
-        self._tell(text)
+        self._printed_problems.clear()
+        self._print_throttled(text)
 
     def trouble(self, text: str) -> None:
-        """Prints why there is no answer."""
-        if text not in self._troubles and self._tell(text):
-            self._troubles.add(text)
+        """Prints why a request failed, unless that was printed since the last progress report."""
+        if text not in self._printed_problems and self._print_throttled(text):
+            self._printed_problems.add(text)
 
-    def _tell(self, text: str) -> bool:
+    def _print_throttled(self, text: str) -> bool:
+        """Prints `text` unless it is a repetition or comes too soon. Returns True if it printed."""
         now = time.monotonic()
-        if text == self._said or now - self._said_at < TELL_SECS:
+        if text == self._last_text or now - self._last_printed_at < TELL_SECS:
             return False
-        self._said, self._said_at = text, now
+        self._last_text = text
+        self._last_printed_at = now
         note(f"{self._prefix}{text}")
         return True
 
 
-def _in_words(reply: MemberChange) -> str:
+def _stage_text(reply: MemberChange) -> str:
     if reply.stage == ChangeStage.CATCHING_UP and reply.lag is not None:
         return f"{reply.stage}, {count_text(reply.lag)} entries to go"
     return reply.stage

@@ -1,4 +1,9 @@
-"""`taskq cluster examine` and `recover`: one node continues alone after most are lost for good."""
+"""Implements `taskq cluster examine` and `taskq cluster recover`, for disaster recovery.
+
+A cluster that has permanently lost a majority of its members cannot elect a leader. `examine` shows
+which surviving node has the most recent log. `recover` makes that node the only member of a new
+cluster. Both commands work on the data folders of stopped nodes.
+"""
 
 from __future__ import annotations
 
@@ -38,32 +43,34 @@ def examine_command(folders: tuple[Path, ...], as_json: bool) -> None:
     Nothing is changed. If most members are permanently lost, see `taskq cluster recover`.
     """
     require_broker("cluster examine")
-    found = [_examine(folder) for folder in folders]
-    best = max(found, key=lambda one: one.rank)
+    nodes = [_examine(folder) for folder in folders]
+    most_recent = max(nodes, key=lambda node: node.rank)
     if as_json:
-        print_json({"folders": [_document(one) for one in found], "most": best.node_id})
+        print_json({"folders": [_document(node) for node in nodes], "most": most_recent.node_id})
         return
     from taskq.cli.terminal.table import table
 
     columns = ("node", "last entry", "its term", "committed", "cluster", "members", "")
     rows = [
         (
-            one.node_id,
-            count_text(one.last_index),
-            one.last_term,
-            count_text(one.commit_index),
-            one.cluster_id,
-            list_text(sorted(one.members)),
-            "; ".join((*one.trouble, *one.warnings)),
+            node.node_id,
+            count_text(node.last_index),
+            node.last_term,
+            count_text(node.commit_index),
+            node.cluster_id,
+            list_text(sorted(node.members)),
+            "; ".join((*node.trouble, *node.warnings)),
         )
-        for one in found
+        for node in nodes
     ]
     numbers = ("last entry", "its term", "committed")
     show(table("Data folders", columns, rows, numbers=numbers, keep=("node", "cluster")))
-    if len({one.cluster_id for one in found}) > 1:
+    if len({node.cluster_id for node in nodes}) > 1:
         note("These folders belong to different clusters, so they cannot be compared.")
-    elif len(found) > 1:
-        print_text(f"{best.node_id} has the most recent log (highest last term, then last entry).")
+    elif len(nodes) > 1:
+        print_text(
+            f"{most_recent.node_id} has the most recent log (highest last term, then last entry)."
+        )
 
 
 @click.command("recover", cls=Command)
@@ -90,40 +97,40 @@ def recover_command(
 ) -> None:
     """Let one stopped node continue alone, after losing a majority permanently.
 
-    It becomes the only member of a new cluster, with everything in its own log. Acknowledged data
-    that only the lost nodes had is gone. The old members cannot join with their old data: start
-    them with empty folders, and add them with `taskq cluster add`.
+    The node becomes the only member of a new cluster, and keeps everything in its own log.
+    Acknowledged data that only the lost nodes had is gone. The old members cannot join with their
+    old data. Start them with empty folders, and add them with `taskq cluster add`.
     """
     require_broker("cluster recover")
     from cluster.replication.offline.recovering import obstacles, recover
     from cluster.storage.errors import StorageError
     from taskq.cli.backup.restore import steps_to_grow
 
-    found = _examine(folder)
-    lines = _explain(found)
+    node = _examine(folder)
+    lines = _explain(node)
     if not as_json:
         for line in lines:
             print_text(line)
-    problems = list(obstacles(found))
+    problems = list(obstacles(node))
     if problems:
         raise Failure(f"Nothing was changed: {'; '.join(problems)}")
     if not accept_loss:
         raise Failure("Nothing was changed. Pass --accept-loss to recover the node.")
-    if not _agreed(found, node_id, yes):
+    if not _is_confirmed(node, node_id, yes):
         raise Failure(
-            f"Nothing was changed: the folder belongs to {found.node_id}. Pass --node-id"
-            f" {found.node_id} to confirm."
+            f"Nothing was changed: the folder belongs to {node.node_id}. Pass --node-id"
+            f" {node.node_id} to confirm."
         )
     try:
-        done = recover(folder.absolute())
+        recovery = recover(folder.absolute())
     except StorageError as error:
         raise Failure(str(error)) from error
     if as_json:
-        document = {"findings": lines, "before": _document(done.before)}
-        print_json(document | {"cluster_id": done.cluster_id, "kept": str(done.kept)})
+        document = {"findings": lines, "before": _document(recovery.before)}
+        print_json(document | {"cluster_id": recovery.cluster_id, "kept": str(recovery.kept)})
         return
-    print_text(f"{found.node_id} is the only member of the new cluster {done.cluster_id}.")
-    print_text(steps_to_grow(found.node_id))
+    print_text(f"{node.node_id} is the only member of the new cluster {recovery.cluster_id}.")
+    print_text(steps_to_grow(node.node_id))
 
 
 def _examine(folder: Path) -> Findings:
@@ -136,48 +143,53 @@ def _examine(folder: Path) -> Findings:
         raise Failure(str(error)) from error
 
 
-def _explain(found: Findings) -> list[str]:
-    others = sorted(set(found.members) - {found.node_id})
-    unsure = found.last_index - found.commit_index
+def _explain(node: Findings) -> list[str]:
+    """Returns lines that tell the user what a recovery of `node` would keep and lose."""
+    others = sorted(set(node.members) - {node.node_id})
+    uncommitted_count = node.last_index - node.commit_index
+    about_others = ""
+    if others:
+        about_others = f"; {list_text(others)} cannot join it with their old data"
     lines = [
-        f"{found.node_id} of cluster {found.cluster_id or '(none)'} has everything up to entry "
-        f"{count_text(found.last_index)}, term {found.last_term}.",
-        f"Members: {list_text(sorted(found.members))}. Recovering makes {found.node_id} the only "
-        f"member of a new cluster"
-        f"{f'; {list_text(others)} cannot join it with their old data' if others else ''}.",
+        f"{node.node_id} of cluster {node.cluster_id or '(none)'} has everything up to entry "
+        f"{count_text(node.last_index)}, term {node.last_term}.",
+        f"Members: {list_text(sorted(node.members))}. Recovering makes {node.node_id} the only "
+        f"member of a new cluster{about_others}.",
     ]
-    if unsure > 0:
+    if uncommitted_count > 0:
         lines.append(
-            f"{count_text(unsure)} of these entries may not have been acknowledged; they are kept."
+            f"{count_text(uncommitted_count)} of these entries may not have been acknowledged;"
+            " they are kept."
         )
     lines.append(
         "Entries that only the other members have are lost, even if they were acknowledged."
     )
-    return [*lines, *(f"NB: {warning}." for warning in found.warnings)]
+    return [*lines, *(f"NB: {warning}." for warning in node.warnings)]
 
 
-def _agreed(found: Findings, node_id: str | None, yes: bool) -> bool:
+def _is_confirmed(node: Findings, node_id: str | None, yes: bool) -> bool:
+    """Returns whether the user confirms the recovery, with an option or by typing the node's id."""
     if node_id is not None:
-        return node_id == found.node_id
+        return node_id == node.node_id
     if yes:
         return True
     if not sys.stdin.isatty():
         return False
-    sys.stderr.write(f"Type the node's id, {visible(found.node_id)}, to continue: ")
+    sys.stderr.write(f"Type the node's id, {visible(node.node_id)}, to continue: ")
     sys.stderr.flush()
-    return sys.stdin.readline().strip() == found.node_id
+    return sys.stdin.readline().strip() == node.node_id
 
 
-def _document(found: Findings) -> dict[str, Any]:
+def _document(node: Findings) -> dict[str, Any]:
     return {
-        "data_dir": str(found.path),
-        "node_id": found.node_id,
-        "cluster_id": found.cluster_id,
-        "last_index": found.last_index,
-        "last_term": found.last_term,
-        "commit_index": found.commit_index,
-        "state_index": found.state_index,
-        "members": found.members,
-        "trouble": list(found.trouble),
-        "warnings": list(found.warnings),
+        "data_dir": str(node.path),
+        "node_id": node.node_id,
+        "cluster_id": node.cluster_id,
+        "last_index": node.last_index,
+        "last_term": node.last_term,
+        "commit_index": node.commit_index,
+        "state_index": node.state_index,
+        "members": node.members,
+        "trouble": list(node.trouble),
+        "warnings": list(node.warnings),
     }

@@ -1,8 +1,8 @@
-"""`taskq cluster resize`: makes the members follow the replicas of a StatefulSet.
+"""Implements `taskq cluster resize`, which matches the members to a Kubernetes StatefulSet.
 
-The wanted members are NAME-0, NAME-1 and so on, as a StatefulSet names its pods. The command keeps
-nothing: before each step it asks the leader and plans again. So an interrupted run can be repeated,
-and two runs with the same count may overlap.
+The desired members are NAME-0, NAME-1 and so on, like the pods of a StatefulSet. The command stores
+no state. Before each step, it queries the leader and makes a new plan. An interrupted run can
+therefore be repeated, and two runs with the same count may overlap.
 """
 
 from __future__ import annotations
@@ -38,12 +38,13 @@ from taskq.results import ClusterStatus, MemberChange, MemberRole, MemberView
 from taskq.text.duration import duration_text
 
 COUNT_MAX = 99
-# Under load a member may be behind for a moment. A refusal waits so long for it. Seconds.
+# How long to wait for unhealthy members before refusing a removal. A busy member may lag briefly.
 RECOVERY_SECS = 5.0
-# How many names beyond the wanted ones are looked up if the cluster cannot be asked.
-BEYOND_COUNT = 8
-# A removed node serves for so long, while the Service for clients drops it.
+# If the cluster is unreachable, this many pod names after the last desired pod are tried in DNS.
+SURPLUS_LOOKUP_COUNT = 8
+# How long a removed node keeps serving, so that the Kubernetes Service has time to drop it.
 GRACE_MS = 15_000
+# The placeholder for the node id in `--address`.
 NODE = "{node}"
 
 _TLS_DIFFERS = (
@@ -53,7 +54,7 @@ _TLS_DIFFERS = (
 _NO_ANSWER = (Unavailable, OutcomeUnknown, ConnectionFailed)
 
 
-_NUMBERED = re.compile(r"(?P<name>.+)-(?P<number>0|[1-9][0-9]*)")
+_POD_NAME = re.compile(r"(?P<name>.+)-(?P<number>0|[1-9][0-9]*)")
 
 
 def _checked_address(_ctx: click.Context, _param: click.Parameter, text: str | None) -> str | None:
@@ -64,7 +65,11 @@ def _checked_address(_ctx: click.Context, _param: click.Parameter, text: str | N
 
 @click.command("resize", cls=Command)
 @click.argument("count", type=click.IntRange(1, COUNT_MAX))
-@click.option("--name", metavar="NAME", help="The StatefulSet. Default: as the members are named.")
+@click.option(
+    "--name",
+    metavar="NAME",
+    help="Name of the StatefulSet. Default: derived from the members' ids.",
+)
 @click.option(
     "--address",
     metavar="HOST:PORT",
@@ -85,35 +90,38 @@ def resize_cluster(
 ) -> None:
     """Make the first COUNT pods of a StatefulSet the members: NAME-0, NAME-1 and so on.
 
-    Run it after scaling up, and before scaling down. It waits for new pods, and changes one member
-    at a time. If the remaining members would have no healthy majority, it changes nothing. You can
-    run it again at any time.
+    Run this command after scaling up, and before scaling down. It waits for new pods, and changes
+    one member at a time. If the remaining members would have no healthy majority, it changes
+    nothing. You can run it again at any time.
     """
     if count % 2 == 0:
         warn(f"{count} members survive no more failures than {count - 1}. Use an odd number.")
     run = _Resizing(client, count, name, address, only_remove, timeout)
     try:
-        status = run.to_end()
+        status = run.run_to_completion()
     except KeyboardInterrupt:
-        note(f"\n{run.so_far()} The same command continues from there.")
+        note(f"\n{run.summary()} The same command continues from there.")
         raise
     members = [] if status is None else voters(status.members)
     if as_json:
-        ids = [one.node_id for one in members]
+        ids = [member.node_id for member in members]
         print_json({"members": ids, "added": run.added, "removed": run.removed})
         return
-    listed = f" The members are {list_text(one.node_id for one in members)}." if members else ""
-    print_text(f"{run.so_far()}{listed}")
-    # A pod that restarts gets the configuration that the newest pod has.
+    text = run.summary()
+    if members:
+        text += f" The members are {list_text(member.node_id for member in members)}."
+    print_text(text)
+    # No advice is needed if the newest pod is configured, because restarted pods get its settings.
     if run.last_change and run.added and run.added[-1] not in run.last_change.configured:
         print_text(advice(run.last_change))
-    if run.removed and (ailing := [one.node_id for one in members if not relied_on(one)]):
-        warn(f"not healthy: {list_text(ailing)}. See `taskq cluster status`.")
+    unhealthy = [member.node_id for member in members if not relied_on(member)]
+    if run.removed and unhealthy:
+        warn(f"not healthy: {list_text(unhealthy)}. See `taskq cluster status`.")
 
 
 @dataclass
 class _Resizing:
-    """One run of the command."""
+    """Carries out one resize. It holds the command's options and the changes made so far."""
 
     client: Client
     count: int
@@ -126,34 +134,44 @@ class _Resizing:
     last_change: MemberChange | None = None
 
     def __post_init__(self) -> None:
-        self._until = time.monotonic() + self.timeout
+        self._deadline = time.monotonic() + self.timeout
         self._progress = ChangeProgress()
+        # The ids of the nodes that this run has tried to add or remove.
         self._changed: set[str] = set()
 
-    def so_far(self) -> str:
-        """What was changed, as a sentence."""
-        lists = (("added", self.added), ("removed", self.removed))
-        text = "; ".join(f"{verb} {list_text(nodes)}" for verb, nodes in lists if nodes)
-        return f"{text[:1].upper()}{text[1:]}." if text else "Nothing was changed."
+    def summary(self) -> str:
+        """Returns a sentence that lists the members added and removed so far."""
+        changes = []
+        if self.added:
+            changes.append(f"added {list_text(self.added)}")
+        if self.removed:
+            changes.append(f"removed {list_text(self.removed)}")
+        if not changes:
+            return "Nothing was changed."
+        text = "; ".join(changes)
+        return f"{text[:1].upper()}{text[1:]}."
 
-    def to_end(self) -> ClusterStatus | None:
-        """Takes all steps. Returns the last status, if there is one. Raises TaskqError."""
-        fit_at = time.monotonic()
+    def run_to_completion(self) -> ClusterStatus | None:
+        """Performs all steps and returns the final status. Raises TaskqError if a step fails.
+
+        Returns None if the cluster is unavailable, but no member has to be removed (see `_status`).
+        """
+        last_step_at = time.monotonic()
         while (status := self._status()) is not None:
-            todo = self._plan(status)
-            if todo.is_done:
+            plan = self._plan(status)
+            if plan.is_done:
                 return status
-            if not todo.obstacle:
-                self._step(status, todo)
-                fit_at = time.monotonic()
-            elif time.monotonic() >= min(fit_at + RECOVERY_SECS, self._until):
-                raise Failure(f"{todo.obstacle} {self.so_far()}")
+            if not plan.obstacle:
+                self._step(status, plan)
+                last_step_at = time.monotonic()
+            elif time.monotonic() >= min(last_step_at + RECOVERY_SECS, self._deadline):
+                raise Failure(f"{plan.obstacle} {self.summary()}")
             else:
                 time.sleep(AGAIN_SECS)
         return None
 
     def _plan(self, status: ClusterStatus) -> _Plan:
-        self.name = _name_of(status, self.name)
+        self.name = _stateful_set_name(status, self.name)
         return _next_steps(status, self.name, self.count, adds=not self.only_remove)
 
     def _address_of(self, node_id: str) -> str:
@@ -161,35 +179,37 @@ class _Resizing:
 
     def _wait(self, reason: str) -> None:
         """Pauses before the next attempt. Raises Failure if the time is up."""
-        if time.monotonic() >= self._until:
+        if time.monotonic() >= self._deadline:
             raise Failure(
-                f"Not finished after {duration_text(self.timeout)}: {reason}. {self.so_far()} The"
+                f"Not finished after {duration_text(self.timeout)}: {reason}. {self.summary()} The"
                 " same command continues from there."
             )
         self._progress.trouble(f"waiting: {reason}")
         time.sleep(AGAIN_SECS)
 
-    # --- steps ------------------------------------------------------------------------------------
-
-    def _step(self, status: ClusterStatus, todo: _Plan) -> None:
-        if todo.cancel:
-            self._change(RemoveMember(todo.cancel[0]))
-        elif todo.add:
-            # All new nodes first: with only some of them the cluster would be easier to stop.
-            if absent := _absent(self.client, status, todo.add):
+    def _step(self, status: ClusterStatus, plan: _Plan) -> None:
+        """Performs the first step of `plan`."""
+        if plan.cancel:
+            self._change(RemoveMember(plan.cancel[0]))
+        elif plan.add:
+            # Wait until all new nodes run. Adding only some would make an outage more likely.
+            absent = _describe_absent_nodes(self.client, status, plan.add)
+            if absent:
                 self._wait(absent)
             else:
-                self._change(AddMember(todo.add[0], self._address_of(todo.add[0])))
-                self.added.append(todo.add[0])
-        elif todo.successor:
+                self._change(AddMember(plan.add[0], self._address_of(plan.add[0])))
+                self.added.append(plan.add[0])
+        elif plan.successor:
             try:
-                note(f"{self.client.call(TransferLeadership(todo.successor)).leader}: now leads")
+                transfer = self.client.call(TransferLeadership(plan.successor))
+                note(f"{transfer.leader}: now leads")
             except _NO_ANSWER as error:
                 self._wait(str(error))
         else:
-            knows_grace = all(one.level_max not in (1, 2) for one in status.members)
-            self._change(RemoveMember(todo.remove[0], GRACE_MS if knows_grace else 0))
-            self.removed.append(todo.remove[0])
+            # Old releases, with feature level 1 or 2, do not support the grace period.
+            knows_grace = all(member.level_max not in (1, 2) for member in status.members)
+            self._change(RemoveMember(plan.remove[0], GRACE_MS if knows_grace else 0))
+            self.removed.append(plan.remove[0])
 
     def _change(self, change: AddMember | RemoveMember) -> None:
         if change.node_id in self._changed:
@@ -198,47 +218,61 @@ class _Resizing:
                 " ended, and try again."
             )
         self._changed.add(change.node_id)
-        left = max(round(self._until - time.monotonic()), 1)
-        self.last_change = insist(self.client, change, left)
+        remaining_secs = max(round(self._deadline - time.monotonic()), 1)
+        self.last_change = insist(self.client, change, remaining_secs)
         note(f"{change.node_id}: {'added' if isinstance(change, AddMember) else 'removed'}")
 
-    # --- asking -----------------------------------------------------------------------------------
-
     def _status(self) -> ClusterStatus | None:
-        """The leader's status, when there is one. With `only_remove` it must not stand in the way
-        of an upgrade that repairs the cluster: None if no member would lose its pod."""
+        """Waits for a leader, and returns the cluster's status as the leader reports it.
+
+        With `only_remove`, the command runs before a Helm upgrade, which may be meant to repair the
+        cluster. It must not block such an upgrade. So if there is no leader and no member would
+        lose its pod, this returns None immediately.
+        """
         deadline = time.monotonic() + LEADERLESS_SECS
         while True:
-            known, error = None, None
+            stale_status = None
+            error = None
             try:
                 with suppress(*_NO_ANSWER):
                     status: ClusterStatus = self.client.call(GetCluster())
                     return status
-                known = survey(self.client, self.client.call(GetCluster(stale=True))).status
-                reason = _why_leaderless(known)
+                stale_status = survey(self.client, self.client.call(GetCluster(stale=True))).status
+                reason = _why_leaderless(stale_status)
             except (*_NO_ANSWER, PermissionDenied) as failed:
-                error, reason = failed, f"the cluster does not answer ({failed})"
+                error = failed
+                reason = f"the cluster does not answer ({failed})"
             if self.only_remove and NO_TLS in reason:
-                raise Failure(_TLS_DIFFERS)  # a rollback of Helm has no other check
-            if self.only_remove and self._nothing_to_lose(known):
+                raise Failure(_TLS_DIFFERS)  # Nothing else detects this during a Helm rollback.
+            if self.only_remove and self._is_safe_to_scale(stale_status):
                 warn(f"{reason}. No member would lose its pod.")
                 return None
-            is_late = self.only_remove and time.monotonic() >= deadline
-            if is_late or isinstance(error, PermissionDenied):
-                if not isinstance(error, PermissionDenied):
-                    note("Get a majority of the members running first. That may take more pods.")
-                raise error or Failure(f"Members cannot be removed: {reason}. {self.so_far()}")
+            if isinstance(error, PermissionDenied):
+                raise error
+            if self.only_remove and time.monotonic() >= deadline:
+                note("Get a majority of the members running first. That may take more pods.")
+                raise error or Failure(f"Members cannot be removed: {reason}. {self.summary()}")
             self._wait(reason)
 
-    def _nothing_to_lose(self, known: ClusterStatus | None) -> bool:
-        if known is not None and known.cluster_id:
-            members, going = voters(known.members), self._plan(known).remove
-            if not going:
+    def _is_safe_to_scale(self, stale_status: ClusterStatus | None) -> bool:
+        """Returns whether scaling to `count` pods would stop no member of a leaderless cluster.
+
+        If the last known status does not settle the question, DNS shows whether any surplus pods
+        exist.
+        """
+        if stale_status is not None and stale_status.cluster_id:
+            members = voters(stale_status.members)
+            leaving = self._plan(stale_status).remove
+            if not leaving:
                 return True
-            if len(members) - len(going) < majority(members):
-                return False  # a pod that waits for a machine has no address, but may still start
-        beyond = (f"{self.name}-{self.count + more}" for more in range(BEYOND_COUNT))
-        return self.name is not None and not any(map(_resolves, map(self._address_of, beyond)))
+            if len(members) - len(leaving) < majority(members):
+                return False  # Do not rely on DNS. A pending pod has no address, but may yet start.
+        if self.name is None:
+            return False
+        for number in range(self.count, self.count + SURPLUS_LOOKUP_COUNT):
+            if _resolves(self._address_of(f"{self.name}-{number}")):
+                return False
+        return True
 
 
 def _resolves(address: str) -> bool:
@@ -248,23 +282,33 @@ def _resolves(address: str) -> bool:
         return False
 
 
-def _absent(client: Client, status: ClusterStatus, new: Sequence[str]) -> str:
-    """Which of the new nodes do not run yet, in words. They are asked at addresses like that of the
-    leader. If no node can be asked, as from outside Kubernetes, none counts as absent. Raises
-    Failure if one has the data of another cluster."""
-    addresses = {one.node_id: one.address for one in voters(status.members) if one.address}
-    like = addresses.get(status.leader, "")
-    if not like.startswith(f"{status.leader}."):
+def _describe_absent_nodes(client: Client, status: ClusterStatus, new: Sequence[str]) -> str:
+    """Returns a message that names the `new` nodes that are not running yet, or an empty string.
+
+    The new nodes' addresses are derived from the leader's address. If no node is reachable, as
+    happens outside Kubernetes, all nodes are assumed to be running. Raises Failure if a new node
+    has the data of another cluster.
+    """
+    addresses = {
+        member.node_id: member.address for member in voters(status.members) if member.address
+    }
+    leader_address = addresses.get(status.leader, "")
+    if not leader_address.startswith(f"{status.leader}."):
         return ""
-    addresses |= {one: one + like.removeprefix(status.leader) for one in new}
+    addresses |= {node_id: node_id + leader_address.removeprefix(status.leader) for node_id in new}
     answers = dict(zip(addresses, ask_each(client, [*addresses.values()]), strict=True))
     if not any(answers.values()):
         return ""
     absent = []
     for node_id in new:
         answer = answers[node_id]
-        if answer is None or not answer.cluster_id or _address_in(answer) != addresses[node_id]:
-            absent.append(node_id)  # a cached name may lead to some other pod
+        # Compare the address too, because a stale DNS entry may lead to another pod.
+        if (
+            answer is None
+            or not answer.cluster_id
+            or _client_address_of(answer) != addresses[node_id]
+        ):
+            absent.append(node_id)
         elif answer.cluster_id != status.cluster_id:
             raise Failure(
                 f"{node_id} cannot be added: it has the data of another cluster,"
@@ -274,15 +318,17 @@ def _absent(client: Client, status: ClusterStatus, new: Sequence[str]) -> str:
     return f"no node of this cluster runs yet as {list_text(absent)}" if absent else ""
 
 
-def _address_in(answer: ClusterStatus) -> str:
-    """The address for clients of the node that answered."""
-    return next((one.address for one in answer.members if one.node_id == answer.node_id), "")
+def _client_address_of(answer: ClusterStatus) -> str:
+    """Returns the client address of the node that sent `answer`."""
+    return next(
+        (member.address for member in answer.members if member.node_id == answer.node_id), ""
+    )
 
 
-def _why_leaderless(known: ClusterStatus) -> str:
-    gone = missing(known.members)
-    if known.cluster_id:
-        return f"no leader is known ({gone or 'an election is under way'})"
+def _why_leaderless(status: ClusterStatus) -> str:
+    missing_members = missing(status.members)
+    if status.cluster_id:
+        return f"no leader is known ({missing_members or 'an election is under way'})"
     return (
         "the cluster is not founded yet, which needs all nodes in raft.peers. If that list has"
         " changed since the pods started, delete the pods"
@@ -290,25 +336,30 @@ def _why_leaderless(known: ClusterStatus) -> str:
 
 
 class _Plan(NamedTuple):
-    """What is left to do, in the order of the fields and of their lists."""
+    """The remaining steps of a resize. They are performed in the order of these fields."""
 
-    cancel: list[str]  # nodes that are being added, and are not wanted
-    add: list[str]
-    successor: str  # takes over from a leader that is to be removed
-    remove: list[str]
-    obstacle: str  # why the removals would cost the majority
+    cancel: list[str]  # Unwanted nodes that are currently being added.
+    add: list[str]  # Nodes to add.
+    successor: str  # The new leader if the current leader must be removed, otherwise empty.
+    remove: list[str]  # Members to remove.
+    obstacle: str  # Why the removals would leave no healthy majority, or empty if they are safe.
 
     @property
     def is_done(self) -> bool:
-        """Whether the members are the wanted ones."""
+        """Whether the cluster already has the desired members."""
         return not (self.cancel or self.add or self.remove)
 
 
-def _name_of(status: ClusterStatus, given: str | None) -> str:
-    """The common prefix of the members' names. Raises Failure if it is missing or unexpected."""
-    members = [one.node_id for one in voters(status.members)]
-    names = {found["name"] if (found := _NUMBERED.fullmatch(one)) else "" for one in members}
-    name = given or min(names, default="")
+def _stateful_set_name(status: ClusterStatus, expected_name: str | None) -> str:
+    """Returns the NAME in the member ids NAME-0, NAME-1 and so on.
+
+    Raises Failure if the ids do not follow this pattern, or if the name differs from
+    `expected_name`.
+    """
+    members = [member.node_id for member in voters(status.members)]
+    matches = [_POD_NAME.fullmatch(node_id) for node_id in members]
+    names = {match["name"] if match else "" for match in matches}
+    name = expected_name or min(names, default="")
     if not name or names != {name}:
         example = name or "NAME"
         raise Failure(
@@ -320,23 +371,25 @@ def _name_of(status: ClusterStatus, given: str | None) -> str:
 
 
 def _next_steps(status: ClusterStatus, name: str, count: int, *, adds: bool) -> _Plan:
-    """The steps to `count` members. Without `adds`, missing members stay missing."""
+    """Plans the steps that lead to `count` members. If `adds` is False, no members are added."""
     nodes = status.members
-    members = {one.node_id: one for one in voters(nodes)}
-    learners = [one.node_id for one in nodes if one.role == MemberRole.LEARNER]
+    members = {member.node_id: member for member in voters(nodes)}
+    learners = [member.node_id for member in nodes if member.role == MemberRole.LEARNER]
     wanted = [f"{name}-{number}" for number in range(count)]
-    add = [one for one in wanted if adds and one not in members]
-    add.sort(key=lambda one: one not in learners)  # a change that has begun holds up all others
-    staying = [members[one] for one in wanted if one in members]
-    # Members that are down go first: then no step needs more healthy members than the last one.
-    going = sorted(
-        (one for one in members.values() if one.node_id not in wanted),
-        key=lambda one: (relied_on(one), -int(one.node_id.rpartition("-")[2])),
+    add = [node_id for node_id in wanted if adds and node_id not in members]
+    # Finish any addition that is in progress first, because it blocks all other changes.
+    add.sort(key=lambda node_id: node_id not in learners)
+    staying = [members[node_id] for node_id in wanted if node_id in members]
+    # Remove unhealthy members first, so that no step needs more healthy members than the last step.
+    # Among equally healthy members, start with the highest pod number.
+    leaving = sorted(
+        (member for member in members.values() if member.node_id not in wanted),
+        key=lambda member: (relied_on(member), -int(member.node_id.rpartition("-")[2])),
     )
-    remove = [one.node_id for one in going]
-    healthy = [one.node_id for one in staying if relied_on(one)]
+    remove = [member.node_id for member in leaving]
+    healthy = [member.node_id for member in staying if relied_on(member)]
     return _Plan(
-        cancel=[one for one in learners if one not in wanted],
+        cancel=[node_id for node_id in learners if node_id not in wanted],
         add=add,
         successor=healthy[0] if healthy and status.leader in remove else "",
         remove=remove,
@@ -345,15 +398,17 @@ def _next_steps(status: ClusterStatus, name: str, count: int, *, adds: bool) -> 
 
 
 def _obstacle(staying: Sequence[MemberView], added_count: int, remove: Sequence[str]) -> str:
+    """Explains why the removals would leave no healthy majority, or returns an empty string."""
     count = len(staying) + added_count
-    ailing = [one for one in staying if not relied_on(one)]
-    healthy, needed = count - len(ailing), count // 2 + 1
+    unhealthy = [member for member in staying if not relied_on(member)]
+    healthy = count - len(unhealthy)
+    needed = count // 2 + 1
     if not remove or healthy >= needed:
         return ""
     without = f"Without {list_text(sorted(remove))}"
     if not count:
         return f"{without}, no member would be left."
-    reasons = "; ".join(f"{one.node_id}: {one.state or one.role}" for one in ailing)
+    reasons = "; ".join(f"{member.node_id}: {member.state or member.role}" for member in unhealthy)
     return (
         f"{without}, the cluster would lose its majority: {healthy} of {count} members would be"
         f" healthy, and it needs {needed} ({reasons})."

@@ -1,13 +1,20 @@
-"""The status of a cluster in words: tables, a document for `--json`, and a verdict in one sentence.
+"""Formats the status of a cluster as tables, as JSON, and as a short verdict on its health.
 
-`taskq cluster status`, `taskq top` and the web page all use it, so that they never disagree. It
-sends no request.
+`taskq cluster status`, `taskq top` and the web UI all use this module, so that they always agree.
+The module sends no requests.
+
+Several functions take two optional lists of node ids:
+
+- `unasked`: members that could not be queried because their address is unknown. The default is all
+  missing members that have no address.
+- `silent`: members that did not reply. The default is the members that the reporting node cannot
+  reach.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from taskq.cli.terminal.quantity import count_text, list_text, size_text
 from taskq.client.calls.moment import datetime_of
@@ -27,7 +34,10 @@ from taskq.membership.texts import parse_waiting_nodes
 from taskq.results import ClockState, ClusterStatus, MemberRole, MemberView
 from taskq.text.duration import duration_text
 
-_RECOVERING = (
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+
+_RECOVERY_HINT = (
     "With a surviving node stopped, `taskq cluster recover --data-dir DIR` explains what would be"
     " lost, and changes nothing."
 )
@@ -43,28 +53,29 @@ _ROLE_STYLES = {
 }
 
 
-def drawn(
+def render_status(
     status: ClusterStatus, unasked: Sequence[str] | None = None, silent: Sequence[str] | None = None
-) -> list[Any]:
-    """The status as tables, with a row for each member, and a sentence that sums it up. `unasked`,
-    `silent`: see `verdict`."""
+) -> list[RenderableType]:
+    """Returns the output of `taskq cluster status`: two tables, the verdict, and any advice."""
     from taskq.cli.terminal.table import pairs, table
 
     members = status.members
+    leader = leader_text(status, silent)
+    if status.leader:
+        leader += f", term {status.term}"
     facts = [
         ("cluster", status.cluster_id or "being founded"),
-        (
-            "leader",
-            leader_text(status, silent) + (f", term {status.term}" if status.leader else ""),
-        ),
+        ("leader", leader),
         ("asked", status.node_id),
         ("committed", f"entry {count_text(status.commit_index)}"),
         ("cluster time", duration_text(status.elapsed_ms / 1000)),
         ("level", level_text(status, members)),
     ]
-    if clocks := clock_text(status):
+    clocks = clock_text(status)
+    if clocks:
         facts.append(("clocks", clocks))
-    if pure := [one.node_id for one in members if one.build == PURE]:
+    pure = [member.node_id for member in members if member.build == PURE]
+    if pure:
         remedy = f"install a compiled wheel or run `{COMMAND}` there, and restart"
         facts.append(("build", f"pure Python on {list_text(pure)}, which is slower: {remedy}"))
     columns = (
@@ -80,32 +91,32 @@ def drawn(
         "log size",
         "",
     )
-    said = verdict(status, members, unasked, silent)
+    summary = verdict(status, members, unasked, silent)
     numbers = ("log", "applied", "lag", "heard", "free", "log size")
-    return [
+    parts: list[RenderableType] = [
         pairs("Cluster", facts),
         "",
         table(
             "Members",
             columns,
-            [_row(one) for one in members],
+            [_row(member) for member in members],
             numbers=numbers,
             keep=("node", "role"),
             spare=("log", "log size", "address", "free", "applied", "version"),
         ),
-        said,
-        *_waiting(members),
-        *([_RECOVERING] if said.endswith(REMEDY) else []),
-        *(
-            _no_vote(one)
-            for one in members
-            if one.role == MemberRole.REMOVED and one.node_id != status.node_id
-        ),
+        summary,
+        *_waiting_node_lines(members),
     ]
+    if summary.endswith(REMEDY):
+        parts.append(_RECOVERY_HINT)
+    for member in members:
+        if member.role == MemberRole.REMOVED and member.node_id != status.node_id:
+            parts.append(_no_vote_text(member))
+    return parts
 
 
-def _waiting(members: list[MemberView]) -> list[str]:
-    """The leader's commands for nodes that wait to be added, one a line so that none is wrapped."""
+def _waiting_node_lines(members: list[MemberView]) -> list[str]:
+    """Returns the commands that add any waiting nodes, one per line so that they can be copied."""
     for member in members:
         commands = parse_waiting_nodes(member.state)
         if commands:
@@ -133,12 +144,12 @@ def _row(member: MemberView) -> tuple[Any, ...]:
 
 
 def known_text(value: int | None, as_text: Callable[[int], str]) -> str:
-    """A number of a member as text; empty if the number is not known."""
+    """Formats `value` with `as_text`, or returns an empty string if the value is unknown."""
     return "" if value is None else as_text(value)
 
 
 def document_of(status: ClusterStatus, silent: Sequence[str] | None = None) -> dict[str, Any]:
-    """The document for `--json`. Times are in seconds, as in all documents of the command line."""
+    """Returns the status as a document for `--json`, with durations converted to seconds."""
     document = status._asdict()
     document["cluster_time"] = document.pop("elapsed_ms") / 1000
     document["clock_ahead_secs"] = document.pop("clock_ahead_ms") / 1000
@@ -159,29 +170,28 @@ def verdict(
     unasked: Sequence[str] | None = None,
     silent: Sequence[str] | None = None,
 ) -> str:
-    """A sentence that says whether the cluster serves, and how many more members it can lose.
-    `unasked`: members that could not be asked, because their addresses are not known. None stands
-    for all members without an address. `silent`: members that did not answer. None stands for those
-    that the answering node cannot reach."""
-    own = next((one for one in members if one.node_id == status.node_id), None)
-    if own is not None and own.role in OUTSIDE:
-        return _no_vote(own)
-    hiding = hiding_a_leader(status, silent)
+    """Describes whether the cluster works, and how many more failures it can tolerate."""
+    reporter = next((member for member in members if member.node_id == status.node_id), None)
+    if reporter is not None and reporter.role in OUTSIDE:
+        return _no_vote_text(reporter)
+    possible_leaders = hiding_a_leader(status, silent)
     if not status.cluster_id:
         text = (
             "The cluster is being founded. It accepts requests once all founding members have"
             " started."
         )
-        if hiding:
-            text += f" {list_text(hiding)} could not be asked, and may have a cluster already."
+        if possible_leaders:
+            names = list_text(possible_leaders)
+            text += f" {names} could not be asked, and may have a cluster already."
         return text
     if not status.leader:
-        return _no_leader(status.node_id, members, unasked, hiding)
-    leader = next((one for one in members if one.node_id == status.leader), None)
+        return _no_leader_text(status.node_id, members, unasked, possible_leaders)
+    leader = next((member for member in members if member.node_id == status.leader), None)
     if leader is not None and leader.condition in (Condition.DISK_STUCK, Condition.DISK_FULL):
-        return _hampered(leader, members)
-    count, needed = len(voters(members)), majority(members)
-    healthy = sum(map(relied_on, voters(members)))
+        return _disk_problem_text(leader, members)
+    count = len(voters(members))
+    needed = majority(members)
+    healthy = len([member for member in voters(members) if relied_on(member)])
     if healthy == count == 1:
         return "The only node is healthy; the cluster stops if it fails."
     nodes = f"{healthy} of {count}" if healthy < count else f"All {count}"
@@ -193,36 +203,44 @@ def verdict(
     return f"{text}; {'one' if spare == 1 else spare}{more} may fail."
 
 
-def _hampered(leader: MemberView, members: list[MemberView]) -> str:
-    """The sentence for a leader with a bad disk: its condition, and the way out if there is one."""
-    able = any(map(relied_on, voters(members)))
-    way_out = " `taskq cluster transfer` makes another node the leader." if able else ""
-    return f"{leader.node_id} is the leader, but {leader.state}.{way_out}"
+def _disk_problem_text(leader: MemberView, members: list[MemberView]) -> str:
+    """Returns the verdict for a leader with a full or stuck disk."""
+    text = f"{leader.node_id} is the leader, but {leader.state}."
+    if any(relied_on(member) for member in voters(members)):
+        text += " `taskq cluster transfer` makes another node the leader."
+    return text
 
 
-def _no_leader(
-    asked: str, members: list[MemberView], unasked: Sequence[str] | None, hiding: Sequence[str]
+def _no_leader_text(
+    reporter_id: str,
+    members: list[MemberView],
+    unasked: Sequence[str] | None,
+    possible_leaders: Sequence[str],
 ) -> str:
-    """The sentence for a cluster without a leader: which members are missing, and what to do. A
-    command that loses data is named only if nothing else can help."""
-    count, needed = len(voters(members)), majority(members)
-    counted = sum(one.role in COUNTED for one in voters(members))
-    gone = missing(members)
-    if hiding:
+    """Returns the verdict for a leaderless cluster: which members are missing, and what to do.
+
+    `REMEDY` suggests a recovery that loses data, so it is included only if nothing else can help.
+    """
+    count = len(voters(members))
+    needed = majority(members)
+    available_count = len([member for member in voters(members) if member.role in COUNTED])
+    missing_text = missing(members)
+    if possible_leaders:
         text = (
-            f"LEADER UNKNOWN: {asked} knows no leader. {list_text(hiding)} could not be asked, and"
-            " may be serving: run `taskq cluster status` there."
+            f"LEADER UNKNOWN: {reporter_id} knows no leader. {list_text(possible_leaders)} could"
+            " not be asked, and may be serving: run `taskq cluster status` there."
         )
     else:
         text = (
-            f"NO LEADER: requests are waiting. {counted} of {count} nodes available; {needed} must"
-            " reach each other to elect a leader."
+            f"NO LEADER: requests are waiting. {available_count} of {count} nodes available;"
+            f" {needed} must reach each other to elect a leader."
         )
-    text += f" Missing: {gone}." if gone else ""
-    lost = [one for one in voters(members) if one.role not in COUNTED]
+    if missing_text:
+        text += f" Missing: {missing_text}."
+    lost = [member for member in voters(members) if member.role not in COUNTED]
     if unasked is None:
-        unasked = [one.node_id for one in lost if not one.address]
-    if counted >= needed or any(one.condition in MENDABLE for one in lost):
+        unasked = [member.node_id for member in lost if not member.address]
+    if available_count >= needed or any(member.condition in MENDABLE for member in lost):
         return text
     if unasked:
         were = "was" if len(unasked) == 1 else "were"
@@ -230,30 +248,42 @@ def _no_leader(
             f"{text} {list_text(unasked)} {were} not queried, because no node knows the client"
             " address. List all nodes in --url and try again."
         )
-    return f"{text} They may also be down. {REMEDY}" if hiding else f"{text} {REMEDY}"
+    if possible_leaders:
+        text += " They may also be down."
+    return f"{text} {REMEDY}"
 
 
-def _no_vote(member: MemberView) -> str:
+def _no_vote_text(member: MemberView) -> str:
     return f"{member.node_id} has no vote: {member.state or member.role}."
 
 
 def leader_text(status: ClusterStatus, silent: Sequence[str] | None = None) -> str:
-    """The leader's id, "none" or "unknown"."""
-    return status.leader or ("unknown" if hiding_a_leader(status, silent) else "none")
+    """Returns the leader's id, "none", or "unknown" if the silent members may have a leader."""
+    if status.leader:
+        return status.leader
+    return "unknown" if hiding_a_leader(status, silent) else "none"
 
 
 def hiding_a_leader(status: ClusterStatus, silent: Sequence[str] | None = None) -> list[str]:
-    """If the status has no leader: the members that did not answer, if they are enough to have one
-    among themselves. `silent`: see `verdict`."""
+    """Returns the silent members if they may have elected a leader, and otherwise an empty list.
+
+    That is possible if `status` names no leader and the silent members form a majority.
+    """
     members = voters(status.members)
     if silent is None:
-        others = [one for one in members if one.node_id != status.node_id]
-        silent = [one.node_id for one in others if one.role == MemberRole.UNREACHABLE]
-    return list(silent) if not status.leader and len(silent) >= majority(members) else []
+        others = [member for member in members if member.node_id != status.node_id]
+        silent = [member.node_id for member in others if member.role == MemberRole.UNREACHABLE]
+    if status.leader or len(silent) < majority(members):
+        return []
+    return list(silent)
 
 
 def level_text(status: ClusterStatus, members: Sequence[MemberView]) -> str:
-    """The level, and whether it can be raised."""
+    """Describes the cluster's feature level, and whether it can be raised.
+
+    The feature level determines which rules all members follow. Raising it is the last step of an
+    upgrade.
+    """
     text = f"{status.level}"
     silent = [member.node_id for member in members if not member.version]
     if not status.level_possible and silent:
@@ -263,33 +293,33 @@ def level_text(status: ClusterStatus, members: Sequence[MemberView]) -> str:
             f"{text}; all members can run {status.level_possible}: taskq cluster upgrade raises it"
         )
     highest = max((member.level_max or 0 for member in members), default=0)
-    # May be empty: a member can answer here, and yet be unknown to the leader.
-    older = [one.node_id for one in members if (one.level_max or 0) < highest]
+    # This list may be empty, because a member can reply to this command but not to the leader.
+    older = [member.node_id for member in members if (member.level_max or 0) < highest]
     if highest > status.level and older:
         return f"{text}; {list_text(older)} cannot run {highest} yet"
     return text
 
 
 def clock_text(status: ClusterStatus) -> str:
-    """A sentence about the clocks, or empty if they are right."""
-    far = duration_text(abs(status.clock_ahead_ms) / 1000)
+    """Describes a clock problem or the last clock correction, or returns an empty string."""
+    offset = duration_text(abs(status.clock_ahead_ms) / 1000)
     if status.clock == ClockState.JUMPED:
         return (
-            f"{far} ahead of the cluster's wall time: the clocks were changed, or all nodes were"
+            f"{offset} ahead of the cluster's wall time: the clocks were changed, or all nodes were"
             " down. Tasks scheduled for a date wait until the clocks have been stable for 30 s"
         )
     if status.clock == ClockState.AHEAD:
         return (
-            f"{far} behind the cluster's wall time: tasks scheduled for a date start too early."
+            f"{offset} behind the cluster's wall time: tasks scheduled for a date start too early."
             " Run taskq cluster upgrade to let the wall time be corrected"
         )
     when = datetime_of(status.wall_set_wall_ms)
     if when is None:
         return ""
-    far = duration_text(abs(status.wall_set_by_ms) / 1000)
+    offset = duration_text(abs(status.wall_set_by_ms) / 1000)
     if status.wall_set_by_ms < 0:
-        return f"the cluster's wall time was set back by {far} at {when:%Y-%m-%d %H:%M} UTC"
+        return f"the cluster's wall time was set back by {offset} at {when:%Y-%m-%d %H:%M} UTC"
     return (
-        f"the cluster's wall time was set forward by {far} at {when:%Y-%m-%d %H:%M} UTC: the"
+        f"the cluster's wall time was set forward by {offset} at {when:%Y-%m-%d %H:%M} UTC: the"
         " clocks were changed, or all nodes were down"
     )

@@ -1,8 +1,11 @@
-"""Asks all nodes of a cluster for its status, and merges their answers.
+"""Queries all nodes of a cluster for its status, and merges their answers.
 
-A single node may be wrong about the others: if it is cut off, or has an old secret, it knows no
-leader while the others serve. So the answer of a node that knows a leader counts more. Whether a
-member runs is taken from its own answer.
+A single node may be wrong about the others. For example, a node that is cut off reports no leader
+although the other nodes are working. The merge therefore prefers the answer of a node that knows a
+leader. Each member's own answer shows whether that member is running.
+
+Two sets of roles are used below. `COUNTED` contains the roles that count toward a majority.
+`OUTSIDE` contains the roles of nodes that are still being added or have been removed.
 """
 
 from __future__ import annotations
@@ -25,40 +28,40 @@ from taskq.membership.quorum import COUNTED, OUTSIDE, relied_on, voters
 from taskq.membership.texts import is_joining
 from taskq.results import ClusterStatus, MemberRole, MemberView
 
-# Time-out for all nodes, which are asked at the same time. A running node answers in milliseconds.
+# The timeout for each node's answer. A running node answers within milliseconds.
 ANSWER_SECS = 1.5
-# Time-out for the name of a member that the leader finds healthy. The name may still have the
-# address from before a restart, and the member's own answer adds little.
+# A shorter timeout for a member that the leader reports as healthy and that has a DNS name. The
+# name may still resolve to an old address, and this member's answer is not worth a long wait.
 HEALTHY_SECS = 0.25
-# How a broken connection between two nodes looks from one end. A node that answers is not frozen.
-_CUT = (Condition.SILENT, Condition.ONE_WAY)
+# If a node with one of these conditions answers this command, the fault is in the network.
+_LINK_PROBLEMS = (Condition.SILENT, Condition.ONE_WAY)
 # Each answer may name further nodes, which are asked in the next round.
 ROUNDS_MAX = 3
-_FORGOT = "lost its log, or has not yet received the entry that added it: it has no vote"
+_LOST_LOG_TEXT = "lost its log, or has not yet received the entry that added it: it has no vote"
 
-
-# How long to wait for the leader, before the answer of the connected node is shown. Seconds.
+# How long to wait for the leader before falling back to the connected node's answer.
 LEADER_TIMEOUT_SECS = 2.0
 
 
 class Survey(NamedTuple):
-    """`status`: the merged answer. `unasked`: members that could not be asked, because no node
-    knows their addresses. `remarks`: sentences about nodes of another cluster, nodes that run
-    twice, and wrong addresses. `silent`: members that did not answer, or were not asked.
-    """
+    """The result of querying all nodes."""
 
-    status: ClusterStatus
-    unasked: list[str]
-    remarks: list[str]
-    silent: list[str]
+    status: ClusterStatus  # The merged answers.
+    unasked: list[str]  # Members that were not queried, because no node knows their address.
+    remarks: list[str]  # Warnings about foreign nodes, duplicate nodes and wrong addresses.
+    silent: list[str]  # Members that did not answer or were not queried.
 
 
+# The answer from each queried address, or None if no node answered there.
 Answers = dict[Address, ClusterStatus | None]
 
 
 def ask(client: Client) -> ClusterStatus:
-    """The leader's answer. If it does not answer, or cannot reach a member, the answers of all
-    nodes are merged. Raises TaskqError."""
+    """Returns the cluster's status. Raises TaskqError if no node answers.
+
+    If the leader reports that all members are healthy, its answer is used alone. Otherwise all
+    nodes are queried.
+    """
     status = ask_leader(client)
     members = voters(status.members)
     if status.leader == status.node_id and all(map(relied_on, members)):
@@ -67,273 +70,325 @@ def ask(client: Client) -> ClusterStatus:
 
 
 def ask_leader(client: Client) -> ClusterStatus:
-    """The leader's answer, or else that of the connected node. If that node was removed, it is
-    shown beside the members. Raises TaskqError."""
-    near: ClusterStatus = client.call(GetCluster(stale=True))
-    removed = _own_if_removed(near)
-    if removed is None and near.leader in ("", near.node_id):
-        return _up_to_date(near)
+    """Returns the leader's answer, or the connected node's answer if no leader is available.
+
+    If the connected node was removed from the cluster, it is appended to the list of members.
+    Raises TaskqError if no node answers.
+    """
+    local_status: ClusterStatus = client.call(GetCluster(stale=True))
+    removed = _sender_if_removed(local_status)
+    if removed is None and local_status.leader in ("", local_status.node_id):
+        return _without_outdated_states(local_status)
     try:
-        far: ClusterStatus = client.call(GetCluster(), LEADER_TIMEOUT_SECS)
+        status: ClusterStatus = client.call(GetCluster(), LEADER_TIMEOUT_SECS)
     except (Unavailable, ConnectionFailed, OutcomeUnknown):
         if removed is None:
-            return _up_to_date(near)
-        far = _of_another(client, near)
-    if removed is not None and all(one[0] != removed.node_id for one in far.members):
-        far = far._replace(members=[*far.members, removed])
-    return _up_to_date(far)
+            return _without_outdated_states(local_status)
+        status = _ask_another_node(client, local_status)
+    if removed is not None and _view_of(status, removed.node_id) is None:
+        status = status._replace(members=[*status.members, removed])
+    return _without_outdated_states(status)
 
 
-def _own_if_removed(status: ClusterStatus) -> MemberView | None:
-    """The node that answered, if it was removed from the cluster."""
-    own = _own_view(status, status.node_id)
+def _sender_if_removed(status: ClusterStatus) -> MemberView | None:
+    """Returns the entry of the node that sent `status` if that node was removed, otherwise None."""
+    own = _view_of(status, status.node_id)
     return own if own is not None and own.role == MemberRole.REMOVED else None
 
 
-def _of_another(client: Client, near: ClusterStatus) -> ClusterStatus:
-    """The answer of another node: the client has left the removed one, which serves no requests."""
+def _ask_another_node(client: Client, local_status: ClusterStatus) -> ClusterStatus:
+    """Queries the node to which the client switched after a removed node refused its request."""
     try:
         other: ClusterStatus = client.call(GetCluster(stale=True))
     except (Unavailable, ConnectionFailed, OutcomeUnknown):
-        return near
+        return local_status
     return other
 
 
-def _up_to_date(status: ClusterStatus) -> ClusterStatus:
-    """The status without old states of members that were added meanwhile."""
-    members = status.members
-    return status._replace(
-        members=[
-            one._replace(state="") if one.role not in OUTSIDE and is_joining(one.state) else one
-            for one in members
-        ]
-    )
+def _without_outdated_states(status: ClusterStatus) -> ClusterStatus:
+    """Clears the leftover "joining" text of members that have already joined."""
+    members = []
+    for member in status.members:
+        if member.role not in OUTSIDE and is_joining(member.state):
+            members.append(member._replace(state=""))
+        else:
+            members.append(member)
+    return status._replace(members=members)
 
 
 def survey(client: Client, first: ClusterStatus) -> Survey:
-    """Asks all nodes in the URL, and all members that they name. `first`: an answer that is already
-    there. Never raises TaskqError."""
-    asked = ask_all(client, first)
-    answers = [one for one in asked.values() if one is not None]
+    """Queries all nodes in the client's URL, and all members that their answers mention.
+
+    `first` is an answer that the caller already has. This function never raises TaskqError.
+    """
+    by_address = ask_all(client, first)
+    answers = [answer for answer in by_address.values() if answer is not None]
     status = merged([first, *answers])
-    heard = {first.node_id, *(one.node_id for one in answers)}
     members = status.members
-    nowhere = [one.node_id for one in members if not one.address and one.node_id not in heard]
-    # Members without an address may be among the url's silent nodes, if there are enough of these.
-    silent = {address for address, one in asked.items() if one is None}
-    strangers = silent - {*_addresses(one.address for one in members)}
-    unasked = [] if len(strangers) >= len(nowhere) else nowhere
-    mute = [
-        one.node_id
-        for one in voters(members)
-        if one.node_id not in heard
-        and (one.role not in COUNTED or not one.address or silent & {*_addresses([one.address])})
+    answered_ids = {answer.node_id for answer in [first, *answers]}
+    silent_addresses = {address for address, answer in by_address.items() if answer is None}
+
+    unasked = [
+        member.node_id
+        for member in members
+        if not member.address and member.node_id not in answered_ids
     ]
-    remarks, wrong = _remarks(status, asked), _wrong_addresses(status, asked)
-    # A single address is often that of a load balancer or a tunnel.
-    if wrong and not remarks and len(client.core.channel.addresses) > 1:
-        remarks = wrong
-    return Survey(status, unasked, remarks, mute)
+    unidentified = silent_addresses - set(_parse_addresses(member.address for member in members))
+    if len(unidentified) >= len(unasked):
+        # These members may have been queried after all, at the addresses that did not answer.
+        unasked = []
 
-
-def _remarks(status: ClusterStatus, asked: Answers) -> list[str]:
-    found, places = [], dict[str, set[str]]()
-    for address, one in sorted(asked.items(), key=str):
-        if one is None:
+    silent_ids = []
+    for member in voters(members):
+        if member.node_id in answered_ids:
             continue
-        if one.cluster_id and one.cluster_id != status.cluster_id:
-            text = f"belongs to another cluster, {one.cluster_id}"
-            found.append(f"{one.node_id} at {address} {text}.")
-        elif (own := _own_view(one, one.node_id)) is not None:
-            places.setdefault(one.node_id, set()).add(own.address)
-    members = {one[0]: one[1] for one in status.members}
-    for node_id, own_addresses in places.items():
-        copies = sorted(own_addresses - {members.get(node_id)})
-        if len(own_addresses) > 1 and copies:
-            found.append(
+        query_failed = not silent_addresses.isdisjoint(_parse_addresses([member.address]))
+        if member.role not in COUNTED or not member.address or query_failed:
+            silent_ids.append(member.node_id)
+
+    remarks = _remarks(status, by_address)
+    address_remarks = _wrong_addresses(status, by_address)
+    # Ignore a mismatch if the URL has only one address, which is often a load balancer or a tunnel.
+    if address_remarks and not remarks and len(client.core.channel.addresses) > 1:
+        remarks = address_remarks
+    return Survey(status, unasked, remarks, silent_ids)
+
+
+def _remarks(status: ClusterStatus, answers: Answers) -> list[str]:
+    """Returns warnings about nodes of other clusters, duplicate nodes and shared addresses."""
+    remarks = []
+    addresses_by_node: dict[str, set[str]] = {}
+    for address, answer in sorted(answers.items(), key=str):
+        if answer is None:
+            continue
+        if answer.cluster_id and answer.cluster_id != status.cluster_id:
+            text = f"belongs to another cluster, {answer.cluster_id}"
+            remarks.append(f"{answer.node_id} at {address} {text}.")
+            continue
+        sender = _view_of(answer, answer.node_id)
+        if sender is not None:
+            addresses_by_node.setdefault(answer.node_id, set()).add(sender.address)
+    member_addresses = {member.node_id: member.address for member in status.members}
+    for node_id, addresses in addresses_by_node.items():
+        copies = sorted(addresses - {member_addresses.get(node_id)})
+        if len(addresses) > 1 and copies:
+            remarks.append(
                 f"{node_id} is running twice: stop the duplicate at {' and at '.join(copies)}."
             )
-    return [*found, *_shared_addresses(status)]
+    return [*remarks, *_shared_addresses(status)]
 
 
-def _wrong_addresses(status: ClusterStatus, asked: Answers) -> list[str]:
-    """Members that answer at an address of the URL, but not at the one that they advertise."""
+def _wrong_addresses(status: ClusterStatus, answers: Answers) -> list[str]:
+    """Returns a warning for each member that answers, but not at its advertised address."""
     answering = {
-        address: one.node_id
-        for address, one in sorted(asked.items(), key=str)
-        if one is not None and one.cluster_id == status.cluster_id
+        address: answer.node_id
+        for address, answer in sorted(answers.items(), key=str)
+        if answer is not None and answer.cluster_id == status.cluster_id
     }
     found_at = {node_id: address for address, node_id in answering.items()}
-    return [
-        f"{one.node_id} answers at {found_at[one.node_id]}, but not at {advertised}, which it"
-        " advertises. If clients run on this network, correct its broker.advertise."
-        for one in status.members
-        for advertised in _addresses([one.address])
-        if one.node_id in found_at and answering.get(advertised) != one.node_id
-    ]
+    remarks = []
+    for member in status.members:
+        node_id = member.node_id
+        for advertised in _parse_addresses([member.address]):
+            if node_id in found_at and answering.get(advertised) != node_id:
+                remarks.append(
+                    f"{node_id} answers at {found_at[node_id]}, but not at {advertised}, which it"
+                    " advertises. If clients run on this network, correct its broker.advertise."
+                )
+    return remarks
 
 
 def _shared_addresses(status: ClusterStatus) -> list[str]:
-    """Running members that advertise one address. Clients can find at most one of them there."""
-    names: dict[str, list[str]] = {}
-    for one in status.members:
-        if one.address and one.role in COUNTED:
-            names.setdefault(one.address, []).append(one.node_id)
+    """Returns a warning for each address that several running members advertise."""
+    ids_by_address: dict[str, list[str]] = {}
+    for member in status.members:
+        if member.address and member.role in COUNTED:
+            ids_by_address.setdefault(member.address, []).append(member.node_id)
     return [
         f"{list_text(sharing)} advertise the same address, {address}: set broker.advertise of each"
         " node to its own."
-        for address, sharing in names.items()
+        for address, sharing in ids_by_address.items()
         if len(sharing) > 1
     ]
 
 
 def ask_all(client: Client, first: ClusterStatus) -> Answers:
-    """The answer of each node, by address; None if it did not answer."""
+    """Queries every node that can be discovered, and returns the answers by address."""
     return loop_thread().run(_ask_all(client.core.channel, first))
 
 
 def ask_each(client: Client, addresses: Iterable[str]) -> list[ClusterStatus | None]:
-    """The answer of the node at each address; None if it did not answer."""
+    """Queries `addresses` concurrently, and returns an answer or None for each address."""
 
-    async def of_all() -> list[ClusterStatus | None]:
+    async def ask_concurrently() -> list[ClusterStatus | None]:
         channel = client.core.channel
-        asked = (_ask(channel, parse_address(one), ANSWER_SECS) for one in addresses)
-        return await asyncio.gather(*asked)
+        requests = (_ask(channel, parse_address(address), ANSWER_SECS) for address in addresses)
+        return await asyncio.gather(*requests)
 
-    return loop_thread().run(of_all())
+    return loop_thread().run(ask_concurrently())
 
 
 async def _ask_all(channel: Channel, first: ClusterStatus) -> Answers:
-    asked: Answers = {}
-    wanted = {*channel.addresses, *_addresses(one.address for one in first.members)}
-    healthy = _healthy_names(first) - {*channel.addresses}
+    answers: Answers = {}
+    discovered = {*channel.addresses, *_parse_addresses(member.address for member in first.members)}
+    healthy = _healthy_dns_addresses(first) - {*channel.addresses}
 
     async def ask_one(address: Address) -> ClusterStatus | None:
         if address not in healthy:
             return await _ask(channel, address, ANSWER_SECS)
         status = await _ask(channel, address, HEALTHY_SECS)
-        return status if status is None or status.cluster_id == first.cluster_id else None
+        if status is not None and status.cluster_id != first.cluster_id:
+            return None  # A stale DNS entry led to a node of another cluster.
+        return status
 
     for _ in range(ROUNDS_MAX):
-        new = sorted(wanted - asked.keys(), key=str)
-        found = await asyncio.gather(*map(ask_one, new))
-        asked.update(zip(new, found, strict=True))
-        for status in found:
+        new_addresses = sorted(discovered - answers.keys(), key=str)
+        new_answers = await asyncio.gather(*map(ask_one, new_addresses))
+        answers.update(zip(new_addresses, new_answers, strict=True))
+        for status in new_answers:
             if status is not None:
-                wanted |= {*_addresses(one.address for one in status.members)}
-    return asked
+                discovered |= {*_parse_addresses(member.address for member in status.members)}
+    return answers
 
 
-def _healthy_names(status: ClusterStatus) -> set[Address]:
-    """If this is the leader's answer: the addresses of healthy members that have a host name."""
-    members = status.members if status.leader == status.node_id else []
-    found = _addresses(one.address for one in members if relied_on(one) and not one.condition)
-    return {one for one in found if may_move(one.host)}
+def _healthy_dns_addresses(status: ClusterStatus) -> set[Address]:
+    """Returns the addresses of the members that have a DNS name and are known to be healthy."""
+    if status.leader != status.node_id:
+        return set()  # Only the leader's answer is trusted on the health of other members.
+    healthy = [member for member in status.members if relied_on(member) and not member.condition]
+    addresses = _parse_addresses(member.address for member in healthy)
+    return {address for address in addresses if may_move(address.host)}
 
 
-async def _ask(channel: Channel, address: Address, secs: float) -> ClusterStatus | None:
-    near = channel.to_node(address, secs)
+async def _ask(channel: Channel, address: Address, timeout_secs: float) -> ClusterStatus | None:
+    node_channel = channel.to_node(address, timeout_secs)
     try:
-        status: ClusterStatus = await near.send(GetCluster(stale=True))
+        status: ClusterStatus = await node_channel.send(GetCluster(stale=True))
     except TaskqError:
         return None
     finally:
-        await near.close()
+        await node_channel.close()
     return status
 
 
-def _addresses(texts: Iterable[str]) -> list[Address]:
-    found = []
+def _parse_addresses(texts: Iterable[str]) -> list[Address]:
+    addresses = []
     for text in texts:
         try:
-            found.append(parse_address(text))
+            addresses.append(parse_address(text))
         except ValueError:
-            continue  # empty or invalid
-    return found
-
-
-# --- one answer of many ---------------------------------------------------------------------------
+            continue  # Skip empty and invalid addresses.
+    return addresses
 
 
 def merged(answers: list[ClusterStatus]) -> ClusterStatus:
-    """The answer of the node that knows most, completed by what the others say of themselves."""
-    sizes = Counter(one.cluster_id for one in {one.node_id: one for one in answers}.values())
+    """Returns the most reliable answer, completed with each other node's report on itself."""
+    latest_by_node = {answer.node_id: answer for answer in answers}
+    cluster_sizes = Counter(answer.cluster_id for answer in latest_by_node.values())
 
-    def weight(one: ClusterStatus) -> tuple[Any, ...]:
-        outside = any(view[0] == one.node_id and view[2] in OUTSIDE for view in one.members)
-        leads = one.leader == one.node_id
-        known = (bool(one.cluster_id), bool(one.leader), not outside, sizes[one.cluster_id])
-        return (*known, one.term, leads, one.commit_index)
+    def reliability(answer: ClusterStatus) -> tuple[int, ...]:
+        is_outside = any(
+            view.node_id == answer.node_id and view.role in OUTSIDE for view in answer.members
+        )
+        is_leader = answer.leader == answer.node_id
+        # The criteria, with the most important first.
+        return (
+            bool(answer.cluster_id),
+            bool(answer.leader),
+            not is_outside,
+            cluster_sizes[answer.cluster_id],
+            answer.term,
+            is_leader,
+            answer.commit_index,
+        )
 
-    ordered = sorted(answers, key=weight)
+    ordered = sorted(answers, key=reliability)
     best = ordered[-1]
-    same = {one.node_id: one for one in ordered if one.cluster_id == best.cluster_id}
-    members = best.members
+    by_node = {answer.node_id: answer for answer in ordered if answer.cluster_id == best.cluster_id}
     if best.leader:
-        members = [_beside_leader(one, best, same) for one in members]
+        members = [_merge_with_leader(member, best, by_node) for member in best.members]
     else:
-        members = [_without_leader(one, best, same) for one in members]
-    return best._replace(members=[*members, *_removed(same, {one.node_id for one in members})])
+        members = [_merge_without_leader(member, best, by_node) for member in best.members]
+    listed_ids = {member.node_id for member in members}
+    return best._replace(members=[*members, *_removed(by_node, listed_ids)])
 
 
-def _removed(answers: Mapping[str, ClusterStatus], listed: set[str]) -> list[MemberView]:
-    """Nodes that say that they were removed. The other nodes no longer name them."""
-    own = [_own_view(one, node_id) for node_id, one in answers.items() if node_id not in listed]
-    return [one for one in own if one is not None and one.role == MemberRole.REMOVED]
+def _removed(answers: Mapping[str, ClusterStatus], listed_ids: set[str]) -> list[MemberView]:
+    """Returns the nodes that report their own removal, and that the cluster no longer lists."""
+    views = [
+        _view_of(answer, node_id)
+        for node_id, answer in answers.items()
+        if node_id not in listed_ids
+    ]
+    return [view for view in views if view is not None and view.role == MemberRole.REMOVED]
 
 
-def _own_view(status: ClusterStatus | None, node_id: str) -> MemberView | None:
-    """What the answering node says of a member."""
-    rows = () if status is None else status.members
-    return next((one for one in rows if one.node_id == node_id), None)
+def _view_of(status: ClusterStatus | None, node_id: str) -> MemberView | None:
+    """Returns the entry for `node_id` in `status`, or None if there is no such entry."""
+    if status is None:
+        return None
+    return next((member for member in status.members if member.node_id == node_id), None)
 
 
-def _filled(member: MemberView, own: MemberView) -> MemberView:
-    """A member, with the fields filled in that only its own answer has."""
-    gaps: dict[str, Any] = {
-        name: value
-        for name, known, value in zip(MemberView._fields, member, own, strict=True)
-        if name not in ("role", "state", "condition", "heard_ms_ago") and known in (None, "")
-    }
+def _with_gaps_filled(member: MemberView, other: MemberView) -> MemberView:
+    """Fills the empty fields of `member` from another node's view of the same member."""
+    gaps: dict[str, Any] = {}
+    for name, value, other_value in zip(MemberView._fields, member, other, strict=True):
+        depends_on_observer = name in ("role", "state", "condition", "heard_ms_ago")
+        if not depends_on_observer and value in (None, ""):
+            gaps[name] = other_value
     return member._replace(**gaps)
 
 
-def _beside_leader(
+def _merge_with_leader(
     member: MemberView, best: ClusterStatus, answers: Mapping[str, ClusterStatus]
 ) -> MemberView:
-    """A member as the leader's side sees it. If it answers this command but the leader cannot reach
-    it, its own answer may say why."""
-    own = _own_view(answers.get(member.node_id), member.node_id)
+    """Completes a member's entry in `best`, for a cluster that has a leader.
+
+    If the leader cannot reach the member, the member's own answer may explain why.
+    """
+    own = _view_of(answers.get(member.node_id), member.node_id)
     if own is None or member.node_id == best.node_id:
         return member
-    member = _filled(member, own)
-    if member.role != MemberRole.UNREACHABLE or (member.state and member.condition not in _CUT):
+    member = _with_gaps_filled(member, own)
+    is_explained = bool(member.state) and member.condition not in _LINK_PROBLEMS
+    if member.role != MemberRole.UNREACHABLE or is_explained:
         return member
     if own.state:
         return member._replace(state=own.state, condition=own.condition)
-    view = _own_view(answers[member.node_id], best.leader)
-    if view is not None and view.state and view.condition not in _CUT:
+    view = _view_of(answers[member.node_id], best.leader)
+    if view is not None and view.state and view.condition not in _LINK_PROBLEMS:
         text = f"is reachable from here; it reports for {view.node_id}: {view.state}"
         return member._replace(state=text, condition=view.condition)
     text = f"is reachable from here, but cannot reach {best.leader}: check the network between them"
     return member._replace(state=text, condition=Condition.ONE_WAY.value)
 
 
-def _without_leader(
+def _merge_without_leader(
     member: MemberView, best: ClusterStatus, answers: Mapping[str, ClusterStatus]
 ) -> MemberView:
-    """A member as it describes itself, or else as another node that reaches it describes it."""
-    own = _own_view(answers.get(member.node_id), member.node_id)
+    """Returns the best available entry for a member of a cluster that has no leader.
+
+    The member's own answer is preferred, followed by the answer of a node that can reach the
+    member.
+    """
+    own = _view_of(answers.get(member.node_id), member.node_id)
     if own is not None:
-        # With an empty folder, a member that was added after the founding takes itself for a
-        # newcomer. Only a leader can correct that.
+        # A member that joined later and then lost its data wrongly reports that it is still being
+        # added (a learner). Without a leader, nothing corrects that report.
         behind = answers[member.node_id].commit_index < best.commit_index
         if behind and own.role == MemberRole.LEARNER and member.role not in OUTSIDE:
-            role, condition = MemberRole.NON_VOTING.value, Condition.LOST_LOG.value
-            own = own._replace(role=role, state=_FORGOT, condition=condition)
-        return _filled(own, member)
-    views = [_own_view(one, member.node_id) for one in answers.values()]
-    known = [one for one in views if one is not None]
-    counted = [one for one in known if one.role in COUNTED]
-    telling = [one for one in known if one.state]
-    return next(iter([*counted, *telling]), member)
+            own = own._replace(
+                role=MemberRole.NON_VOTING.value,
+                state=_LOST_LOG_TEXT,
+                condition=Condition.LOST_LOG.value,
+            )
+        return _with_gaps_filled(own, member)
+    views = [_view_of(answer, member.node_id) for answer in answers.values()]
+    for view in views:
+        if view is not None and view.role in COUNTED:
+            return view
+    for view in views:
+        if view is not None and view.state:
+            return view
+    return member

@@ -1,4 +1,4 @@
-"""`taskq broker`: the same as `tq-broker`."""
+"""Implements `taskq broker`, which passes its arguments to the server program `tq-broker`."""
 
 from __future__ import annotations
 

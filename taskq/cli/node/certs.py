@@ -1,4 +1,8 @@
-"""`taskq certs`: makes and renews certificates for a cluster and its clients, and shows them."""
+"""Implements `taskq certs`, which creates, renews and inspects TLS certificates.
+
+The certificates of nodes and clients are kept in one folder, together with the certificate
+authority (CA) that signs them. The package `cluster.certificates` does the cryptography.
+"""
 
 from __future__ import annotations
 
@@ -27,10 +31,10 @@ if TYPE_CHECKING:
 
 DAYS_DEFAULT = 365
 DAYS_MAX = 3650
-LOOK_SECS = 5.0
-# As `raft.node_id`.
+CONNECT_TIMEOUT_SECS = 5.0
+# Names of nodes and clients follow the same rule as `raft.node_id`.
 _NAME = re.compile(NAME_PATTERN)
-# The name of a namespace or a Service (RFC 1123).
+# The name of a Kubernetes namespace or Service (RFC 1123).
 _LABEL = re.compile("[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
 
@@ -39,34 +43,37 @@ def certs_command() -> None:
     """Create, renew and inspect TLS certificates."""
 
 
-def _nodes(
-    _: click.Context, option: click.Parameter, given: tuple[str, ...]
+def _parse_nodes(
+    _: click.Context, option: click.Parameter, values: tuple[str, ...]
 ) -> dict[str, list[str]]:
+    """Parses the `--node` options, and returns the hosts of each node by its id."""
     nodes: dict[str, list[str]] = {}
-    for text in given:
+    for text in values:
         name, equals, hosts = text.partition("=")
         if not equals or not _NAME.fullmatch(name) or not all(hosts.split(",")):
-            what = "expected NODE_ID=HOST,HOST..., such as node1=taskq1.example.org,10.0.0.1"
-            raise click.BadParameter(f"{text}: {what}", param=option)
+            problem = "expected NODE_ID=HOST,HOST..., such as node1=taskq1.example.org,10.0.0.1"
+            raise click.BadParameter(f"{text}: {problem}", param=option)
         if name in nodes:
             raise click.BadParameter(f"{name} is specified twice", param=option)
         nodes[name] = hosts.split(",")
     return nodes
 
 
-def _clients(_: click.Context, option: click.Parameter, given: tuple[str, ...]) -> tuple[str, ...]:
-    for name in given:
+def _check_client_names(
+    _: click.Context, option: click.Parameter, values: tuple[str, ...]
+) -> tuple[str, ...]:
+    for name in values:
         if not _NAME.fullmatch(name):
             text = f"{name!r}: must be 1 to 64 characters from A-Z a-z 0-9 . _ -"
             raise click.BadParameter(text, param=option)
-    return given
+    return values
 
 
-def _label(_: click.Context, option: click.Parameter, given: str) -> str:
-    if not _LABEL.fullmatch(given):
-        text = f"{given!r}: must be 1 to 63 characters from a-z 0-9 -, without - at either end"
+def _check_label(_: click.Context, option: click.Parameter, value: str) -> str:
+    if not _LABEL.fullmatch(value):
+        text = f"{value!r}: must be 1 to 63 characters from a-z 0-9 -, without - at either end"
         raise click.BadParameter(text, param=option)
-    return given
+    return value
 
 
 folder_argument = click.argument(
@@ -82,7 +89,8 @@ days_option = click.option(
 
 
 @contextmanager
-def _in_folder() -> Iterator[None]:
+def _issuing_certificates() -> Iterator[None]:
+    """Checks that the required packages are installed, and converts NotIssued to Failure."""
     require_broker("certs")
     from cluster.certificates.folder import NotIssued
 
@@ -94,10 +102,22 @@ def _in_folder() -> Iterator[None]:
 
 @certs_command.command("init")
 @folder_argument
-@click.option("--node", "nodes", multiple=True, metavar="NODE_ID=HOST,HOST...", callback=_nodes,
-              help="A node and all its host names and addresses. May be repeated.")  # fmt: skip
-@click.option("--client", "clients", multiple=True, metavar="NAME", callback=_clients,
-              help="A client or worker that needs a certificate. May be repeated.")  # fmt: skip
+@click.option(
+    "--node",
+    "nodes",
+    multiple=True,
+    metavar="NODE_ID=HOST,HOST...",
+    callback=_parse_nodes,
+    help="A node and all its host names and addresses. May be repeated.",
+)
+@click.option(
+    "--client",
+    "clients",
+    multiple=True,
+    metavar="NAME",
+    callback=_check_client_names,
+    help="A client or worker that needs a certificate. May be repeated.",
+)
 @days_option
 @json_option
 def init_certificates(
@@ -109,66 +129,73 @@ def init_certificates(
 ) -> None:
     """Create a CA and certificates for nodes and clients in a folder.
 
-    If the folder has a CA, it signs the new certificates. No file is ever overwritten. Keep
-    ca.key apart from nodes and clients: it can make certificates for any node and client.
+    If the folder already has a CA, that CA signs the new certificates. No file is overwritten. Do
+    not copy ca.key to nodes or clients, because it can sign a certificate for any of them.
 
     \b
     taskq certs init certs --node node1=10.0.0.1 --node node2=10.0.0.2 --node node3=10.0.0.3
     """
-    with _in_folder():
+    with _issuing_certificates():
         from cluster.certificates.folder import issue
 
         if not nodes and not clients:
             raise click.UsageError("specify at least one --node NODE_ID=HOST,... or --client NAME")
-        made = issue(folder.absolute(), nodes, clients, days)
+        issued = issue(folder.absolute(), nodes, clients, days)
     if as_json:
-        print_json(_document(made, nodes))
+        print_json(_document(issued, nodes))
         return
-    print_text("\n".join(_lines(made, nodes)))
-    if made.new:
-        note(f"Keep {made.ca_file.with_suffix('.key')} separate: it can sign more certificates.")
+    print_text("\n".join(_settings_lines(issued, nodes)))
+    if issued.new:
+        note(f"Keep {issued.ca_file.with_suffix('.key')} separate: it can sign more certificates.")
 
 
-def _document(made: Issued, nodes: dict[str, list[str]]) -> dict[str, Any]:
+def _document(issued: Issued, nodes: dict[str, list[str]]) -> dict[str, Any]:
     return {
-        "ca_file": str(made.ca_file),
-        "new_authority": made.new,
-        "nodes": [_signed(one) for one in made.nodes],
-        "clients": [_signed(one) for one in made.clients],
-        "urls": _urls(made, nodes),
+        "ca_file": str(issued.ca_file),
+        "new_authority": issued.new,
+        "nodes": [_files_document(signed) for signed in issued.nodes],
+        "clients": [_files_document(signed) for signed in issued.clients],
+        "urls": _urls(issued, nodes),
     }
 
 
-def _signed(one: Signed) -> dict[str, Any]:
-    return {"name": one.name, "cert_file": str(one.cert_file), "key_file": str(one.key_file)}
+def _files_document(signed: Signed) -> dict[str, Any]:
+    return {
+        "name": signed.name,
+        "cert_file": str(signed.cert_file),
+        "key_file": str(signed.key_file),
+    }
 
 
-def _urls(made: Issued, nodes: dict[str, list[str]]) -> list[str]:
-    """A url for each client; if none was named, one url without a client certificate."""
-    hosts = dict.fromkeys(_in_url(names[0]) for names in nodes.values()) or ["HOST"]
-    url = f"taskqs://{','.join(hosts)}?ca_file={quote(str(made.ca_file))}"
-    own = (
-        f"{url}&cert_file={quote(str(one.cert_file))}&key_file={quote(str(one.key_file))}"
-        for one in made.clients
+def _urls(issued: Issued, nodes: dict[str, list[str]]) -> list[str]:
+    """Returns a URL for each client, or one URL without a certificate if there are no clients."""
+    hosts = dict.fromkeys(_url_host(names[0]) for names in nodes.values()) or ["HOST"]
+    url = f"taskqs://{','.join(hosts)}?ca_file={quote(str(issued.ca_file))}"
+    client_urls = (
+        f"{url}&cert_file={quote(str(signed.cert_file))}&key_file={quote(str(signed.key_file))}"
+        for signed in issued.clients
     )
-    return list(own) or [url]
+    return list(client_urls) or [url]
 
 
-def _in_url(host: str) -> str:
-    return f"[{host}]" if ":" in host and not host.startswith("[") else host
+def _url_host(host: str) -> str:
+    """Puts brackets around an IPv6 address, as URLs require."""
+    if ":" in host and not host.startswith("["):
+        return f"[{host}]"
+    return host
 
 
-def _lines(made: Issued, nodes: dict[str, list[str]]) -> list[str]:
-    """The settings of each node, as YAML, and below them the urls of clients, as comments."""
+def _settings_lines(issued: Issued, nodes: dict[str, list[str]]) -> list[str]:
+    """Returns the TLS settings of each node as YAML, followed by the client URLs as comments."""
     lines = []
-    demand = [f"  client_ca_file: {made.ca_file}"] if made.clients else []
-    for one in made.nodes:
-        pair = [f"  cert_file: {one.cert_file}", f"  key_file: {one.key_file}"]
-        lines += [f"# {one.name}: {', '.join(nodes[one.name])}"]
-        lines += ["raft:", *pair, f"  ca_file: {made.ca_file}"]
-        lines += ["api:", "  enable_tls: true", *pair, *demand, ""]
+    client_ca = [f"  client_ca_file: {issued.ca_file}"] if issued.clients else []
+    for signed in issued.nodes:
+        key_pair = [f"  cert_file: {signed.cert_file}", f"  key_file: {signed.key_file}"]
+        lines += [f"# {signed.name}: {', '.join(nodes[signed.name])}"]
+        lines += ["raft:", *key_pair, f"  ca_file: {issued.ca_file}"]
+        lines += ["api:", "  enable_tls: true", *key_pair, *client_ca, ""]
     lines += ["# Clients and workers:"]
-    return lines + [f"#   export TASKQ_URL='{url}'" for url in _urls(made, nodes)]
+    return lines + [f"#   export TASKQ_URL='{url}'" for url in _urls(issued, nodes)]
 
 
 @certs_command.command("renew")
@@ -179,35 +206,61 @@ def _lines(made: Issued, nodes: dict[str, list[str]]) -> list[str]:
 def renew_certificates(folder: Path, names: tuple[str, ...], days: int, as_json: bool) -> None:
     """Replace the certificates of the named nodes and clients in a folder, or all of them.
 
-    Each gets a new key and keeps its hosts. The folder's CA signs them. The old certificates stay
-    valid until they expire.
+    Each certificate gets a new key and keeps its host names. The folder's CA signs it. The old
+    certificates stay valid until they expire.
     """
-    with _in_folder():
+    with _issuing_certificates():
         from cluster.certificates.certificate import read_certificates
         from cluster.certificates.folder import renew
 
         renewed = renew(folder.absolute(), names, days)
-    ends = {one: read_certificates(one.cert_file)[0].not_after for one in renewed}
+    expiry_dates = {signed: read_certificates(signed.cert_file)[0].not_after for signed in renewed}
     if as_json:
-        print_json({"renewed": [_signed(one) | {"not_after": end} for one, end in ends.items()]})
+        documents = [
+            _files_document(signed) | {"not_after": expiry}
+            for signed, expiry in expiry_dates.items()
+        ]
+        print_json({"renewed": documents})
         return
-    for one, end in ends.items():
-        print_text(f"{one.name}: {one.cert_file} and {one.key_file}, valid until {end:%Y-%m-%d}")
+    for signed, expiry in expiry_dates.items():
+        files = f"{signed.cert_file} and {signed.key_file}"
+        print_text(f"{signed.name}: {files}, valid until {expiry:%Y-%m-%d}")
     note("Copy them over the files in use. Nodes, workers and clients need no restart.")
 
 
 @certs_command.command("secret")
 @folder_argument
-@click.option("--namespace", required=True, metavar="NAME", callback=_label,
-              help="The Kubernetes namespace of the nodes.")  # fmt: skip
-@click.option("--service", default="taskq", show_default=True, metavar="NAME", callback=_label,
-              help="The Service for clients. The headless one is NAME-peers.")  # fmt: skip
+@click.option(
+    "--namespace",
+    required=True,
+    metavar="NAME",
+    callback=_check_label,
+    help="The Kubernetes namespace of the nodes.",
+)
+@click.option(
+    "--service",
+    default="taskq",
+    show_default=True,
+    metavar="NAME",
+    callback=_check_label,
+    help="The Service for clients. The headless Service is NAME-peers.",
+)
 @click.option("--name", metavar="NAME", help="The Secret's name. Default: SERVICE-tls.")
-@click.option("--host", "hosts", multiple=True, metavar="HOST",
-              help="Another name or address that clients use. May be repeated.")  # fmt: skip
-@click.option("--trust", "trusted", multiple=True, metavar="FILE",
-              type=click.Path(exists=True, dir_okay=False, path_type=Path),
-              help="Another CA for ca.crt, while the CA is replaced.")  # fmt: skip
+@click.option(
+    "--host",
+    "hosts",
+    multiple=True,
+    metavar="HOST",
+    help="Another name or address that clients use. May be repeated.",
+)
+@click.option(
+    "--trust",
+    "trusted",
+    multiple=True,
+    metavar="FILE",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="An additional CA to put in ca.crt, for CA rotation.",
+)
 @days_option
 @json_option
 def print_secret(
@@ -222,37 +275,37 @@ def print_secret(
 ) -> None:
     """Print a Kubernetes Secret with one certificate for any number of nodes.
 
-    It has tls.crt, tls.key and ca.crt, like a Secret of cert-manager. The CA in DIR signs the
-    certificate, and is created if there is none. To renew, run the same command again.
+    The Secret contains tls.crt, tls.key and ca.crt, as with cert-manager. The CA in DIR signs the
+    certificate, and is created if it does not exist. To renew, run the same command again.
 
     \b
     taskq certs secret certs --namespace taskq | kubectl apply -f -
     """
-    with _in_folder():
+    with _issuing_certificates():
         from cluster.certificates.folder import issue_shared
         from cluster.certificates.secret import hosts_of, secret_of
 
-        others = [_authorities(path) for path in trusted]
-        made = issue_shared(folder.absolute(), [*hosts_of(service, namespace), *hosts], days)
-    secret = secret_of(made, namespace, name or f"{service}-tls", others)
+        other_authorities = [_authorities(path) for path in trusted]
+        issued = issue_shared(folder.absolute(), [*hosts_of(service, namespace), *hosts], days)
+    secret = secret_of(issued, namespace, name or f"{service}-tls", other_authorities)
     if as_json:
         print_json(secret)
     else:
         import yaml
 
         print_text(yaml.safe_dump(secret, sort_keys=False).rstrip())
-    if made.new:
-        note(f"Created a new CA in {made.ca_file.parent}. Keep the folder: renewals need it.")
-    if made.nodes:
-        nodes = list_text(one.name for one in made.nodes)
+    if issued.new:
+        note(f"Created a new CA in {issued.ca_file.parent}. Keep the folder: renewals need it.")
+    if issued.nodes:
+        nodes = list_text(signed.name for signed in issued.nodes)
         note(
             f"The Secret also has the files of {nodes}, for pods that still use them. When none"
-            f" does, delete these files in {made.ca_file.parent} and run this command again."
+            f" does, delete these files in {issued.ca_file.parent} and run this command again."
         )
 
 
 def _authorities(path: Path) -> bytes:
-    """The certificates of a file, without any key that is beside them."""
+    """Returns the certificates in a PEM file, without any private keys that the file contains."""
     from cluster.certificates.certificate import certificates_pem
 
     with _reading(path):
@@ -278,31 +331,34 @@ def show_certificates(target: str, as_json: bool) -> None:
     FILE is a PEM file; HOST:PORT is a port of a node with TLS. The certificate is not verified.
     """
     require_broker("certs")
-    found = _found(target)
+    certificates = _load_certificates(target)
     now = datetime.now(UTC)
     if as_json:
-        print_json({"certificates": [_shown(one, now) for one in found]})
+        documents = [_certificate_document(certificate, now) for certificate in certificates]
+        print_json({"certificates": documents})
         return
     from taskq.cli.terminal.table import pairs
 
-    for one in found:
-        left = (one.not_after - now).days
-        end = f"{one.not_after:%Y-%m-%d %H:%M} UTC, {'EXPIRED' if left < 0 else f'{left} days'}"
+    for certificate in certificates:
+        days_left = (certificate.not_after - now).days
+        remaining = "EXPIRED" if days_left < 0 else f"{days_left} days"
+        if certificate.authority:
+            purpose = "signing certificates"
+        else:
+            purpose = " and ".join(certificate.uses) or "any use"
         rows = [
-            ("names", ", ".join(one.names)),
-            ("signed by", one.issuer),
-            ("valid from", f"{one.not_before:%Y-%m-%d %H:%M} UTC"),
-            ("valid until", end),
-            (
-                "for",
-                "signing certificates" if one.authority else " and ".join(one.uses) or "any use",
-            ),
-            ("fingerprint", one.fingerprint),
+            ("names", ", ".join(certificate.names)),
+            ("signed by", certificate.issuer),
+            ("valid from", f"{certificate.not_before:%Y-%m-%d %H:%M} UTC"),
+            ("valid until", f"{certificate.not_after:%Y-%m-%d %H:%M} UTC, {remaining}"),
+            ("for", purpose),
+            ("fingerprint", certificate.fingerprint),
         ]
-        show(pairs(one.title, rows))
+        show(pairs(certificate.title, rows))
 
 
-def _found(target: str) -> list[Certificate]:
+def _load_certificates(target: str) -> list[Certificate]:
+    """Reads the certificates in the file `target`, or fetches one if `target` is an address."""
     from cluster.certificates.certificate import certificate_at, read_certificates
 
     if Path(target).exists():
@@ -315,25 +371,25 @@ def _found(target: str) -> list[Certificate]:
     import ssl
 
     try:
-        return [certificate_at(address.host, address.port, LOOK_SECS)]
+        return [certificate_at(address.host, address.port, CONNECT_TIMEOUT_SECS)]
     except ssl.SSLError as error:
         raise Failure(f"{address} has no certificate: {NO_TLS.partition(':')[0]}.") from error
     except OSError as error:
-        why = error.strerror or str(error)
+        reason = error.strerror or str(error)
         raise Failure(
-            f"There is no file {target}, and {address} cannot be reached: {why}."
+            f"There is no file {target}, and {address} cannot be reached: {reason}."
         ) from error
 
 
-def _shown(one: Certificate, now: datetime) -> dict[str, Any]:
+def _certificate_document(certificate: Certificate, now: datetime) -> dict[str, Any]:
     return {
-        "subject": one.subject,
-        "issuer": one.issuer,
-        "names": list(one.names),
-        "uses": list(one.uses),
-        "authority": one.authority,
-        "not_before": one.not_before,
-        "not_after": one.not_after,
-        "days_left": round((one.not_after - now).total_seconds() / 86_400, 1),
-        "fingerprint": one.fingerprint,
+        "subject": certificate.subject,
+        "issuer": certificate.issuer,
+        "names": list(certificate.names),
+        "uses": list(certificate.uses),
+        "authority": certificate.authority,
+        "not_before": certificate.not_before,
+        "not_after": certificate.not_after,
+        "days_left": round((certificate.not_after - now).total_seconds() / 86_400, 1),
+        "fingerprint": certificate.fingerprint,
     }

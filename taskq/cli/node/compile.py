@@ -16,9 +16,9 @@ from taskq.compiled.tools import CannotCompile
 def compile_command(as_json: bool) -> None:
     """Compile this installation, so that its nodes run faster.
 
-    It needs a C compiler and the headers of Python, and downloads its other tools into a temporary
-    folder. Run it again after each upgrade. If the installation is compiled, as one from a
-    compiled wheel is, it does nothing.
+    This needs a C compiler and Python's header files. Other build tools are downloaded into a
+    temporary folder. Run the command again after each upgrade. It does nothing if the installation
+    is already compiled, for example because it came from a compiled wheel.
     """
     changed = not is_compiled()
     if changed:

@@ -1,4 +1,4 @@
-"""`taskq config`: shows the values in effect, and where each was set."""
+"""Implements `taskq config`, which validates a node's configuration and shows its values."""
 
 from __future__ import annotations
 
@@ -18,16 +18,20 @@ if TYPE_CHECKING:
 
 
 @click.command("config", cls=Command)
-@click.option("--config", "path", type=click.Path(dir_okay=False, path_type=Path),
-              help="Configuration file (YAML).")  # fmt: skip
+@click.option(
+    "--config",
+    "path",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="Configuration file (YAML).",
+)
 @click.option("--example", is_flag=True, help="Print an example file that explains all settings.")
 @click.option("--check", is_flag=True, help="Only check whether the configuration is valid.")
 @json_option
 def config_command(path: Path | None, example: bool, check: bool, as_json: bool) -> None:
     """Show the configuration of a node: every value and where it was set.
 
-    Values come from the file, then from the environment (TASKQ_BROKER__PORT=7000). --check also
-    reads the certificate files: run it as the broker's user, in the broker's folder.
+    Environment variables, such as TASKQ_BROKER__PORT=7000, override the file. --check also reads
+    the certificate files, so run it as the broker's user and in the broker's working folder.
     """
     require_broker("config")
     from cluster.config import effective, load_config
@@ -41,7 +45,9 @@ def config_command(path: Path | None, example: bool, check: bool, as_json: bool)
         _check_certificates(config)
     warnings = config.warnings()
     if as_json:
-        settings = [] if check else [dataclasses.asdict(setting) for setting in effective(config)]
+        settings = []
+        if not check:
+            settings = [dataclasses.asdict(setting) for setting in effective(config)]
         print_json({"valid": True, "warnings": warnings, "settings": settings})
         return
     if check:
@@ -67,7 +73,7 @@ def config_command(path: Path | None, example: bool, check: bool, as_json: bool)
 
 
 def _check_certificates(config: Config) -> None:
-    """Raises Failure, with the node's message, if a node would not start with them."""
+    """Raises Failure if a node would refuse to start with the configured certificates."""
     from cluster.certificates.errors import CertificatesRefused
     from cluster.config_translation import port_security_of
 

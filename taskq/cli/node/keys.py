@@ -1,4 +1,8 @@
-"""`taskq keys`: makes API keys, and their entries for the configuration. It needs no cluster."""
+"""Implements `taskq keys`, which creates API keys without connecting to a cluster.
+
+Clients use the key itself. Nodes get an *entry* for their `auth.api_keys` setting, which contains
+the key's hash and its permissions.
+"""
 
 from __future__ import annotations
 
@@ -19,32 +23,32 @@ from taskq.messages.roles import ROLES
 from taskq.text.encoding import NotText, decode
 from taskq.text.spelling import trimmed
 
-# By this prefix people, and scanners for leaked secrets, recognise a key.
+# This prefix lets people and secret scanners recognise a key.
 PREFIX = "tq_"
-# Random bytes in a key: 192 bits. They cannot be guessed, so a plain hash is safe to store.
+# The number of random bytes in a key. 192 bits cannot be guessed, so a plain hash is safe to store.
 RANDOM_SIZE = 24
-# A shorter key that was made elsewhere might be guessed from its hash. Characters.
+# A key with fewer characters might be guessed from its hash, so `taskq keys hash` warns about it.
 LENGTH_SAFE = 22
-# The longest key that the protocol allows. Characters.
+# The maximum number of characters that the protocol allows in a key.
 LENGTH_MAX = 500
-# As in the configuration of the broker.
+# The broker's configuration applies the same rules to a key's name and queue pattern.
 _NAME = re.compile(NAME_PATTERN)
 _QUEUES_SIZE_MAX = 200
 
 
-def _name(_context: click.Context, option: click.Parameter, value: str | None) -> str | None:
+def _check_name(_context: click.Context, option: click.Parameter, value: str | None) -> str | None:
     if value is not None and not _NAME.fullmatch(value):
         raise click.BadParameter("must be 1 to 64 characters from A-Z a-z 0-9 . _ -", param=option)
     return value
 
 
-def _queues(_context: click.Context, option: click.Parameter, value: str) -> str:
+def _check_queue_pattern(_context: click.Context, option: click.Parameter, value: str) -> str:
     if not 0 < len(value) <= _QUEUES_SIZE_MAX:
         raise click.BadParameter(f"must be 1 to {_QUEUES_SIZE_MAX} characters long", param=option)
     return value
 
 
-def _rights(function: Function) -> Function:
+def _entry_options(function: Function) -> Function:
     """Adds the options for an entry: `role`, `queues` and `name`."""
     role = click.option(
         "--role",
@@ -58,21 +62,23 @@ def _rights(function: Function) -> Function:
         metavar="PATTERN",
         default="*",
         show_default=True,
-        callback=_queues,
+        callback=_check_queue_pattern,
         help="Queues that the key may access, as a pattern such as 'mail.*'.",
     )
-    name = click.option("--name", callback=_name, help="Name of the key in logs.")
+    name = click.option("--name", callback=_check_name, help="Name of the key in logs.")
     return role(queues(name(function)))
 
 
 def entry_of(digest: str, role: str, queues: str, name: str | None) -> dict[str, str]:
-    """The entry for `auth.api_keys`."""
-    named = {} if name is None else {"name": name}
-    return {**named, "role": role, "queues": queues, "hash": digest}
+    """Returns the `auth.api_keys` entry for the key whose hash is `digest`."""
+    entry = {"role": role, "queues": queues, "hash": digest}
+    if name is None:
+        return entry
+    return {"name": name, **entry}
 
 
 def as_yaml(entry: dict[str, str]) -> str:
-    """An entry as an item of a list in YAML."""
+    """Formats an entry as a YAML list item on one line."""
     return "- {" + ", ".join(f"{key}: {json.dumps(text)}" for key, text in entry.items()) + "}"
 
 
@@ -82,7 +88,7 @@ def keys_command() -> None:
 
 
 @keys_command.command("create")
-@_rights
+@_entry_options
 @click.option(
     "--key-file",
     metavar="FILE",
@@ -95,8 +101,8 @@ def create_key(
 ) -> None:
     """Create a key. Print it once, with its entry for the configuration.
 
-    Clients and workers need the key (TASKQ_API_KEY, or TASKQ_URL). The entry belongs to
-    auth.api_keys of every node. It holds only a hash, which cannot be used to connect.
+    Give the key to clients and workers, in TASKQ_API_KEY or TASKQ_URL. Add the entry to
+    auth.api_keys on every node. The entry contains only a hash, which cannot be used to connect.
     """
     key = PREFIX + secrets.token_urlsafe(RANDOM_SIZE)
     entry = entry_of(hash_of(key), role, queues, name)
@@ -115,7 +121,7 @@ def create_key(
 
 
 @keys_command.command("hash")
-@_rights
+@_entry_options
 @json_option
 def hash_key(role: str, queues: str, name: str | None, as_json: bool) -> None:
     """Print the entry for an existing key.
@@ -127,7 +133,7 @@ def hash_key(role: str, queues: str, name: str | None, as_json: bool) -> None:
     print_answer({"entry": entry}, as_yaml(entry), as_json)
 
 
-def _of_file(raw: bytes) -> str:
+def _decode_key(raw: bytes) -> str:
     try:
         return trimmed(decode(raw))
     except NotText as error:
@@ -138,8 +144,8 @@ def _read_key() -> str:
     if sys.stdin.isatty():
         key: str = click.prompt("Key", hide_input=True, err=True)
     else:
-        key = _of_file(sys.stdin.buffer.read(FILE_SIZE_MAX))
-    if not key or any(sign.isspace() for sign in key):
+        key = _decode_key(sys.stdin.buffer.read(FILE_SIZE_MAX))
+    if not key or any(character.isspace() for character in key):
         raise Failure("Standard input must contain exactly one key, without spaces.")
     if len(key) > LENGTH_MAX:
         raise Failure(f"A key must be at most {LENGTH_MAX} characters long.")

@@ -1,4 +1,8 @@
-"""`taskq repair`: shows what can be kept of a damaged data folder, asks, and repairs it."""
+"""Implements `taskq repair`, which repairs the data folder of a stopped node.
+
+The command can also mark an entry of the replicated log to be skipped, if applying that entry
+crashes every node.
+"""
 
 from __future__ import annotations
 
@@ -40,8 +44,8 @@ def repair_command(
 ) -> None:
     """Repair the data folder of a stopped node.
 
-    Shows what is damaged and what can be kept, and asks before it changes anything. The original
-    files are kept beside the folder, never deleted.
+    The command shows what is damaged and what can be saved, and asks for confirmation. The original
+    files are never deleted; they are kept next to the folder.
     """
     require_broker("repair")
     from cluster.storage.errors import StorageError
@@ -54,25 +58,25 @@ def repair_command(
         if skip_entry is not None:
             _skip_entry(folder, skip_entry, accepted=accept_loss, as_json=as_json)
             return
-        found = examine(folder)
-        lines = found.lines()
+        findings = examine(folder)
+        lines = findings.lines()
         if not as_json:
             for line in lines:
                 print_text(line)
-        document = {"healthy": found.healthy, "lossless": found.lossless, "findings": lines}
-        if found.healthy or dry_run:
-            text = "Nothing to repair." if found.healthy else "Nothing was changed."
+        document = {"healthy": findings.healthy, "lossless": findings.lossless, "findings": lines}
+        if findings.healthy or dry_run:
+            text = "Nothing to repair." if findings.healthy else "Nothing was changed."
             print_answer(document | {"repaired": False, "set_aside": []}, text, as_json)
             return
-        if not _agreed(found.lossless, yes, accept_loss):
+        if not _is_confirmed(findings.lossless, yes, accept_loss):
             raise Failure(
                 "Nothing was changed. Pass --yes to repair if no data is lost, or --accept-loss to"
                 " repair in any case."
             )
-        done = repair(folder, accept_loss=not found.lossless)
+        result = repair(folder, accept_loss=not findings.lossless)
     except StorageError as error:
         raise Failure(str(error)) from error
-    set_aside = [str(path) for path in done.set_aside]
+    set_aside = [str(path) for path in result.set_aside]
     if as_json:
         print_json(document | {"repaired": True, "set_aside": set_aside})
         return
@@ -81,7 +85,8 @@ def repair_command(
         print_text(f"The original is now {path}")
 
 
-def _agreed(lossless: bool, yes: bool, accept_loss: bool) -> bool:
+def _is_confirmed(lossless: bool, yes: bool, accept_loss: bool) -> bool:
+    """Returns whether the repair may proceed. Prompts the user unless an option confirms it."""
     if accept_loss or (lossless and yes):
         return True
     if not lossless:
@@ -90,16 +95,18 @@ def _agreed(lossless: bool, yes: bool, accept_loss: bool) -> bool:
 
 
 def _skip_entry(folder: Path, index: int, *, accepted: bool, as_json: bool) -> None:
-    """Makes a stopped node skip a log entry that crashes every node: shows the entry, asks, and
-    notes it as skipped. Raises Failure, StorageError."""
+    """Shows the log entry at `index`, and marks it to be skipped after the user confirms.
+
+    Raises Failure if the user declines, and StorageError if the folder cannot be used.
+    """
     from cluster.storage.offline.skipping import add_skip, find_entry
 
-    found = find_entry(folder, index)
-    content = _content(found.entry)
+    record = find_entry(folder, index)
+    content = _describe_entry(record.entry)
     if not as_json:
         print_text(
-            f"Entry {index}, term {found.term}, {len(found.entry)} bytes, checksum "
-            f"{found.checksum:08x}: {content}"
+            f"Entry {index}, term {record.term}, {len(record.entry)} bytes, checksum "
+            f"{record.checksum:08x}: {content}"
         )
     if not accepted:
         note("The changes in this entry will be lost, even if they were acknowledged. The other")
@@ -108,16 +115,18 @@ def _skip_entry(folder: Path, index: int, *, accepted: bool, as_json: bool) -> N
             raise Failure(
                 "Nothing was changed. Pass --accept-loss to skip the entry without confirmation."
             )
-    add_skip(folder, found)
+    add_skip(folder, record)
     if as_json:
-        checksum = f"{found.checksum:08x}"
-        print_json({"index": index, "term": found.term, "checksum": checksum, "content": content})
+        checksum = f"{record.checksum:08x}"
+        print_json({"index": index, "term": record.term, "checksum": checksum, "content": content})
     else:
         print_text(f"This node will skip entry {index} when it starts.")
 
 
-def _content(entry: bytes) -> str:
+def _describe_entry(entry: bytes) -> str:
+    """Returns the names of the commands in a log entry, or the reason why it is unreadable."""
     try:
-        return ", ".join(type(command).__name__ for command in decode_entry(entry)[2]) or "nothing"
+        commands = decode_entry(entry)[2]
+        return ", ".join(type(command).__name__ for command in commands) or "nothing"
     except UnreadableEntry as error:
         return str(error)

@@ -1,1 +1,1 @@
-"""Queues and maps, and the counts of what they hold."""
+"""Commands that manage queues and key-value maps, and show statistics."""

@@ -1,4 +1,8 @@
-"""`taskq maps`: list, keys, get, set, append, add, delete, clear."""
+"""Implements the `taskq maps` commands.
+
+A map is a small key-value store that the cluster keeps alongside its tasks. Each key has a version,
+which increases whenever the key is written.
+"""
 
 from __future__ import annotations
 
@@ -18,8 +22,9 @@ from taskq.cli.terminal.quantity import count_text, counted, size_text
 from taskq.client import Client
 from taskq.messages.maps import GetKeys, Pair
 
-# Bytes of a value that a row shows.
-_VALUE_SIZE_SHOWN = 60
+# The number of characters of a value that a table row shows.
+_PREVIEW_LENGTH = 60
+_UTF8_CHARACTER_SIZE_MAX = 4
 
 map_argument = click.argument("name", metavar="MAP")
 ttl_option = click.option("--ttl", type=DURATION, help="Delete the key after this time, e.g. 1h.")
@@ -27,54 +32,55 @@ version_option = click.option(
     "--if-version",
     type=click.IntRange(0),
     metavar="N",
-    help="Only if the key has this version; 0: only if it is missing.",
+    help="Act only if the key has this version. 0 requires that the key does not exist.",
 )
 
 
 def key_argument(function: Callable[..., None]) -> Callable[..., None]:
-    """Adds KEY and `--json-key`, and passes the command the `key` that they mean."""
+    """Adds KEY and `--json-key` to a command, which receives the decoded key as `key`."""
 
     @click.argument("key")
     @click.option("--json-key", is_flag=True, help='KEY is a JSON string, such as "a\\u0000b".')
     @wraps(function)
     def run(key: str, json_key: bool, **others: Any) -> None:
-        function(key=_key(key, json_key), **others)
+        function(key=_parse_key(key, json_key), **others)
 
     return run
 
 
-def _key(given: str, is_json: bool) -> str:
+def _parse_key(argument: str, is_json: bool) -> str:
     try:
-        text = os.fsencode(given).decode()  # whatever the locale is
+        text = os.fsencode(argument).decode()  # Decode as UTF-8, regardless of the locale.
         key = json.loads(text) if is_json else text
+        # `encode` raises UnicodeError if a JSON escape has produced a lone surrogate.
         if isinstance(key, str) and key.encode():
             return key
     except UnicodeError:
         raise click.BadParameter("must be UTF-8 text", param_hint="KEY") from None
     except (ValueError, RecursionError):
         pass
-    what = "must be a JSON string that is not empty" if is_json else "must not be empty"
-    raise click.BadParameter(what, param_hint="KEY")
+    problem = "must be a JSON string that is not empty" if is_json else "must not be empty"
+    raise click.BadParameter(problem, param_hint="KEY")
 
 
 def value_options(function: Function) -> Function:
-    """Adds VALUE and `--file`; `_value` reads them."""
+    """Adds VALUE and `--file`; `_read_value` reads them."""
     file = click.option(
         "--file", type=click.File("rb"), help="File with the value; - is standard input."
     )
     return click.argument("value", required=False)(file(function))
 
 
-def _value(value: str | None, file: BinaryIO | None) -> bytes:
+def _read_value(value: str | None, file: BinaryIO | None) -> bytes:
     if value is not None and file is None:
-        return os.fsencode(value)  # the bytes as they were typed, also if they are not UTF-8
+        return os.fsencode(value)  # Keep the original bytes, even if they are not UTF-8.
     if value is None and file is not None:
         return file.read()
     raise click.UsageError("Specify either VALUE or --file.")
 
 
 def _document(pair: Pair) -> dict[str, Any]:
-    """A key for `--json`, with its value as base64, and also as text if it is UTF-8."""
+    """Returns a pair for `--json`. The value is given as base64, and as text if it is UTF-8."""
     try:
         text = pair.value.decode()
     except UnicodeDecodeError:
@@ -94,14 +100,17 @@ def maps_command() -> None:
 @maps_command.command("list")
 @pass_client
 def list_maps(client: Client, as_json: bool) -> None:
-    """Show all maps with the count and the size of their keys."""
+    """Show all maps with their size and number of keys."""
     maps = client.maps.list()
     if as_json:
         print_json({"maps": maps})
     elif maps:
         from taskq.cli.terminal.table import table
 
-        rows = [(one.map, count_text(one.key_count), size_text(one.size)) for one in maps]
+        rows = [
+            (summary.map, count_text(summary.key_count), size_text(summary.size))
+            for summary in maps
+        ]
         show(table("Maps", ("map", "keys", "size"), rows, numbers=("keys", "size")))
     else:
         note("No maps. `taskq maps set MAP KEY VALUE` creates one.")
@@ -117,26 +126,34 @@ def list_keys(
     client: Client, name: str, prefix: str, after: str | None, limit: int, as_json: bool
 ) -> None:
     """Show the keys of a map in order, with the beginning of each value."""
-    found = list(islice(client.maps[name].pairs(prefix=prefix, after=after), limit + 1))
-    more, found = len(found) > limit, found[:limit]
+    pairs = list(islice(client.maps[name].pairs(prefix=prefix, after=after), limit + 1))
+    has_more = len(pairs) > limit
+    pairs = pairs[:limit]
     if as_json:
-        print_json({"map": name, "keys": [_document(pair) for pair in found], "more": more})
+        print_json({"map": name, "keys": [_document(pair) for pair in pairs], "more": has_more})
         return
-    if not found:
+    if not pairs:
         note(f"Map {name} has no {'such ' if prefix or after else ''}keys.")
         return
     from taskq.cli.terminal.table import table
 
-    rows = [(one.key, one.version, size_text(len(one.value)), _beginning(one)) for one in found]
-    columns, numbers = ("key", "version", "size", "value"), ("version", "size")
+    rows = [
+        (pair.key, pair.version, size_text(len(pair.value)), _value_preview(pair)) for pair in pairs
+    ]
+    columns = ("key", "version", "size", "value")
+    numbers = ("version", "size")
     show(table(f"Map {name}", columns, rows, numbers=numbers, spare=numbers))
-    if more:
+    if has_more:
         note(f"There are more keys: --limit {limit * 10} shows up to {limit * 10}.")
 
 
-def _beginning(pair: Pair) -> str:
-    text = pair.value[: 4 * _VALUE_SIZE_SHOWN + 4].decode(errors="backslashreplace")
-    return text if len(text) <= _VALUE_SIZE_SHOWN else text[: _VALUE_SIZE_SHOWN - 1] + "…"
+def _value_preview(pair: Pair) -> str:
+    # Decode enough bytes for one extra character, to find out whether the text must be shortened.
+    size = (_PREVIEW_LENGTH + 1) * _UTF8_CHARACTER_SIZE_MAX
+    text = pair.value[:size].decode(errors="backslashreplace")
+    if len(text) <= _PREVIEW_LENGTH:
+        return text
+    return text[: _PREVIEW_LENGTH - 1] + "…"
 
 
 @maps_command.command("get")
@@ -178,13 +195,13 @@ def set_key(
 ) -> None:
     """Store a value under a key.
 
-    It replaces the key's value and TTL. If --if-version does not hold, the exit code is 1.
+    This replaces the key's value and TTL. If --if-version does not match, the exit code is 1.
     """
-    version = client.maps[name].set(key, _value(value, file), **options)
+    version = client.maps[name].set(key, _read_value(value, file), **options)
     if version is None:
         wanted = options["if_version"]
-        why = f"does not have version {wanted}" if wanted else "exists"
-        raise Failure(f"Nothing was stored: key {key!r} {why}.")
+        reason = f"does not have version {wanted}" if wanted else "exists"
+        raise Failure(f"Nothing was stored: key {key!r} {reason}.")
     document = {"map": name, "key": key, "version": version}
     print_answer(document, f"Key {key!r} stored with version {version}.", as_json)
 
@@ -204,9 +221,9 @@ def append_value(
 ) -> None:
     """Store a value under a new key, and print the key.
 
-    The key sorts after all that were appended before.
+    The new key sorts after all previously appended keys.
     """
-    key = client.maps[name].append(_value(value, file), ttl=ttl)
+    key = client.maps[name].append(_read_value(value, file), ttl=ttl)
     print_answer({"map": name, "key": key, "version": int(key)}, key, as_json)
 
 
@@ -221,7 +238,7 @@ def add_to_key(
 ) -> None:
     """Add to a counter and print the sum.
 
-    A missing key counts as 0. Only such a key gets --ttl.
+    A missing key counts as 0. --ttl applies only if the key is new.
     """
     total = client.maps[name].add(key, amount, ttl=ttl)
     print_answer({"map": name, "key": key, "sum": total}, str(total), as_json)
@@ -235,7 +252,7 @@ def add_to_key(
 def delete_key(client: Client, name: str, key: str, if_version: int | None, as_json: bool) -> None:
     """Delete a key.
 
-    If the key is missing or --if-version does not hold, the exit code is 1.
+    If the key is missing or --if-version does not match, the exit code is 1.
     """
     if not client.maps[name].delete(key, if_version=if_version):
         version = "" if if_version is None else f" with version {if_version}"
@@ -250,14 +267,15 @@ def delete_key(client: Client, name: str, key: str, if_version: int | None, as_j
 def clear_map(client: Client, name: str, yes: bool, as_json: bool) -> None:
     """Delete all keys of a map.
 
-    Keys that are set while the question is open stay.
+    Keys that are set while the command waits for confirmation are kept.
     """
     version = None
     if not yes:
-        now = client.call(GetKeys(name, ["any"]))
-        version = now.version
-        if now.key_count:
-            question = f"Delete {counted(now.key_count, 'key')} of map {name}?"
+        # Reading any key also returns the current version and the map's number of keys.
+        snapshot = client.call(GetKeys(name, ["any"]))
+        version = snapshot.version
+        if snapshot.key_count:
+            question = f"Delete {counted(snapshot.key_count, 'key')} of map {name}?"
             confirm(question, "delete", "deleted")
     count = client.maps[name].clear(up_to_version=version)
     print_answer({"map": name, "deleted": count}, f"{counted(count, 'key')} deleted.", as_json)

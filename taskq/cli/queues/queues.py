@@ -1,10 +1,14 @@
-"""`taskq queues`: list, create, pause, resume, purge, delete."""
+"""Implements `taskq queues list`, `create`, `pause`, `resume`, `purge` and `delete`.
+
+A lane groups the tasks of one tenant in a queue. A cap limits the number of waiting tasks in a
+queue or a lane.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from types import MappingProxyType
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -18,59 +22,62 @@ from taskq.client.views import QueueStatus, WaitReason
 from taskq.errors import ErrorCode, InvalidRequest
 from taskq.text.duration import duration_text
 
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+
 NO_REASONS: Mapping[str, WaitReason] = MappingProxyType({})
 
 
 def queue_rows(
     title: str, queues: list[QueueStatus], reasons: Mapping[str, WaitReason] = NO_REASONS
-) -> Any:
-    """A table of queues with their depth by tier."""
+) -> RenderableType:
+    """Returns a table with the task counts and settings of each queue."""
     from taskq.cli.terminal.table import table
 
-    # Only a cluster with workflows or caps gets their columns.
-    suspended = ("suspended",) if any(queue.suspended for queue in queues) else ()
-    capped = ("cap", "lane cap") if any(q.max_waiting or q.lane_max_waiting for q in queues) else ()
-    counted = ("high", "normal", "low", "scheduled", *suspended, "retrying", "running", "dead")
-    rows = [
-        (
-            queue.name,
-            _why(queue, reasons),
-            behind_text(queue),
-            *(
-                count_text(count)
-                for count in (
-                    queue.ready_high,
-                    queue.ready_normal,
-                    queue.ready_low,
-                    queue.scheduled - queue.suspended,
-                    *(queue.suspended for _ in suspended),
-                    queue.retrying,
-                    queue.leased,
-                    queue.dead,
-                )
-            ),
-            *(
-                count_text(cap) if cap else "off"
-                for cap in (queue.max_waiting, queue.lane_max_waiting)
-                if capped
-            ),
-            duration_text(queue.lease),
-            duration_text(queue.ageing) if queue.ageing else "off",
-        )
-        for queue in queues
-    ]
-    columns = ("queue", "waiting for", "behind", *counted, *capped, "lease", "ageing")
-    spare = ("ageing", "lease", "retrying", "scheduled", "low", "high", *suspended, *capped)
-    return table(title, columns, rows, numbers=columns[2:], spare=spare)
+    # These columns appear only if some queue has a value for them.
+    has_suspended = any(queue.suspended for queue in queues)
+    has_caps = any(queue.max_waiting or queue.lane_max_waiting for queue in queues)
+    suspended = ("suspended",) if has_suspended else ()
+    caps = ("cap", "lane cap") if has_caps else ()
+    states = ("high", "normal", "low", "scheduled", *suspended, "retrying", "running", "dead")
+    numbers = ("behind", *states, *caps, "lease", "ageing")
+    columns = ("queue", "waiting for", *numbers)
+    rows = []
+    for queue in queues:
+        cells = _cells_by_column(queue, reasons)
+        rows.append([cells[column] for column in columns])
+    spare = ("ageing", "lease", "retrying", "scheduled", "low", "high", *suspended, *caps)
+    return table(title, columns, rows, numbers=numbers, spare=spare)
+
+
+def _cells_by_column(queue: QueueStatus, reasons: Mapping[str, WaitReason]) -> dict[str, str]:
+    return {
+        "queue": queue.name,
+        "waiting for": _wait_reason_text(queue, reasons),
+        "behind": behind_text(queue),
+        "high": count_text(queue.ready_high),
+        "normal": count_text(queue.ready_normal),
+        "low": count_text(queue.ready_low),
+        # The cluster counts suspended workflows as scheduled tasks.
+        "scheduled": count_text(queue.scheduled - queue.suspended),
+        "suspended": count_text(queue.suspended),
+        "retrying": count_text(queue.retrying),
+        "running": count_text(queue.leased),
+        "dead": count_text(queue.dead),
+        "cap": count_text(queue.max_waiting) if queue.max_waiting else "off",
+        "lane cap": count_text(queue.lane_max_waiting) if queue.lane_max_waiting else "off",
+        "lease": duration_text(queue.lease),
+        "ageing": duration_text(queue.ageing) if queue.ageing else "off",
+    }
 
 
 def behind_text(queue: QueueStatus) -> str:
-    """How long its oldest ready task has been ready; empty below a second."""
+    """Formats how long the oldest ready task has waited. Returns "" for less than a second."""
     secs = int(queue.oldest_ready or 0)
     return duration_text(secs) if secs else ""
 
 
-def _why(queue: QueueStatus, reasons: Mapping[str, WaitReason]) -> str:
+def _wait_reason_text(queue: QueueStatus, reasons: Mapping[str, WaitReason]) -> str:
     if queue.paused:
         return "paused"
     return reasons[queue.name].words if queue.name in reasons else ""
@@ -84,7 +91,7 @@ def queues_command() -> None:
 @queues_command.command("list")
 @pass_client
 def list_queues(client: Client, as_json: bool) -> None:
-    """Show all queues with their depth by tier.
+    """Show all queues with their task counts by priority and state.
 
     "behind" is how long the oldest ready task of a queue has been ready.
     """
@@ -101,8 +108,11 @@ def list_queues(client: Client, as_json: bool) -> None:
 
 
 def _reasons_of(client: Client, queues: Iterable[QueueStatus]) -> dict[str, WaitReason]:
-    """Queue -> why its next task waits, for queues with ready or scheduled tasks. Empty if the
-    nodes are of an older version, which cannot tell."""
+    """Returns the reason why each queue's next task is waiting, by queue name.
+
+    Only queues with ready or scheduled tasks are included. The result is empty if the nodes are too
+    old to support this query.
+    """
     names = [queue.name for queue in queues if queue.ready or queue.scheduled]
     if not names:
         return {}
@@ -138,7 +148,7 @@ def _reasons_of(client: Client, queues: Iterable[QueueStatus]) -> dict[str, Wait
     "--lane-max-waiting",
     type=click.IntRange(0),
     metavar="COUNT",
-    help="The same for each lane of the queue.",
+    help="Maximum number of waiting tasks in each lane of the queue. 0 removes the cap.",
 )
 @pass_client
 def create_queue(
@@ -146,7 +156,8 @@ def create_queue(
 ) -> None:
     """Create a queue with its own settings, or change its caps."""
     client.create_queue(name, ageing=ageing, lease=lease, **caps)
-    _done(as_json, name, "created" if set(caps.values()) == {None} else "configured")
+    sets_cap = any(cap is not None for cap in caps.values())
+    _print_outcome(as_json, name, "configured" if sets_cap else "created")
 
 
 @queues_command.command("pause")
@@ -155,7 +166,7 @@ def create_queue(
 def pause_queue(client: Client, name: str, as_json: bool) -> None:
     """Stop giving a queue's tasks to workers. Running tasks continue."""
     client.pause_queue(name)
-    _done(as_json, name, "paused")
+    _print_outcome(as_json, name, "paused")
 
 
 @queues_command.command("resume")
@@ -164,7 +175,7 @@ def pause_queue(client: Client, name: str, as_json: bool) -> None:
 def resume_queue(client: Client, name: str, as_json: bool) -> None:
     """Resume a paused queue."""
     client.resume_queue(name)
-    _done(as_json, name, "resumed")
+    _print_outcome(as_json, name, "resumed")
 
 
 @queues_command.command("purge")
@@ -174,12 +185,13 @@ def resume_queue(client: Client, name: str, as_json: bool) -> None:
 def purge_queue(client: Client, name: str, yes: bool, as_json: bool) -> None:
     """Cancel all waiting and scheduled tasks of a queue. Running tasks continue.
 
-    Tasks that begin to wait while the question is open stay. Workflows end at once, and cannot undo
-    their steps; `taskq cancel --queue` lets them. Those with undos pending are asked to stop
-    instead, and run them.
+    Tasks that start waiting during the confirmation prompt are kept. Workflows end immediately,
+    without running their own clean-up code; use `taskq cancel --queue` to let that code run.
+    Workflows with pending undos (compensation tasks) are asked to stop instead, and run the undos.
     """
     outcome = verbs.purge(client, name, yes=yes)
-    count, exact = outcome.done, outcome.exact
+    count = outcome.done
+    exact = outcome.exact
     cancelled = f"{'' if exact else 'at least '}{counted(count, 'task')} cancelled"
     text = f"Queue {name} purged, {cancelled}."
     document = {"queue": name, "done": "purged", "count": count, "exact": exact}
@@ -198,8 +210,8 @@ def delete_queues(
 ) -> None:
     """Delete empty queues.
 
-    A queue is empty if none of its tasks waits, runs or is dead. Other tasks that have ended stay
-    known. A later submit makes the queue again, without settings of its own.
+    A queue is empty if it has no waiting, running or dead tasks. Its other finished tasks can still
+    be looked up. A later submit creates the queue again, with the default settings.
     """
 
     def delete(name: str) -> str:
@@ -215,5 +227,5 @@ def delete_queues(
     ctx.exit(code)
 
 
-def _done(as_json: bool, name: str, what: str) -> None:
-    print_answer({"queue": name, "done": what}, f"Queue {name} {what}.", as_json)
+def _print_outcome(as_json: bool, name: str, action: str) -> None:
+    print_answer({"queue": name, "done": action}, f"Queue {name} {action}.", as_json)

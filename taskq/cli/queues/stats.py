@@ -1,8 +1,8 @@
-"""`taskq stats` and `taskq names`: counts over the whole cluster, and by task name."""
+"""Implements `taskq stats` and `taskq names`, which show task counts overall and by task name."""
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -20,17 +20,28 @@ from taskq.limits import DURATION_BUCKETS_MS
 from taskq.results import Stats
 from taskq.text.duration import duration_text
 
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+
+# The numeric columns of `taskq names`.
 _NAME_NUMBERS = (
-    *("scheduled", "ready", "running", "retrying", "dead"),
-    *("runs", "failed", "median", "p95", "max"),
+    "scheduled",
+    "ready",
+    "running",
+    "retrying",
+    "dead",
+    "runs",
+    "failed",
+    "median",
+    "p95",
+    "max",
 )
 
 
 def stats_document(
     stats: Stats, queues: list[QueueStatus], workers: list[WorkerStatus]
 ) -> dict[str, Any]:
-    """The document for `--json`: the counts, with lists of the queues and workers. Times are in
-    seconds, as in all documents of the command line."""
+    """Returns the document for `taskq stats --json`, with durations converted to seconds."""
     document = stats._asdict()
     document["duration_sum"] = document.pop("duration_sum_ms") / 1000
     document["cluster_time"] = document.pop("elapsed_ms") / 1000
@@ -41,54 +52,66 @@ def stats_document(
         {"up_to_secs": bound, "count": count}
         for bound, count in zip([*bounds, None], stats.durations, strict=False)
     ]
-    document["queue_count"], document["queues"] = stats.queues, queues
-    document["worker_count"], document["workers"] = stats.workers, workers
+    document["queue_count"] = stats.queues
+    document["queues"] = queues
+    document["worker_count"] = stats.workers
+    document["workers"] = workers
     return document
 
 
 def by_state(stats: Stats) -> dict[str, int]:
-    """The counts for people: suspended workflows, if there are any, apart from scheduled tasks."""
+    """Returns the task counts by state, for display.
+
+    The cluster counts suspended workflows as scheduled tasks. Here they get an entry of their own,
+    if there are any.
+    """
     if not stats.suspended:
         return stats.states
-    scheduled = stats.states["scheduled"] - stats.suspended
-    return {"scheduled": 0, "suspended": stats.suspended, **stats.states} | {"scheduled": scheduled}
+    # The first two keys determine the order of the rows.
+    counts = {"scheduled": 0, "suspended": stats.suspended, **stats.states}
+    counts["scheduled"] = stats.states["scheduled"] - stats.suspended
+    return counts
 
 
 @click.command("stats", cls=Command)
 @pass_client
 def stats_command(client: Client, as_json: bool) -> None:
     """Show counts by state, queues and workers."""
-    stats, queues, workers = client.stats(), client.queues(), client.workers()
-    workers = busiest_first(workers)
+    stats = client.stats()
+    queues = client.queues()
+    workers = busiest_first(client.workers())
     if as_json:
         print_json(stats_document(stats, queues, workers))
         return
     from taskq.cli.terminal.table import pairs, side_by_side, table
 
-    # With a key for some queues, only the counts of these queues are there.
-    limited = not stats.totals
-    ran = sum(stats.durations)
+    # An API key that is restricted to some queues gets their counts only, and no totals.
+    is_restricted = not stats.totals
+    run_count = sum(stats.durations)
     cluster = [
         ("leader", stats.leader or "unknown"),
         ("asked", f"{stats.node_id}, term {stats.term}, entry {count_text(stats.applied_index)}"),
         ("cluster time", duration_text(stats.elapsed_ms / 1000)),
     ]
-    if not limited:
+    if not is_restricted:
         cluster += [
             ("waiting", size_text(stats.waiting_size)),
             ("workflows", size_text(stats.step_size) if stats.step_size else ""),
             ("finished", size_text(stats.finished_size)),
             ("dead", size_text(stats.dead_size)),
-            ("mean run", duration_text(stats.duration_sum_ms / 1000 / ran) if ran else ""),
+            (
+                "mean run",
+                duration_text(stats.duration_sum_ms / 1000 / run_count) if run_count else "",
+            ),
         ]
     states = [(state_text(name), count_text(count)) for name, count in by_state(stats).items()]
     totals = [(name.replace("_", " "), count_text(count)) for name, count in stats.totals.items()]
-    title = "Tasks of the key's queues" if limited else "Tasks by state"
+    title = "Tasks of the key's queues" if is_restricted else "Tasks by state"
     tables = [table(title, ("state", "now"), states, numbers=("now",))]
-    if not limited:
+    if not is_restricted:
         columns = ("count", "total")
         tables.append(table("Totals", columns, totals, numbers=("total",)))
-    parts: list[Any] = [pairs("Cluster", cluster), "", side_by_side(*tables)]
+    parts: list[RenderableType] = [pairs("Cluster", cluster), "", side_by_side(*tables)]
     if queues:
         parts.append(queue_rows("Queues", queues))
     if workers:
@@ -102,29 +125,35 @@ def stats_command(client: Client, as_json: bool) -> None:
 def names_command(client: Client, queue: str | None, as_json: bool) -> None:
     """Show counts, failures and run times by task name.
 
-    The counts by state are of now. `runs` have ended since the name was first seen, and `failed` of
-    them failed. The times are those of completed runs; median and p95 are estimates.
+    The state columns show current counts. `runs` counts the attempts that have ended since the name
+    first appeared, and `failed` counts the failed attempts. The times cover only completed runs.
+    The median and p95 are estimates.
     """
-    found = client.task_names(queue=queue)
+    report = client.task_names(queue=queue)
     if as_json:
-        print_json(found)
+        print_json(report)
         return
-    if found.names:
+    if report.names:
         from taskq.cli.terminal.table import table
 
         spare = ("max", "scheduled", "median", "running", "runs", "retrying")
-        columns, rows = ("name", *_NAME_NUMBERS), map(_name_row, found.names)
+        columns = ("name", *_NAME_NUMBERS)
+        rows = map(_name_row, report.names)
         show(table("Task names", columns, rows, numbers=_NAME_NUMBERS, keep=("name",), spare=spare))
-    elif not (found.counting or found.unlisted):
+    elif not (report.counting or report.unlisted):
         note("No tasks.")
-    if found.counting:
+    if report.counting:
         note('Tasks from before the upgrade are still being counted: each count is "at least".')
-    if found.unlisted:
-        note(f"There are too many names: at least {counted(found.unlisted, 'task')} are in no row.")
+    if report.unlisted:
+        note(
+            f"There are too many names: at least {counted(report.unlisted, 'task')} are in no row."
+        )
 
 
-def _name_row(one: TaskNameStatus) -> list[str]:
-    counts = (one.scheduled, one.ready, one.leased, one.retrying, one.dead)
-    runs = (one.completed_runs + one.failed_runs, one.failed_runs)
-    times = ["" if secs is None else duration_text(secs) for secs in (one.p50, one.p95, one.max)]
-    return [one.name or "(no name)", *map(count_text, (*counts, *runs)), *times]
+def _name_row(stats: TaskNameStatus) -> list[str]:
+    counts = (stats.scheduled, stats.ready, stats.leased, stats.retrying, stats.dead)
+    runs = (stats.completed_runs + stats.failed_runs, stats.failed_runs)
+    times = [
+        "" if secs is None else duration_text(secs) for secs in (stats.p50, stats.p95, stats.max)
+    ]
+    return [stats.name or "(no name)", *map(count_text, (*counts, *runs)), *times]

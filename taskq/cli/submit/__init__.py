@@ -1,1 +1,1 @@
-"""`taskq submit` and `taskq signal`, and the flags and JSON that they read."""
+"""Implements `taskq submit` and `taskq signal`, and parses their options."""

@@ -1,4 +1,4 @@
-"""Reads and checks JSON on the command line: `--json-args`, and the value of a signal."""
+"""Parses JSON from the command line, for `--json-args` and for the value of `taskq signal`."""
 
 from __future__ import annotations
 
@@ -9,14 +9,18 @@ from typing import Any
 from taskq.text.spelling import is_quoted, strange_signs
 from taskq.typed.codec import JSON
 
-_OTHER_QUOTES = "“”„‘’«»"
+_TYPOGRAPHIC_QUOTES = "“”„‘’«»"
 
 
 def parse_arguments(text: str) -> list[Any] | dict[str, Any]:
-    """The arguments of a call: a list, or an object with names. Raises ValueError."""
+    """Parses a JSON list of positional arguments, or a JSON object of keyword arguments.
+
+    Raises ValueError for any other input.
+    """
+    # Pasted text may be surrounded by a byte order mark or by non-breaking spaces.
     text = text.strip("\ufeff \t\r\n\u00a0")
-    if text[:1] not in ('"', "") and is_quoted(text):
-        text = text[1:-1]  # cmd.exe does not remove single quotes
+    if text and not text.startswith('"') and is_quoted(text):
+        text = text[1:-1]  # cmd.exe does not remove single quotes.
     if not text:
         raise ValueError("is empty; a call without arguments is []")
     values = parse_value(_as_utf8(text))
@@ -26,21 +30,27 @@ def parse_arguments(text: str) -> list[Any] | dict[str, Any]:
 
 
 def parse_value(text: str, hint: str = "") -> Any:
-    """Any value of JSON. Raises ValueError; `hint` replaces the advice in it."""
+    """Parses any JSON value, and raises ValueError if it is invalid.
+
+    If `hint` is given, it is appended to a syntax error instead of the default advice about quotes.
+    """
     try:
-        value = json.loads(text, object_pairs_hook=_object)
+        value = json.loads(text, object_pairs_hook=_dict_without_duplicates)
     except json.JSONDecodeError as error:
-        raise ValueError(f"not JSON: {error}{hint or _hint(text)}") from None
+        raise ValueError(f"not JSON: {error}{hint or _quoting_hint(text)}") from None
     except RecursionError:
         raise ValueError("is nested too deeply") from None
-    if flaw := JSON.flaw(value, "the value"):
+    flaw = JSON.flaw(value, "the value")
+    if flaw:
         raise ValueError(flaw)
     return value
 
 
 def _as_utf8(text: str) -> str:
-    """The text, if the locale hid that it is UTF-8. Python then has surrogates in the place of the
-    bytes that it could not decode."""
+    """Decodes a command-line argument again as UTF-8, if the locale's encoding could not decode it.
+
+    Python represents the bytes that it could not decode as surrogates, which make `encode` fail.
+    """
     try:
         text.encode()
     except UnicodeEncodeError:
@@ -51,20 +61,20 @@ def _as_utf8(text: str) -> str:
     return text
 
 
-def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    # Of two values with the same name, `json` would silently keep the last.
-    found = dict(pairs)
-    if len(found) < len(pairs):
+def _dict_without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Builds a JSON object, and rejects duplicate keys, which `json` would silently accept."""
+    members = dict(pairs)
+    if len(members) < len(pairs):
         names = [name for name, _ in pairs]
-        double = next(name for name in names if names.count(name) > 1)
-        raise ValueError(f"{double!r} appears twice")
-    return found
+        duplicate = next(name for name in names if names.count(name) > 1)
+        raise ValueError(f"{duplicate!r} appears twice")
+    return members
 
 
-def _hint(text: str) -> str:
-    for sign in text:
-        if sign in _OTHER_QUOTES:
-            return f'; {strange_signs(sign)} is not a JSON quote: use "'
+def _quoting_hint(text: str) -> str:
+    for character in text:
+        if character in _TYPOGRAPHIC_QUOTES:
+            return f'; {strange_signs(character)} is not a JSON quote: use "'
     if '"' not in text:
         return "; strings need double quotes, and some shells remove them: write '[\"ann\"]'"
     return ""

@@ -1,4 +1,8 @@
-"""The options of a task as flags, made from the table in `taskq/client/submitting/options.py`."""
+"""Generates a command-line flag for each task option, such as `--priority` and `--delay`.
+
+The options are defined once, in the table `OPTIONS` of `taskq/client/submitting/options.py`. `taskq
+submit` and `taskq schedules put` get their flags from `task_flags`.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ from taskq.messages.terms import RULES
 from taskq.text.spelling import plain
 
 
-def _priority(text: str) -> str | int:
+def _parse_priority(text: str) -> str | int:
     word = plain(text).lower()
     if word in PRIORITIES:
         return word
@@ -26,43 +30,46 @@ def _priority(text: str) -> str | int:
     raise ValueError(f"must be {', '.join(PRIORITIES)} or 0 to {PRIORITY_MAX}")
 
 
-def _pairs(pairs: tuple[str, ...]) -> dict[str, str]:
-    found = {}
+def _parse_pairs(pairs: tuple[str, ...]) -> dict[str, str]:
+    values = {}
     for pair in pairs:
         name, equals, value = pair.partition("=")
         if not equals or not name:
             raise ValueError(f"{pair!r} is not name=value")
-        found[name] = value
-    return found
+        values[name] = value
+    return values
 
 
-def _date(text: str) -> datetime:
+def _parse_date(text: str) -> datetime:
     text = plain(text).upper()
     try:
         moment = datetime.fromisoformat(text)
     except ValueError:
         example = "2027-01-31T08:00:00+01:00, or Z for UTC"
-        what = f"{text} is not a date with a time and a time zone, such as {example}"
-        raise ValueError(what) from None
+        message = f"{text} is not a date with a time and a time zone, such as {example}"
+        raise ValueError(message) from None
     if moment.tzinfo is None:
-        text = moment.isoformat()  # a date without a time means the beginning of that day
+        text = moment.isoformat()  # This adds the time 00:00 if only a date was given.
         raise ValueError(f"{text} has no time zone; write {text}Z for UTC or {text}+01:00")
     return moment
 
 
-def _reading(read: Callable[[Any], Any], **more: Any) -> dict[str, Any]:
-    """The arguments of a flag whose value `read` converts. Its ValueError is a usage error."""
+def _parsed_with(parse: Callable[[Any], Any], **settings: Any) -> dict[str, Any]:
+    """Returns arguments for `click.option` that convert the flag's value with `parse`.
+
+    A ValueError from `parse` is reported as a usage error.
+    """
 
     def convert(_: click.Context, flag: click.Parameter, value: Any) -> Any:
         try:
-            return None if value is None else read(value)
+            return None if value is None else parse(value)
         except ValueError as error:
             raise click.BadParameter(str(error), param_hint=flag.opts[0]) from None
 
-    return {"callback": convert, **more}
+    return {"callback": convert, **settings}
 
 
-# The type of an option -> how click reads it.
+# The arguments for `click.option`, by the option's type annotation.
 _BY_TYPE: dict[str, dict[str, Any]] = {
     "str": {},
     "str | int": {},
@@ -70,40 +77,49 @@ _BY_TYPE: dict[str, dict[str, Any]] = {
     "bool": {},
     "int": {"type": click.IntRange(0)},
     "Duration": {"type": DURATION},
-    "datetime": _reading(_date, metavar="DATE"),
+    "datetime": _parsed_with(_parse_date, metavar="DATE"),
     "TaskIdLike": {"type": click.UUID},
     "Sequence[str]": {"multiple": True},
-    "Mapping[str, str]": _reading(_pairs, multiple=True),
+    "Mapping[str, str]": _parsed_with(_parse_pairs, multiple=True),
 }
 
 
-def _flag(name: str, row: Option) -> Callable[[Function], Function]:
-    kind = row.annotation.removesuffix(" | None")
-    if kind not in _BY_TYPE:
+def _flag(name: str, option: Option) -> Callable[[Function], Function]:
+    """Returns the `click.option` decorator for one task option."""
+    type_name = option.annotation.removesuffix(" | None")
+    if type_name not in _BY_TYPE:
         raise TypeError(f"taskq/cli/submit/option_flags.py: add the type of {name} to _BY_TYPE")
-    how = _reading(_priority) if name == "priority" else dict(_BY_TYPE[kind])
-    if (rule := RULES.get(row.wire)) and rule.choices:
-        how["type"] = click.Choice(rule.choices, case_sensitive=False)
-    elif rule and kind == "int":
-        how["type"] = click.IntRange(rule.kind.low)
-    if placeholder := row.flag.partition(" ")[2]:
-        how["metavar"] = placeholder
-    if row.default is not None:
-        how |= {"default": row.default, "show_default": True}
+    settings = _parsed_with(_parse_priority) if name == "priority" else dict(_BY_TYPE[type_name])
+    rule = RULES.get(option.wire)  # The values that the cluster accepts, if it restricts them.
+    if rule and rule.choices:
+        settings["type"] = click.Choice(rule.choices, case_sensitive=False)
+    elif rule and type_name == "int":
+        settings["type"] = click.IntRange(rule.kind.low)
+    _, _, placeholder = option.flag.partition(" ")
+    if placeholder:
+        settings["metavar"] = placeholder
+    if option.default is not None:
+        settings |= {"default": option.default, "show_default": True}
     flag = flag_of(name)
-    flags = [f"{flag}/--no-{flag[2:]}" if kind == "bool" else flag]
-    flags += [flag_of(other) for other, one in OPTIONS.items() if one.alias_of == name]
-    text = f"{row.meaning} May be repeated." if "multiple" in how else row.meaning
-    return click.option(*flags, name, help=text, **how)
+    if type_name == "bool":
+        flag += f"/--no-{flag[2:]}"
+    aliases = [flag_of(alias) for alias, other in OPTIONS.items() if other.alias_of == name]
+    help_text = option.meaning
+    if "multiple" in settings:
+        help_text += " May be repeated."
+    return click.option(flag, *aliases, name, help=help_text, **settings)
 
 
-def task_flags(*left_out: str) -> Callable[[Function], Function]:
-    """Adds a flag for each option, except for those named. The command gets them as keywords."""
+def task_flags(*excluded: str) -> Callable[[Function], Function]:
+    """Returns a decorator that adds a flag for every task option that is not in `excluded`.
+
+    The command receives the values as keyword arguments.
+    """
 
     def add(command: Function) -> Function:
-        for name, row in reversed(OPTIONS.items()):
-            if name not in left_out and not row.alias_of:
-                command = _flag(name, row)(command)
+        for name, option in reversed(OPTIONS.items()):
+            if name not in excluded and not option.alias_of:
+                command = _flag(name, option)(command)
         return command
 
     return add

@@ -11,20 +11,21 @@ from taskq.typed.codec import CONTENT_TYPE_HEADER, JSON, codec_of
 
 
 def warn_unless_json(file: BinaryIO | None, payload: bytes, headers: Mapping[str, str]) -> None:
-    """Warns if the headers call the file's content JSON, but a worker could not read it as such.
+    """Prints a warning if the headers declare a JSON payload, but the file is not valid JSON.
 
-    The file is sent all the same, because its function may take the bytes as they are.
+    This is not an error, because the task's function may accept raw bytes.
     """
     if file is None or codec_of(headers.get(CONTENT_TYPE_HEADER)) is not JSON:
         return
-    if problem := _problem_of(payload):
+    problem = _problem_of(payload)
+    if problem:
         name = getattr(file, "name", "The file")
         result = "It is sent as it is, so a task that reads it as JSON will fail."
         warn(f"{name} {problem}. {result}")
 
 
 def _problem_of(payload: bytes) -> str:
-    """Returns what is wrong with a JSON payload, to follow the file's name, or an empty string."""
+    """Returns a phrase such as "is not valid JSON: ...", or an empty string for a valid payload."""
     try:
         JSON.decode(payload)
     except RecursionError:

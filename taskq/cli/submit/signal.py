@@ -1,4 +1,10 @@
-"""`taskq signal`: gives a workflow a signal. It can start the workflow, and wait for its answer."""
+"""Implements `taskq signal`, which sends a named value to a workflow.
+
+The receiver is identified by its task id or by its unique key. With `--start`, the workflow is
+submitted first if necessary. With `--ask`, the command waits for the workflow's answer.
+
+Each signal also has a key of its own (`--key`), which makes it safe to send the same signal again.
+"""
 
 from __future__ import annotations
 
@@ -20,14 +26,14 @@ from taskq.cli.command import (
     Command,
     Failure,
     cluster_options,
-    concerns,
     connected,
     sentence,
+    set_current_task,
 )
 from taskq.cli.completion import queue_names
 from taskq.cli.submit.arguments import parse_value
 from taskq.cli.tasks.task import with_cause
-from taskq.cli.tasks.task_id import TASK_ID, whole
+from taskq.cli.tasks.task_id import TASK_ID, resolve_id
 from taskq.cli.terminal.output import note, print_answer, print_json, write_bytes
 from taskq.client import Client
 from taskq.client.core import finish, thread_core, through_call
@@ -45,23 +51,31 @@ from taskq.typed.codec import JSON
 
 
 @click.command("signal", cls=Command)
-@click.argument("words", metavar="[ID] NAME [VALUE]", nargs=-1)
+@click.argument("arguments", metavar="[ID] NAME [VALUE]", nargs=-1)
 @click.option("--unique", metavar="KEY", help="Instead of ID: the task that has this unique key.")
 @click.option("--queue", help="The queue of --unique.", shell_complete=queue_names)
 @click.option("--key", help="Signals with the same name and key count once. Default: a new key.")
 @click.option("--text", "is_text", is_flag=True, help="VALUE is a string, not JSON.")
-@click.option("--check", "is_checked", is_flag=True, help="Refuse a VALUE that does not fit the"
-              " type that the workflow has published.")  # fmt: skip
+@click.option(
+    "--check",
+    "is_checked",
+    is_flag=True,
+    help="Refuse a VALUE that does not fit the type that the workflow has published.",
+)
 @click.option("--app", "app_name", metavar="MODULE:APP", help="Use this app's keys and URL.")
 @click.option("--clear", "is_clear", is_flag=True, help="Send it unencrypted to an encrypted task.")
-@click.option("--start", metavar="WORKFLOW", help="Instead of ID: this workflow of --app, which is"
-              " submitted unless a task with its unique key takes the signal.")  # fmt: skip
+@click.option(
+    "--start",
+    metavar="WORKFLOW",
+    help="Instead of ID: a workflow of --app. It is"
+    " submitted first, unless a task with its unique key takes the signal.",
+)
 @click.option("--json-args", metavar="JSON", help="The arguments of --start, as for submit.")
 @click.option("--ask", is_flag=True, help="Wait for the workflow's answer and print it.")
 @click.option("--timeout", type=DURATION, help="How long --ask waits.")
 @cluster_options
 def signal_command(
-    words: tuple[str, ...],
+    arguments: tuple[str, ...],
     unique: str | None,
     queue: str | None,
     key: str | None,
@@ -79,47 +93,58 @@ def signal_command(
 ) -> None:
     """Send a signal to a workflow.
 
-    VALUE is JSON, by default null; - reads it from standard input. The workflow keeps the signal
-    until it waits for it. With --ask, the exit code is 1 if the workflow ends or goes on without
-    answering, and 5 after --timeout.
+    VALUE is JSON, and defaults to null. Pass - to read it from standard input. The signal is stored
+    until the workflow reads it. With --ask, the exit code is 1 if the workflow ends or continues
+    without answering, and 5 after --timeout.
 
     \b
     taskq signal 019c8f3e-52a4 approved '{"by": "Ann"}' --key click-5
     taskq signal --queue orders --unique order-17 approved --text Ann
     taskq signal --app shop:app --start shop.cart --json-args '["ann"]' added 4 --ask
     """
-    _check_receiver(unique, queue, start, json_args, app_name)
+    _check_receiver_options(unique, queue, start, json_args, app_name)
     if timeout is not None and not ask:
         raise click.UsageError("--timeout requires --ask.")
-    rest = words[1:] if unique is None and start is None else words
-    if not 1 <= len(rest) <= 2:
-        raise click.UsageError(
-            "Specify ID or --unique or --start, the signal's name, and at most one value."
-        )
-    if is_text and not rest[1:]:
+    name, value_text = _name_and_value(arguments, has_id=unique is None and start is None)
+    if is_text and value_text is None:
         raise click.UsageError("--text requires a VALUE.")
     if is_clear and app_name is not None:
         raise click.UsageError("--clear and --app cannot be given together.")
-    name, key = rest[0], uuid4().hex if key is None else key
-    _check(name, key)
-    app, new = None if app_name is None else load_app(app_name), None
-    if start is not None and app_name is not None:
-        new = _to_start(app_name, start, json_args, queue, unique)
-    encryption, url = (None, url) if app is None else (app.encryption, url_of(app, url))
-    size_max = CONTENT_SIZE_MAX - (0 if encryption is None else sealed.OVERHEAD)
-    value = _value(rest[1], is_text, size_max) if rest[1:] else JSON.encode(None)
+    if key is None:
+        key = uuid4().hex
+    _check_name_and_key(name, key)
+    new_task = None
+    encryption = None
+    if app_name is not None:
+        app = load_app(app_name)
+        if start is not None:
+            new_task = _workflow_to_start(app_name, start, json_args, queue, unique)
+        encryption = app.encryption
+        url = url_of(app, url)
+    size_max = CONTENT_SIZE_MAX
+    if encryption is not None:
+        size_max -= sealed.OVERHEAD
+    value = _encode_value(value_text, is_text, size_max)
     with connected(url, request_timeout) as client:
-        signal = Deliver(name, key, value, None, new, ask, queue, unique or "")
-        if is_checked:
-            _check_type(client, signal, words[0])
-        task_id, is_known = _send(
-            client, _addressed(client, signal, words[0], encryption, is_clear)
+        signal = Deliver(
+            name,
+            key,
+            value,
+            task_id=None,
+            start=new_task,
+            ask=ask,
+            queue=queue,
+            unique=unique or "",
         )
-        concerns(task_id)
+        if is_checked:
+            _check_type(client, signal, arguments[0])
+        signal = _address_and_encrypt(client, signal, arguments[0], encryption, is_clear)
+        task_id, is_known = _send(client, signal)
+        set_current_task(task_id)
         document = {"id": task_id, "name": name, "key": key, "known": is_known}
         if ask:
             answer = _wait(client, ReadAnswer(task_id.bytes, name, key), timeout)
-            _print(answer, encryption, document if as_json else None)
+            _print_reply(answer, encryption, document if as_json else None)
             return
     text = f"Signal {name} sent to task {task_id}."
     if is_known:
@@ -127,7 +152,20 @@ def signal_command(
     print_answer(document, text, as_json)
 
 
-def _check_receiver(
+def _name_and_value(arguments: tuple[str, ...], *, has_id: bool) -> tuple[str, str | None]:
+    """Returns NAME and the optional VALUE from the positional arguments."""
+    if has_id:
+        arguments = arguments[1:]
+    if len(arguments) == 1:
+        return arguments[0], None
+    if len(arguments) == 2:
+        return arguments[0], arguments[1]
+    raise click.UsageError(
+        "Specify ID or --unique or --start, the signal's name, and at most one value."
+    )
+
+
+def _check_receiver_options(
     unique: str | None, queue: str | None, start: str | None, json_args: str | None, app: str | None
 ) -> None:
     if (unique is None) != (queue is None):
@@ -138,7 +176,7 @@ def _check_receiver(
         raise click.UsageError("--json-args requires --start.")
 
 
-def _to_start(
+def _workflow_to_start(
     app_name: str, name: str, json_args: str | None, queue: str | None, unique: str | None
 ) -> NewTask:
     from taskq.cli.submit.submit import app_spec, json_arguments
@@ -153,13 +191,14 @@ def _to_start(
     return NewTask(*spec.command())
 
 
-def _check_type(client: Client, signal: Deliver, word: str) -> None:
-    to = signal.start or client.status(
-        _receiver(client, word, signal.queue, signal.unique or None), args=False
+def _check_type(client: Client, signal: Deliver, id_argument: str) -> None:
+    """Validates the signal's value against the type that the receiving workflow has published."""
+    receiver = signal.start or client.status(
+        _find_receiver(client, id_argument, signal.queue, signal.unique or None), args=False
     )
-    function = finish(find_function(through_call(client).call, to.queue, to.name))
+    function = finish(find_function(through_call(client).call, receiver.queue, receiver.name))
     if function is None or signal.name not in function.signals:
-        note(f"The value is not checked: {to.name} has published no type for {signal.name}.")
+        note(f"The value is not checked: {receiver.name} has published no type for {signal.name}.")
         return
     try:
         slices.finish(function.check_signal(signal.name, JSON.decode(signal.value)))
@@ -167,69 +206,92 @@ def _check_type(client: Client, signal: Deliver, word: str) -> None:
         raise click.UsageError(f"{error}.") from None
 
 
-def _addressed(
-    client: Client, signal: Deliver, word: str, encryption: Encrypted | None, is_clear: bool
+def _address_and_encrypt(
+    client: Client, signal: Deliver, id_argument: str, encryption: Encrypted | None, is_clear: bool
 ) -> Deliver:
-    """The signal with one receiver, and encrypted for that. An ask keeps its unique key, so that a
-    repeat finds its answer even if the key has another task by now."""
-    find = partial(_receiver, client, word, signal.queue, signal.unique or None)
-    if signal.start or not (signal.ask and signal.unique):
-        to = None if signal.start else find().bytes
-        signal = signal._replace(task_id=to, queue=None, unique="")
+    """Resolves the signal's receiver to a task id where needed, and encrypts the value."""
+    find_receiver = partial(
+        _find_receiver, client, id_argument, signal.queue, signal.unique or None
+    )
+    # With --ask, a unique key is left for the cluster to resolve. A repeated signal then finds its
+    # original answer, even if another task holds the unique key by now.
+    keeps_unique_key = signal.ask and signal.unique
+    if signal.start:
+        signal = signal._replace(task_id=None, queue=None, unique="")
+    elif not keeps_unique_key:
+        signal = signal._replace(task_id=find_receiver().bytes, queue=None, unique="")
     if encryption is not None:
-        place = sealed.SIGNAL, signal.name.encode(), signal.task_id or b""
-        return signal._replace(value=encryption.first.seal(signal.value, *place))
+        encrypted = encryption.first.seal(
+            signal.value, sealed.SIGNAL, signal.name.encode(), signal.task_id or b""
+        )
+        return signal._replace(value=encrypted)
     if not (signal.start or is_clear):
-        with suppress(NotFound):  # the send tells that, unless it is a repeat
-            _refuse_if_encrypted(client, UUID(bytes=signal.task_id) if signal.task_id else find())
+        # Let the send report a missing task, because a repeated signal may still succeed.
+        with suppress(NotFound):
+            task_id = UUID(bytes=signal.task_id) if signal.task_id else find_receiver()
+            _refuse_if_encrypted(client, task_id)
     return signal
 
 
-def _receiver(client: Client, word: str, queue: str | None, unique: str | None) -> UUID:
+def _find_receiver(client: Client, id_argument: str, queue: str | None, unique: str | None) -> UUID:
     task_id: UUID
     if unique is not None and queue is not None:
         task_id = client.steps.holder(queue, unique)
     else:
-        task_id = whole(client, TASK_ID.convert(word, None, click.get_current_context()))
-    concerns(task_id)
+        task_id = resolve_id(
+            client, TASK_ID.convert(id_argument, None, click.get_current_context())
+        )
+    set_current_task(task_id)
     return task_id
 
 
 def _send(client: Client, signal: Deliver) -> tuple[UUID, bool]:
-    """Returns the receiver, and whether it had the signal already."""
-    to = None if signal.task_id is None else UUID(bytes=signal.task_id)
+    """Sends the signal. Returns the receiver's id, and whether it already had this signal."""
+    receiver = None if signal.task_id is None else UUID(bytes=signal.task_id)
     try:
-        if to and not signal.ask:  # feature level 3 is enough for this
-            return to, not client.steps.signal(to, signal.name, signal.value, key=signal.key)
+        if receiver and not signal.ask:
+            # Older clusters (feature level 3) also support this simpler request.
+            is_new = client.steps.signal(receiver, signal.name, signal.value, key=signal.key)
+            return receiver, not is_new
         sent = client.call(signal)
     except InvalidRequest as error:
         if error.code != ErrorCode.PAYLOAD_TOO_LARGE or len(signal.value) <= VALUE_SIZE_MAX:
             raise
         raise click.BadParameter(f"is too large: {error.message}", param_hint="VALUE") from None
     except OutcomeUnknown as error:
-        how = f"to {to} with" if to else "with"
-        again = f"It counts only once if you send it again {how} --key {quote(signal.key)}"
-        raise Failure(f"The signal may have arrived: {error}. {again}.", exits.UNKNOWN) from None
+        how = f"to {receiver} with" if receiver else "with"
+        retry_hint = f"It counts only once if you send it again {how} --key {quote(signal.key)}"
+        raise Failure(
+            f"The signal may have arrived: {error}. {retry_hint}.", exits.UNKNOWN
+        ) from None
     return UUID(bytes=sent.task_id), sent.known
 
 
-def _wait(client: Client, question: ReadAnswer, timeout: float | None) -> Answer:
-    """Raises NotAnswered. If the wait ends early, it says how to go on without a second signal."""
-    task_id, key = UUID(bytes=question.task_id), quote(question.key)
-    again = f"Task {task_id} has the signal; for its answer, ask again with --key {key}"
+def _wait(client: Client, request: ReadAnswer, timeout: float | None) -> Answer:
+    """Waits for the workflow's answer. Raises NotAnswered if the workflow gives none.
+
+    After a timeout or an interruption, the user is told how to resume waiting without sending a
+    second signal.
+    """
+    task_id = UUID(bytes=request.task_id)
+    key = quote(request.key)
+    retry_hint = f"Task {task_id} has the signal; for its answer, ask again with --key {key}"
     try:
-        return finish(wait_for_answer(thread_core(client), question, TimeLimit(timeout)))
+        return finish(wait_for_answer(thread_core(client), request, TimeLimit(timeout)))
     except OutcomeUnknown as error:
-        raise Failure(f"{sentence(error)} {again}.", exits.UNKNOWN) from None
+        raise Failure(f"{sentence(error)} {retry_hint}.", exits.UNKNOWN) from None
     except TimeoutError:
-        text = f"No answer within {duration_text(timeout or 0)}. {again}."
+        text = f"No answer within {duration_text(timeout or 0)}. {retry_hint}."
         raise Failure(with_cause(client, task_id, text), exits.TIMED_OUT) from None
     except KeyboardInterrupt:
-        note(f"\n{again}.")
+        note(f"\n{retry_hint}.")
         raise
 
 
-def _print(answer: Answer, encryption: Encrypted | None, document: dict[str, Any] | None) -> None:
+def _print_reply(
+    answer: Answer, encryption: Encrypted | None, document: dict[str, Any] | None
+) -> None:
+    """Prints the workflow's answer. If `document` is given, the answer is added to it as JSON."""
     from taskq.cli.tasks.tree import value_document
 
     data = answer.value or JSON.encode(None)
@@ -237,14 +299,20 @@ def _print(answer: Answer, encryption: Encrypted | None, document: dict[str, Any
         data = opened(encryption, data, sealed.STEP, answer.task_id, answer.step.encode())
     if document is not None:
         print_json(document | {"answer": value_document(data, len(data))})
-    elif key_id := sealed.key_id_of(data):
+        return
+    key_id = sealed.key_id_of(data)
+    if key_id:
         note(f"The answer is encrypted with the key {key_id}. Pass --app to decrypt it.")
     else:
         write_bytes(data + b"\n")
 
 
 def _refuse_if_encrypted(client: Client, task_id: UUID) -> None:
-    """The cluster would store the value in the clear, and most such workflows would die of it."""
+    """Raises click.UsageError if the task is encrypted, to prevent an unencrypted signal.
+
+    The cluster would store the plaintext, and most encrypted workflows would fail when they read
+    it.
+    """
     if sealed.is_encrypted(client.status(task_id, args=False).headers):
         raise click.UsageError(
             f"Task {task_id} is encrypted. Pass --app with its app, "
@@ -252,7 +320,7 @@ def _refuse_if_encrypted(client: Client, task_id: UUID) -> None:
         )
 
 
-def _check(name: str, key: str) -> None:
+def _check_name_and_key(name: str, key: str) -> None:
     for hint, text in (("NAME", name), ("--key", key)):
         if not is_name(text):
             problem = f"must have 1 to {NAME_SIZE_MAX} printable characters"
@@ -261,11 +329,16 @@ def _check(name: str, key: str) -> None:
         raise click.BadParameter(f"must not contain {SEPARATOR}", param_hint="NAME")
 
 
-def _value(given: str, is_text: bool, size_max: int) -> bytes:
-    data = sys.stdin.buffer.read(2 * CONTENT_SIZE_MAX + 1) if given == "-" else os.fsencode(given)
+def _encode_value(argument: str | None, is_text: bool, size_max: int) -> bytes:
+    """Returns VALUE as encoded JSON. Raises click.BadParameter if it is invalid or too large."""
+    if argument is None:
+        return JSON.encode(None)
+    # Allow more input than `size_max`, because the value may shrink when it is encoded again.
+    input_size_max = 2 * CONTENT_SIZE_MAX
+    data = sys.stdin.buffer.read(input_size_max + 1) if argument == "-" else os.fsencode(argument)
     too_large = f"is too large: a signal may have {size_max:,} bytes"
     try:
-        if len(data) > 2 * CONTENT_SIZE_MAX:
+        if len(data) > input_size_max:
             raise ValueError(too_large)
         text = data.decode("utf-8-sig")
         value = JSON.encode(text if is_text else parse_value(text, "; for a string, pass --text"))

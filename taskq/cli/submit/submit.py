@@ -1,4 +1,9 @@
-"""`taskq submit`: a task from flags, or with the options that its app gives it."""
+"""Implements `taskq submit`.
+
+By default, a task gets only the options on the command line. With `--app`, it also gets the options
+in the app's code. With `--function`, it also gets the options that a worker has published to the
+cluster.
+"""
 
 from __future__ import annotations
 
@@ -16,9 +21,9 @@ from taskq.cli.command import (
     DURATION,
     Command,
     cluster_options,
-    concerns,
     connected,
     on_command_line,
+    set_current_task,
 )
 from taskq.cli.completion import queue_names
 from taskq.cli.submit.arguments import parse_arguments
@@ -42,7 +47,10 @@ BYTES = "application/octet-stream"
 
 
 def payload_of(json_args: str | None, file: BinaryIO | None) -> tuple[bytes, dict[str, str]]:
-    """Payload and headers. Raises click.UsageError if the options exclude each other."""
+    """Returns the payload and its headers, from either `--json-args` or `--file`.
+
+    Raises click.UsageError if both options are given.
+    """
     if json_args is not None and file is not None:
         raise click.UsageError("--json-args and --file cannot be used together.")
     if file is not None:
@@ -55,14 +63,22 @@ def payload_of(json_args: str | None, file: BinaryIO | None) -> tuple[bytes, dic
     return json.dumps(body).encode(), {CONTENT_TYPE_HEADER: CONTENT_TYPE_JSON}
 
 
-def with_headers(own: dict[str, str], given: dict[str, str]) -> dict[str, str]:
-    """The headers of a payload with those of --header. As in HTTP, `Content-Type` sets the type."""
-    types = {one.lower(): given[one] for one in given if one.lower() == CONTENT_TYPE_HEADER}
-    return own | (types if own.get(CONTENT_TYPE_HEADER) == BYTES else {}) | given
+def with_headers(payload_headers: dict[str, str], user_headers: dict[str, str]) -> dict[str, str]:
+    """Merges the headers from `payload_of` with the headers from `--header`.
+
+    For a binary file, a `Content-Type` header sets the payload's type regardless of its letter
+    case, as in HTTP.
+    """
+    headers = dict(payload_headers)
+    if payload_headers.get(CONTENT_TYPE_HEADER) == BYTES:
+        for name, value in user_headers.items():
+            if name.lower() == CONTENT_TYPE_HEADER:
+                headers[CONTENT_TYPE_HEADER] = value
+    return headers | user_headers
 
 
 def json_arguments(text: str) -> list[Any] | dict[str, Any]:
-    """The arguments of `--json-args`. Raises click.BadParameter."""
+    """Parses the value of `--json-args`. Raises click.BadParameter if it is invalid."""
     try:
         return parse_arguments(text)
     except ValueError as error:
@@ -70,15 +86,19 @@ def json_arguments(text: str) -> list[Any] | dict[str, Any]:
 
 
 def _check_terms(options: dict[str, Any]) -> None:
-    """Raises click.UsageError if the options of flow control do not fit together."""
+    """Raises click.UsageError if flow control options, such as `--unique`, are inconsistent."""
     try:
+        # Building a dummy request runs the client's validation.
         make_command("any", b"", "", {name: options[name] for name in OPTION_OF_TERM.values()})
     except ValueError as error:
         raise click.UsageError(f"{error}.") from None
 
 
-def tell_joined(handle: TaskHandle, *, as_json: bool) -> dict[str, Any]:
-    """Says so if a submit has made no task. Returns the fields that say it in a document."""
+def report_joined(handle: TaskHandle, *, as_json: bool) -> dict[str, Any]:
+    """Tells the user if a submit created no task, because another task has the same unique key.
+
+    Prints a note unless `as_json` is set. Returns the fields to add to the JSON output.
+    """
     if handle.joined and not as_json:
         note("An earlier task has this unique key. No new task was created.")
     return {"joined": True} if handle.joined else {}
@@ -87,10 +107,18 @@ def tell_joined(handle: TaskHandle, *, as_json: bool) -> dict[str, Any]:
 @click.command("submit", cls=Command)
 @click.argument("queue", shell_complete=queue_names)
 @click.argument("name", default="")
-@click.option("--app", "app_name", metavar="MODULE:APP", help="Take queue and options of the task"
-              " from its app: --app shop:app shop.greet.")  # fmt: skip
-@click.option("--function", "is_function", is_flag=True, help="Apply the options that a worker has"
-              " published for NAME, and check the arguments.")  # fmt: skip
+@click.option(
+    "--app",
+    "app_name",
+    metavar="MODULE:APP",
+    help="Take queue and options of the task from its app: --app shop:app shop.greet.",
+)
+@click.option(
+    "--function",
+    "is_function",
+    is_flag=True,
+    help="Apply the options that a worker has published for NAME, and check the arguments.",
+)
 @click.option("--json-args", metavar="JSON", help="Arguments: '[1, 2]' or '{\"path\": \"a.txt\"}'.")
 @click.option("--file", type=click.File("rb"), help="File with the payload; - is standard input.")
 @task_flags()
@@ -125,18 +153,21 @@ def submit_command(
     taskq submit --app shop:app shop.greet --json-args '["Ann"]'
 
     With --function or --app, the options of @app.task apply unless a flag overrides them.
-    --function takes them from the cluster, and reads --file as --json-args. --app imports them;
-    then the first argument is the task. Otherwise the task has only the options of the flags.
+    --function gets these options from the cluster, and treats the content of --file like
+    --json-args. --app imports them from your code, and takes the task's name as the first argument.
+    Without either option, only the flags apply.
     """
     payload, headers = payload_of(json_args, file)
     _check_waiting(wait, timeout, no_output)
     spec: TaskSpec | None = None
     keys = AppKeys()
-    said = {option: value for option, value in options.items() if on_command_line(option)}
+    explicit_options = {
+        option: value for option, value in options.items() if on_command_line(option)
+    }
     _check_source(name, app_name, file, is_function=is_function)
     if app_name is not None:
         arguments = [] if json_args is None else json_arguments(json_args)
-        spec, app = app_spec(app_name, (queue, name), arguments, said)
+        spec, app = app_spec(app_name, (queue, name), arguments, explicit_options)
         url = url_of(app, url)
         keys = AppKeys(app.encryption)
     elif not is_function:
@@ -146,24 +177,24 @@ def submit_command(
     with connected(url, request_timeout) as client:
         if is_function:
             arguments = _function_arguments(json_args, None if file is None else payload)
-            spec = _function_spec(client, GetFunction(queue, name), arguments, said)
+            spec = _function_spec(client, GetFunction(queue, name), arguments, explicit_options)
         if spec is None:
             handle = client.submit(queue, payload, name=name, **options)
         else:
             handle = client.submit_spec(spec)
-        joined = tell_joined(handle, as_json=as_json)
+        joined_fields = report_joined(handle, as_json=as_json)
         if not wait:
-            print_answer({"id": handle.id, **joined}, str(handle.id), as_json)
+            print_answer({"id": handle.id, **joined_fields}, str(handle.id), as_json)
             return
-        # Printed in scripts, too: if the wait is interrupted, the id is known.
+        # Always print the id, so that the task can be found if the wait is interrupted.
         note(f"Task {handle.id}: waiting for it to end.")
-        concerns(handle.id)
+        set_current_task(handle.id)
         waiting = partial(wait_for_result, client, handle.id, timeout)
         watch = TaskWatch(client, handle.id, keys, request_timeout, timeout)
         result = waiting() if no_output else watch.show_during(waiting)
         result = keys.result(result, handle.id)
     if as_json:
-        print_json(result_document(handle.id, result) | joined)
+        print_json(result_document(handle.id, result) | joined_fields)
     else:
         write_result(result)
 
@@ -195,20 +226,28 @@ def _function_arguments(json_args: str | None, file: bytes | None) -> list[Any] 
 
 def _function_spec(
     client: Client,
-    question: GetFunction,
+    request: GetFunction,
     arguments: list[Any] | dict[str, Any],
-    given: Mapping[str, Any],
+    overrides: Mapping[str, Any],
 ) -> TaskSpec:
-    """The task of a published function. Raises NotFound or click.UsageError."""
+    """Builds a task for a published function.
+
+    Raises NotFound for an unknown function, and click.UsageError for invalid arguments or options.
+    """
     try:
-        function = read_function(client.call(question))
+        function = read_function(client.call(request))
     except NotFound as error:
         known = client.call(ALL_NAMES).functions
-        raise finish(with_similar(error, question.name, known)) from None
-    options = {name: None if value in ("", ("",)) else value for name, value in given.items()}
+        raise finish(with_similar(error, request.name, known)) from None
+    # An empty flag, such as --unique "", removes the published option.
+    options = dict(overrides)
+    for name, value in overrides.items():
+        if value in ("", ("",)):  # The value of a repeatable flag is a tuple.
+            options[name] = None
     try:
-        named = arguments if isinstance(arguments, dict) else function.by_name(arguments)
-        return finish(function.spec(named, options))
+        if not isinstance(arguments, dict):
+            arguments = function.by_name(arguments)
+        return finish(function.spec(arguments, options))
     except (TypeError, ValueError) as error:
         raise click.UsageError(f"{error}.") from None
 
@@ -217,21 +256,28 @@ def app_spec(
     target: str,
     names: tuple[str, str],
     arguments: list[Any] | dict[str, Any],
-    given: Mapping[str, Any],
+    overrides: Mapping[str, Any],
 ) -> tuple[TaskSpec, App]:
-    """What to submit, and the app. `names`: the queue and the task, or the task alone. `given`: the
-    options of the command line, which override the task's own. Raises click.UsageError."""
-    queue, name = names if names[1] else ("", names[0])
+    """Loads the app at `target`, and returns the task to submit together with the app.
+
+    `names` is either (queue, task name) or (task name, ""). `overrides` replaces options of the
+    task. Raises click.UsageError if the task is unknown or the arguments are invalid.
+    """
+    if names[1]:
+        queue, name = names
+    else:
+        queue = ""
+        name = names[0]
     app = load_app(target)
     task = app.tasks.get(name)
     if task is None:
         known = ", ".join(sorted(app.tasks)) or "none"
         raise click.UsageError(f"{target} has no task {name!r}. Its tasks: {known}.")
-    options = {**given, "queue": queue} if queue else given
+    options = {**overrides, "queue": queue} if queue else overrides
     try:
-        chosen = task.options(**options)
+        configured_task = task.options(**options)
         if isinstance(arguments, dict):
-            return chosen.spec_of_data((), arguments), app
-        return chosen.spec_of_data(arguments, {}), app
+            return configured_task.spec_of_data((), arguments), app
+        return configured_task.spec_of_data(arguments, {}), app
     except (TypeError, ValueError) as error:
         raise click.UsageError(f"{error}.") from None

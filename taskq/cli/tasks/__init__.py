@@ -1,1 +1,1 @@
-"""Finds and shows tasks, and acts on them."""
+"""Commands that find, show and modify tasks."""

@@ -1,4 +1,11 @@
-"""`taskq cancel`, `redrive`, `delete` and `run-now`: on ids, or on all tasks that match."""
+"""Defines `taskq cancel`, `redrive`, `delete` and `run-now`.
+
+Each command acts on a list of task ids, or on all tasks that match a filter. This module parses the
+options and prints the outcome, and `verbs.py` sends the requests.
+
+A dead task has failed permanently, and redriving it makes it run again. An undo is a compensation
+task that a workflow has declared to reverse one of its steps.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +20,7 @@ from taskq.cli import exits
 from taskq.cli.command import Command, Function, pass_client
 from taskq.cli.tasks import deferred, undos, verbs
 from taskq.cli.tasks.filters import filter_flags
-from taskq.cli.tasks.task_id import TASK_ID, Given, all_whole
+from taskq.cli.tasks.task_id import TASK_ID, IdOrPrefix, resolve_ids
 from taskq.cli.tasks.verbs import Outcome, Selection
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text
 from taskq.cli.terminal.quantity import count_text, counted
@@ -24,21 +31,28 @@ from taskq.results import TaskState
 from taskq.text.refusal_text import advises_upgrade
 
 _EPILOG = (
-    "With a filter or --all, it counts the tasks and asks. Tasks that come to match after the count"
-    " are left alone. Ctrl-C stops it, and says how far it got."
+    "With a filter or --all, the command counts the matching tasks and asks for confirmation. Tasks"
+    " that match only after the count are not affected. Ctrl-C stops the command and shows how far"
+    " it got."
 )
 _ERROR_COUNT_SHOWN = 20
 
 
 def _action(name: str) -> Callable[[Callable[..., None]], click.Command]:
-    """Makes a command that selects tasks."""
+    """Returns a decorator that creates the command `name`, with the options that select tasks."""
 
     def make(function: Callable[..., None]) -> click.Command:
         yes = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-        every = click.option("--all", "every", is_flag=True, help="All tasks that it applies to.")
-        ids = click.argument("given", metavar="[ID]...", type=TASK_ID, nargs=-1)
+        every = click.option("--all", "every", is_flag=True, help="Select all eligible tasks.")
+        ids = click.argument("ids_or_prefixes", metavar="[ID]...", type=TASK_ID, nargs=-1)
         command = click.command(name, cls=Command, epilog=_EPILOG)
-        return command(ids(filter_flags(every(yes(pass_client(function))))))
+        # The innermost decorator comes first.
+        function = pass_client(function)
+        function = yes(function)
+        function = every(function)
+        function = filter_flags(function)
+        function = ids(function)
+        return command(function)
 
     return make
 
@@ -49,14 +63,17 @@ def from_options(function: Function) -> Function:
         "--from",
         "step",
         metavar="STEP",
-        help="Run a workflow again from this step, and all after it.",
+        help="Run this step of a workflow and all later steps again.",
     )
     start = click.option("--from-start", is_flag=True, help="Run all steps of a workflow again.")
     return step(start(function))
 
 
 def first_step(step: str | None, from_start: bool) -> str | None:
-    """The `from_step` of `verbs.redrive`. Raises click.UsageError."""
+    """Returns the step from which to redrive: its name, "" for the start, or None for the default.
+
+    Raises click.UsageError if `--from` is empty or is combined with `--from-start`.
+    """
     if step == "" or (step is not None and from_start):
         raise click.UsageError("--from requires a step's name, and excludes --from-start.")
     return "" if from_start else step
@@ -70,7 +87,7 @@ def first_step(step: str | None, from_start: bool) -> str | None:
 )
 def cancel_command(
     client: Client,
-    given: tuple[Given, ...],
+    ids_or_prefixes: tuple[IdOrPrefix, ...],
     force: bool,
     where: Mapping[str, Any],
     every: bool,
@@ -82,28 +99,35 @@ def cancel_command(
     A waiting task is cancelled at once. A running task is asked to stop; if it completes before it
     stops, its result counts. With --force it is cancelled at once, and its result is refused.
 
-    A workflow that has begun is asked to stop, too, so that it can undo its steps; its children are
-    cancelled. Shielded work defers that, and the command names it. --force ends the workflow and
-    all its children without running their code, and drops their pending undos.
+    A workflow that has started is also asked to stop, so that it can undo its steps. Its children
+    are cancelled. Work that is shielded from cancellation finishes first, and the command lists
+    it. --force ends the workflow and all its children without running their code, and drops their
+    pending undos.
 
-    A workflow that has died with undos pending runs them when you cancel it by its id.
+    If you cancel a dead workflow by its id, its pending undos run.
     """
-    _check(given, where, every)
-    if not given:
+    _check_selection(ids_or_prefixes, where, every)
+    if not ids_or_prefixes:
         if force:
             raise click.UsageError("--force requires task ids.")
         _cancel_matching(client, where, yes=yes, as_json=as_json)
         return
-    _cancel_by_id(client, all_whole(client, given), force=force, as_json=as_json)
+    _cancel_by_id(client, resolve_ids(client, ids_or_prefixes), force=force, as_json=as_json)
 
 
 def _cancel_by_id(client: Client, task_ids: Sequence[UUID], *, force: bool, as_json: bool) -> None:
-    before = undos.read_workflows(client, task_ids)
-    undos_of_dead = undos.pending_undos(task for task in before if task.state is TaskState.DEAD)
-    at_risk = undos.pending_undos(undos.with_descendants(client, before)) if force else {}
+    """Cancels the tasks, prints the effect on each task and its undos, and exits."""
+    initial_statuses = undos.read_workflows(client, task_ids)
+    undos_of_dead = undos.pending_undos(
+        task for task in initial_statuses if task.state is TaskState.DEAD
+    )
+    at_risk: undos.UndoNames = {}  # The undos that a forced cancellation will drop.
+    if force:
+        at_risk = undos.pending_undos(undos.with_descendants(client, initial_statuses))
     answers, errors, code = verbs.cancel_each(client, task_ids, force=force)
     dropped = {task_id: names for task_id, names in at_risk.items() if task_id not in errors}
     may_be_deferred = []
+    # "requested" means that the task was asked to stop, but has not ended yet.
     for answer in answers:
         if answer["requested"] and answer["id"] in undos_of_dead:
             answer["due_undos"] = undos_of_dead[answer["id"]]
@@ -114,7 +138,7 @@ def _cancel_by_id(client: Client, task_ids: Sequence[UUID], *, force: bool, as_j
     for answer in answers:
         if answer["id"] in notes:
             answer["cancel_note"] = notes[answer["id"]]
-    # Printed at the end: if the output is closed early, all tasks are cancelled all the same.
+    # Print only now, so that a closed pipe cannot prevent any cancellation.
     if as_json:
         document: dict[str, Any] = {"tasks": answers, "errors": errors}
         if dropped:
@@ -133,8 +157,8 @@ def _cancel_line(answer: Mapping[str, Any]) -> str:
     if "due_undos" in answer:
         return f"{line}; it was dead, and now runs its undos: {', '.join(answer['due_undos'])}"
     if answer["requested"]:
-        who = "its worker" if answer["state"] == "leased" else "the workflow"
-        return f"{line}; {who} was asked to stop"
+        recipient = "its worker" if answer["state"] == "leased" else "the workflow"
+        return f"{line}; {recipient} was asked to stop"
     return line
 
 
@@ -150,56 +174,70 @@ def _cancel_matching(client: Client, where: Mapping[str, Any], *, yes: bool, as_
 @_action("redrive")
 @from_options
 def redrive_command(
-    client: Client, step: str | None, from_start: bool, yes: bool, as_json: bool, **which: Any
+    client: Client,
+    step: str | None,
+    from_start: bool,
+    yes: bool,
+    as_json: bool,
+    **selection_options: Any,
 ) -> None:
     """Make dead tasks ready again.
 
-    They keep their ids and their history. Cancelled and expired tasks can be redriven if they have
-    keep_args: name their ids, or their --state.
+    The tasks keep their ids and their history. Cancelled and expired tasks can also be redriven if
+    they have keep_args. Select them by id or with --state.
 
     A workflow repeats only the step that failed, unless you pass --from or --from-start. A
     filter skips the children of workflows that have run their undos.
     """
     from_step = first_step(step, from_start)
-    # `taskq dead redrive` is no way out for --from, which needs the same level there.
-    with _naming_dead_command("redrive") if from_step is None else nullcontext():
-        outcome = verbs.redrive(client, _selection(client, **which), from_step, yes=yes)
-    _report(outcome, as_json)
+    # With --from, `taskq dead redrive` would also fail on an old cluster, so do not suggest it.
+    error_context = _suggesting_dead_command("redrive") if from_step is None else nullcontext()
+    with error_context:
+        outcome = verbs.redrive(client, _selection(client, **selection_options), from_step, yes=yes)
+    _report_and_exit(outcome, as_json)
 
 
 @_action("delete")
-def delete_command(client: Client, yes: bool, as_json: bool, **which: Any) -> None:
+def delete_command(client: Client, yes: bool, as_json: bool, **selection_options: Any) -> None:
     """Delete tasks permanently, with their results.
 
-    Waiting tasks are cancelled first. Running tasks stay, and so do tasks that change their state
-    while the question is open.
+    Waiting tasks are cancelled first. Running tasks are kept, and so are tasks that change their
+    state during the confirmation prompt.
     """
-    with _naming_dead_command("delete"):
-        outcome = verbs.delete(client, _selection(client, **which), yes=yes)
-    _report(outcome, as_json)
+    with _suggesting_dead_command("delete"):
+        outcome = verbs.delete(client, _selection(client, **selection_options), yes=yes)
+    _report_and_exit(outcome, as_json)
 
 
 @_action("run-now")
-def run_now_command(client: Client, yes: bool, as_json: bool, **which: Any) -> None:
+def run_now_command(client: Client, yes: bool, as_json: bool, **selection_options: Any) -> None:
     """Make scheduled and retrying tasks ready at once."""
-    _report(verbs.act(client, verbs.RUN_NOW, _selection(client, **which), yes=yes), as_json)
+    tasks = _selection(client, **selection_options)
+    _report_and_exit(verbs.act(client, verbs.RUN_NOW, tasks, yes=yes), as_json)
 
 
-def _check(given: tuple[Given, ...], where: Mapping[str, Any], every: bool) -> None:
-    if bool(given) == bool(where or every):
+def _check_selection(
+    ids_or_prefixes: tuple[IdOrPrefix, ...], where: Mapping[str, Any], every: bool
+) -> None:
+    has_ids = bool(ids_or_prefixes)
+    has_filter = bool(where or every)
+    if has_ids == has_filter:
         raise click.UsageError("Specify either task ids, or a filter such as --tag, or --all.")
 
 
 def _selection(
-    client: Client, given: tuple[Given, ...], where: Mapping[str, Any], every: bool
+    client: Client, ids_or_prefixes: tuple[IdOrPrefix, ...], where: Mapping[str, Any], every: bool
 ) -> Selection:
-    _check(given, where, every)
-    return Selection(list(dict.fromkeys(all_whole(client, given))) if given else None, where)
+    _check_selection(ids_or_prefixes, where, every)
+    if not ids_or_prefixes:
+        return Selection(None, where)
+    distinct_ids = list(dict.fromkeys(resolve_ids(client, ids_or_prefixes)))
+    return Selection(distinct_ids, where)
 
 
 @contextmanager
-def _naming_dead_command(verb: str) -> Iterator[None]:
-    """If the cluster is too old, the error names a command that it has."""
+def _suggesting_dead_command(verb: str) -> Iterator[None]:
+    """Suggests `taskq dead VERB` in the error if the cluster is too old for the request."""
     try:
         yield
     except RequestRefused as error:
@@ -209,8 +247,8 @@ def _naming_dead_command(verb: str) -> Iterator[None]:
         raise type(error)(error.code, f"{error.message}; {hint}") from None
 
 
-def _report(outcome: Outcome, as_json: bool) -> None:
-    """Prints what was done, and ends the command: with 1 if tasks were refused."""
+def _report_and_exit(outcome: Outcome, as_json: bool) -> None:
+    """Prints the outcome and exits. The exit code is 1 if the action failed for any task."""
     _print_outcome(outcome, as_json)
     raise click.exceptions.Exit(_exit_code(outcome))
 
@@ -239,8 +277,12 @@ def _print_outcome(outcome: Outcome, as_json: bool) -> None:
     for error in list(outcome.errors.values())[:_ERROR_COUNT_SHOWN]:
         note(f"{error[:1].upper()}{error[1:]}.")
     skipped = outcome.skipped
+    # Summarize the skipped tasks, unless the errors above have already listed all of them.
     are_all_named = bool(outcome.errors) and skipped.total() <= _ERROR_COUNT_SHOWN
-    if skipped and (not are_all_named or skipped[SkipReason.UNDONE] > len(outcome.errors)):
-        reasons = [f"{count_text(n)} {why.replace('_', ' ')}" for why, n in skipped.items()]
+    has_unnamed_children = skipped[SkipReason.UNDONE] > len(outcome.errors)
+    if skipped and (not are_all_named or has_unnamed_children):
+        reasons = [
+            f"{count_text(count)} {reason.replace('_', ' ')}" for reason, count in skipped.items()
+        ]
         note(f"Left alone: {', '.join(reasons)}.")
     outcome.print_workflow_notes()

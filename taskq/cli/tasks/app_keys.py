@@ -1,4 +1,9 @@
-"""Encrypted values on the command line: shown with the keys of `--app`, and otherwise named."""
+"""Decrypts a task's data for display, with the keys of the app that `--app` names.
+
+Nodes never have an app's encryption keys, so the command line must decrypt the data itself. Each
+ciphertext is bound to a context, which consists of its purpose (such as `sealed.RESULT`) and
+identifiers such as the task id. Decryption requires the same context.
+"""
 
 from __future__ import annotations
 
@@ -35,105 +40,129 @@ from taskq.workflows.shown.values import read_values
 
 
 class AppKeys:
-    """The keys of an app, or none."""
+    """Reads a task's data, and decrypts it if `encryption` has the right key."""
 
     def __init__(self, encryption: Encrypted | None = None) -> None:
         self._encryption = encryption
 
     def text(self, data: bytes, purpose: bytes, task_id: UUID) -> str:
-        """A piece of output or a line of a log, or the words for one that stays encrypted."""
+        """Returns a piece of output or a log line as text, or a placeholder if decryption fails."""
         with suppress(DecryptionError):
             data = decrypted(self._encryption, data, purpose, task_id.bytes)
         return plain_text(data, "")
 
     def result(self, data: bytes | None, task_id: UUID) -> bytes | None:
-        """The clear result, if there are keys. Raises DecryptionError."""
+        """Returns a task's result, decrypted if the app has keys. May raise DecryptionError."""
         if data is None or self._encryption is None:
             return data
         return opened(self._encryption, data, sealed.RESULT, task_id.bytes)
 
     def arguments(self, client: Client, status: TaskStatus, *, whole: bool) -> str | None:
-        """`status.args`, in the clear if the keys allow it. With `whole` they are not cut. Raises
-        DecryptionError."""
-        payload, size, headers = status.payload, status.size, status.headers
+        """Returns a task's arguments as text, or None if its payload is not available.
+
+        Long arguments are truncated unless `whole` is set. Raises DecryptionError if the app's keys
+        cannot decrypt them.
+        """
+        payload = status.payload
+        size = status.size
+        headers = status.headers
         decrypts = self._encryption is not None and sealed.is_encrypted(headers)
-        if payload is not None and len(payload) < size and (whole or decrypts):
+        is_truncated = payload is not None and len(payload) < size
+        if is_truncated and (whole or decrypts):
             payload = client.call(DescribeTask(status.id.bytes, DESCRIBED_SIZE_MAX)).payload
         if payload is None:
             return None
         if decrypts:
             payload = decrypted(self._encryption, payload, *place_of_payload(status.name, headers))
-            size, headers = len(payload), {CONTENT_TYPE_HEADER: sealed.clear_type(headers) or ""}
+            size = len(payload)
+            headers = {CONTENT_TYPE_HEADER: sealed.clear_type(headers) or ""}
         return shown_arguments(payload, size, headers, None if whole else ARGS_LENGTH_MAX)
 
     def values(self, client: Client, task_id: UUID) -> dict[str, bytes | None]:
-        """The values of a task, in the clear as far as the keys allow it. A hidden one is None."""
+        """Returns the named values that a task has published, decrypted where possible.
 
-        async def ask(question: ReadValues) -> Any:
-            return client.call(question)
+        A value that the cluster hides is returned as None.
+        """
 
-        found = {}
+        async def ask(request: ReadValues) -> Any:
+            return client.call(request)
+
+        values = {}
         for name, _, data in finish(read_values(ask, ReadValues(task_id.bytes))):
-            place = sealed.VALUE, task_id.bytes, name.encode()
-            found[name] = data
-            with suppress(DecryptionError):
-                found[name] = data and decrypted(self._encryption, data, *place)
-        return found
+            context = sealed.VALUE, task_id.bytes, name.encode()
+            values[name] = data
+            if data:
+                with suppress(DecryptionError):
+                    values[name] = decrypted(self._encryption, data, *context)
+        return values
 
     def steps(self, client: Client, task_id: UUID, value_size: int) -> TaskSteps:
-        """The steps of a task, in the clear as far as the keys allow it. Raises NotFound."""
+        """Returns a workflow's steps, with each value decrypted where possible.
+
+        Values are truncated to `value_size` bytes. Raises NotFound if the task does not exist.
+        """
         task = client.steps.read(task_id, value_size=value_size)
-        if any(self._has_key(one) and len(one.value or b"") < one.size for one in task.steps):
+        # A truncated value cannot be decrypted, so fetch the complete values if necessary.
+        if any(self._has_key(step) and len(step.value or b"") < step.size for step in task.steps):
             task = client.steps.read(task_id, value_size=WHOLE_VALUES)
         return replace(
-            task, steps=tuple(self._step(one, task_id, value_size) for one in task.steps)
+            task,
+            steps=tuple(self._displayable_step(step, task_id, value_size) for step in task.steps),
         )
 
     def _has_key(self, step: StepStatus) -> bool:
         return find_key(self._encryption, sealed.key_id_of(step.value)) is not None
 
-    def _step(self, step: StepStatus, task_id: UUID, value_size: int) -> StepStatus:
-        if serial_of(step.kind, step.name):  # The undo log is neither encrypted nor cut.
+    def _displayable_step(self, step: StepStatus, task_id: UUID, value_size: int) -> StepStatus:
+        # Only the records of compensation tasks have a serial. They are not encrypted or truncated.
+        if serial_of(step.kind, step.name):
             return step
         if self._has_key(step):
             with suppress(DecryptionError):
-                clear = self._clear_value(step, task_id.bytes)
+                plaintext = self._decrypt_value(step, task_id.bytes)
                 clear_type = sealed.clear_type({CONTENT_TYPE_HEADER: step.content_type}) or ""
-                step = replace(step, value=clear, size=len(clear), content_type=clear_type)
+                step = replace(step, value=plaintext, size=len(plaintext), content_type=clear_type)
         if step.value is not None and len(step.value) > value_size:
             return replace(step, value=step.value[:value_size])
         return step
 
-    def _clear_value(self, step: StepStatus, task_id: bytes) -> bytes:
+    def _decrypt_value(self, step: StepStatus, task_id: bytes) -> bytes:
         from taskq.workflows.runs.values import opened_signal
 
         data = step.value or b""
         if step.kind == StepKind.SIGNAL:
             return opened_signal(self._encryption, data, task_id, step.name)
         if step.kind == StepKind.TIMER and step.child_id is not None:
-            return self._clear_answer(step, step.child_id.bytes)
+            return self._decrypt_answer(step, step.child_id.bytes)
         if step.child_id is not None:
             return decrypted(self._encryption, data, sealed.RESULT, step.child_id.bytes)
         return decrypted(self._encryption, data, sealed.STEP, task_id, step.name.encode())
 
-    def _clear_answer(self, timer: StepStatus, receiver: bytes) -> bytes:
-        """Decrypts the answer to a signal, trying each signal name that fits the timer's name."""
+    def _decrypt_answer(self, timer: StepStatus, receiver: bytes) -> bytes:
+        """Decrypts another workflow's answer to a signal, which is stored in a timer step.
+
+        The signal's name is part of the encryption context. The timer's name may fit several signal
+        names, so each is tried.
+        """
         for signal in possible_asked_signals(timer.name):
             step = signal + SEPARATOR + timer.child_name
             with suppress(DecryptionError):
-                place = sealed.STEP, receiver, step.encode()
-                return decrypted(self._encryption, timer.value or b"", *place)
+                context = sealed.STEP, receiver, step.encode()
+                return decrypted(self._encryption, timer.value or b"", *context)
         raise DecryptionError("The answer cannot be decrypted.")
 
 
 def app_option(function: Function) -> Function:
     """Adds `--app` as the argument `app_name`."""
-    about = "Decrypt with the keys of this app, and use its URL."
-    return click.option("--app", "app_name", metavar="MODULE:APP", help=about)(function)
+    help_text = "Decrypt with the keys of this app, and use its URL."
+    return click.option("--app", "app_name", metavar="MODULE:APP", help=help_text)(function)
 
 
 def keys_and_url(app_name: str | None, url: str | None) -> tuple[AppKeys, str | None]:
-    """The keys of `--app`, and its URL unless `--url` was typed. Raises click.UsageError."""
+    """Returns the keys and the cluster URL to use, given the values of `--app` and `--url`.
+
+    Raises click.UsageError if the app cannot be loaded.
+    """
     if app_name is None:
         return AppKeys(), url
     from taskq.cli.apps import load_app, url_of

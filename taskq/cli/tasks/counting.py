@@ -1,4 +1,4 @@
-"""Counts tasks, and tells how far a count or a search has come."""
+"""Reports the progress of commands that search or count tasks."""
 
 from __future__ import annotations
 
@@ -9,31 +9,36 @@ from taskq.cli.terminal.quantity import count_text, counted
 from taskq.client.features.search import TaskCount
 
 
-class Examined:
-    """The `progress` of a search or count. It keeps the `last` report, and shows it with `tell`."""
+class SearchProgress:
+    """A `progress` callback for `Client.search` and `Client.count`.
 
-    def __init__(self, doing: str, tell: Callable[[str], None]) -> None:
+    It passes a line such as "Searching: 500 tasks examined, 3 found" to `show_status`. The latest
+    progress report is kept in `last`.
+    """
+
+    def __init__(self, activity: str, show_status: Callable[[str], None]) -> None:
         self.last: TaskCount | None = None
-        self._doing = doing
-        self._tell = tell
+        self._activity = activity
+        self._show_status = show_status
 
-    def __call__(self, so_far: TaskCount) -> None:
-        """Takes the report of a page."""
-        self.last = so_far
-        self._tell(f"{self._doing}: {self.text}, {count_text(so_far.count)} found")
+    def __call__(self, report: TaskCount) -> None:
+        """Records and shows the progress after a page of results."""
+        self.last = report
+        self._show_status(f"{self._activity}: {self.text}, {count_text(report.count)} found")
 
     @property
     def text(self) -> str:
-        """How many tasks were examined."""
+        """A phrase that says how many tasks have been examined."""
         if self.last is None:
             return "0 tasks examined"
-        seen, total = self.last.seen, self.last.total
+        seen = self.last.seen
+        total = self.last.total
         if total is None or total <= seen:
             return f"{counted(seen, 'task')} examined"
         return f"{count_text(seen)} of about {counted(total, 'task')} examined"
 
 
 def note_partly_searched(count: int) -> None:
-    """Says so if a search for a text may have missed tasks."""
+    """Warns that `count` tasks were too large for a complete text search, unless `count` is 0."""
     if count:
         note(f"The arguments of {counted(count, 'task')} are too large to be searched completely.")

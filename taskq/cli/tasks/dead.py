@@ -1,4 +1,8 @@
-"""`taskq dead`: list, show, redrive, delete dead letters."""
+"""Implements `taskq dead list`, `show`, `redrive` and `delete`.
+
+A dead task (a dead letter) has failed permanently. Redriving it makes it ready to run again. An
+undo is a compensation task that a workflow has declared to reverse one of its steps.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ from taskq.cli.tasks.actions import first_step, from_options
 from taskq.cli.tasks.app_keys import AppKeys
 from taskq.cli.tasks.filters import as_flags
 from taskq.cli.tasks.task import report_task, task_document
-from taskq.cli.tasks.task_id import TASK_ID, Given, all_whole, whole
+from taskq.cli.tasks.task_id import TASK_ID, IdOrPrefix, resolve_id, resolve_ids
 from taskq.cli.tasks.verbs import Outcome, Selection
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text, show
 from taskq.cli.terminal.progress import status_line
@@ -70,24 +74,25 @@ def list_dead(
             _show_failures(client, queue, since, limit, as_json=as_json)
         return
     with connected(url, request_timeout) as client:
-        found = list(client.dead(queue=queue, limit=limit + 1))
-    more, found = len(found) > limit, found[:limit]
+        tasks = list(client.dead(queue=queue, limit=limit + 1))
+    has_more = len(tasks) > limit
+    tasks = tasks[:limit]
     if as_json:
-        print_json({"tasks": [task_document(task) for task in found], "more": more})
+        print_json({"tasks": [task_document(task) for task in tasks], "more": has_more})
         return
-    if not found:
+    if not tasks:
         note("No dead tasks.")
     elif sys.stdout.isatty() or "COLUMNS" in os.environ:
-        _show_by_error(found, complete=not more)
+        _show_by_error(tasks, complete=not has_more)
     else:
-        _show_rows(found)
-    if more:
+        _show_rows(tasks)
+    if has_more:
         note(f"There are more dead tasks: --limit {limit * 10} shows up to {limit * 10}.")
         note("--group counts them by error.")
 
 
-def _show_rows(found: list[TaskStatus]) -> None:
-    """A row for each task, for programs such as grep."""
+def _show_rows(tasks: list[TaskStatus]) -> None:
+    """Prints one row per task, which suits programs such as grep."""
     from taskq.cli.terminal.table import table
 
     rows = [
@@ -100,7 +105,7 @@ def _show_rows(found: list[TaskStatus]) -> None:
             age_text(task.ended_at),
             (first_line(task.error) or task.reason),
         )
-        for task in found
+        for task in tasks
     ]
     columns = ("id", "queue", "name", "attempts", "died", "ago", "reason")
     spare = ("died", "attempts", "queue", "ago", "name")
@@ -109,11 +114,14 @@ def _show_rows(found: list[TaskStatus]) -> None:
 
 
 def _show_by_error(tasks: Iterable[TaskStatus], *, complete: bool) -> None:
-    """Shows each of these tasks, below the latest error of its group; large groups first.
-    `complete`: these are all dead tasks."""
+    """Prints the tasks grouped by name and error, with the largest group first.
+
+    `complete` says whether `tasks` contains all dead tasks.
+    """
     groups: dict[tuple[str, str, str], list[TaskStatus]] = {}
     for task in tasks:
-        groups.setdefault((task.name, *cause_of(task.error, task.reason).group), []).append(task)
+        cause = cause_of(task.error, task.reason)
+        groups.setdefault((task.name, *cause.group), []).append(task)
     for group in sorted(groups.values(), key=len, reverse=True):
         last = group[-1]
         lines = [
@@ -127,13 +135,15 @@ def _show_by_error(tasks: Iterable[TaskStatus], *, complete: bool) -> None:
 
 
 def _cause(task: TaskStatus) -> str:
-    """The reason of a dead task, which ends with the place; the error too, if that says more."""
+    """Returns why a task died, preceded by its error if the reason does not already include it."""
     error = first_line(task.error)
-    return task.reason if error in task.reason else f"{error}\n{task.reason}".strip()
+    if error in task.reason:
+        return task.reason
+    return f"{error}\n{task.reason}".strip()
 
 
 def _show_group(name: str, counts: str, error: str, lines: Iterable[str]) -> None:
-    """A paragraph: in a column of a table, names and errors would be folded beyond reading."""
+    """Prints a group of tasks as a paragraph. A table would wrap long errors too much."""
     from rich.text import Text
 
     heading = Text(f"{name or '(no name)'}: {counts}", style="bold")
@@ -143,46 +153,59 @@ def _show_group(name: str, counts: str, error: str, lines: Iterable[str]) -> Non
 def _show_failures(
     client: Client, queue: str | None, since_secs: float | None, limit: int, *, as_json: bool
 ) -> None:
-    """Shows the most frequent failures, at most `limit` groups: dead tasks, and tasks that are
-    tried again."""
+    """Prints the `limit` most frequent errors of dead and retrying tasks."""
     since = None if since_secs is None else datetime.now(UTC) - timedelta(seconds=since_secs)
-    found = client.failures(queue=queue, since=since)
-    groups = found.groups[:limit]
+    failures = client.failures(queue=queue, since=since)
+    groups = failures.groups[:limit]
     if as_json:
-        more = len(found.groups) > limit
-        document = {"groups": groups, "more": more, "complete": found.complete, "seen": found.seen}
+        has_more = len(failures.groups) > limit
+        document = {
+            "groups": groups,
+            "more": has_more,
+            "complete": failures.complete,
+            "seen": failures.seen,
+        }
         print_json(document)
         return
     if not groups:
         note("No failures.")
         return
-    least = "" if found.complete else "at least "
+    qualifier = "" if failures.complete else "at least "
     for group in groups:
         numbers = {"dead": group.dead, "retrying": group.retrying}
-        counts = ", ".join(f"{least}{count_text(n)} {word}" for word, n in numbers.items() if n)
+        counts = ", ".join(
+            f"{qualifier}{count_text(count)} {state}" for state, count in numbers.items() if count
+        )
         latest = f"the latest: {group.task_id}  {age_text(group.last_at)} ago"
-        lines = [latest, f"began: {date_text(group.began_at)}" + " or earlier" * bool(least)]
+        began = f"began: {date_text(group.began_at)}"
+        if not failures.complete:
+            began += " or earlier"
+        lines = [latest, began]
+        # Some groups are formed by the error's place in the code, regardless of its message.
         if group.place and group.message == any_message(group.place):
             lines.insert(0, "the messages differ; this is the latest")
         for title, names in (("releases", group.releases), ("workers", group.workers)):
             if names:
-                others = ", and maybe others" * (len(names) == FAILURE_WORKERS_SHOWN)
+                others = ", and maybe others" if len(names) == FAILURE_WORKERS_SHOWN else ""
                 lines.append(f"{title}: {', '.join(names)}{others}")
         _show_group(group.name, counts, group.example, lines)
         flags = as_flags(queue=queue, name=group.name, error=group.error, message=group.message)
-        print_text(f"  taskq tasks {flags}\n")  # in one line, so that it can be copied
-    if rest := len(found.groups) - len(groups):
-        note(f"Not shown: {least}{counted(rest, 'smaller group')}. --limit shows more.")
-    if not found.complete:
-        note(f"Only the latest {count_text(found.seen)} failures were examined; there are more.")
+        print_text(f"  taskq tasks {flags}\n")  # This line is not wrapped, so it can be copied.
+    omitted_count = len(failures.groups) - len(groups)
+    if omitted_count:
+        note(
+            f"Not shown: {qualifier}{counted(omitted_count, 'smaller group')}. --limit shows more."
+        )
+    if not failures.complete:
+        note(f"Only the latest {count_text(failures.seen)} failures were examined; there are more.")
 
 
 @dead_command.command("show")
-@click.argument("given", metavar="ID", type=TASK_ID)
+@click.argument("id_or_prefix", metavar="ID", type=TASK_ID)
 @pass_client
-def show_dead(client: Client, given: Given, as_json: bool) -> None:
+def show_dead(client: Client, id_or_prefix: IdOrPrefix, as_json: bool) -> None:
     """Show why a task is dead: its attempts, with the whole error text of each."""
-    task_id = whole(client, given)
+    task_id = resolve_id(client, id_or_prefix)
     status = client.status(task_id)
     if status.state is not TaskState.DEAD:
         text = f"Task {task_id} is not dead. Its state is {status.state.name.lower()}"
@@ -193,7 +216,7 @@ def show_dead(client: Client, given: Given, as_json: bool) -> None:
 
 
 def _show_earlier_errors(status: TaskStatus) -> None:
-    """Shows error texts that the table of attempts cut. `report_task` has shown the last one."""
+    """Prints the multi-line errors of earlier attempts, which `report_task` shortens."""
     from rich.text import Text
 
     for attempt in reversed(status.attempts[:-1]):
@@ -203,14 +226,14 @@ def _show_earlier_errors(status: TaskStatus) -> None:
 
 
 @dead_command.command("redrive")
-@click.argument("given", metavar="[ID]...", type=TASK_ID, nargs=-1)
+@click.argument("ids_or_prefixes", metavar="[ID]...", type=TASK_ID, nargs=-1)
 @click.option("--queue", help="All dead tasks of this queue.", shell_complete=queue_names)
 @click.option("--all", "every", is_flag=True, help="All dead tasks.")
 @from_options
 @pass_client
 def redrive_dead(
     client: Client,
-    given: tuple[Given, ...],
+    ids_or_prefixes: tuple[IdOrPrefix, ...],
     queue: str | None,
     every: bool,
     step: str | None,
@@ -219,62 +242,68 @@ def redrive_dead(
 ) -> None:
     """Make dead tasks ready again.
 
-    They keep their ids and their history. Their counters start at zero. A workflow repeats only
-    the step that failed, unless you pass --from or --from-start. These two also take the id of a
-    cancelled workflow that has keep_args.
+    The tasks keep their ids and their history, and their retry counters are reset. A workflow
+    repeats only the step that failed, unless you pass --from or --from-start. With these options,
+    you can also pass the id of a cancelled workflow that has keep_args.
 
     --queue and --all skip the children of workflows that have run their undos.
     """
     from_step = first_step(step, from_start)
-    tasks = _selection(client, given, queue, every)
-    if given:
-        _report(verbs.redrive(client, tasks, from_step, yes=True), as_json)
+    tasks = _selection(client, ids_or_prefixes, queue, every)
+    if ids_or_prefixes:
+        _report_and_exit(verbs.redrive(client, tasks, from_step, yes=True), as_json)
     else:
-        _report(verbs.redrive_listed(client, tasks.task_ids or [], from_step), as_json)
+        _report_and_exit(verbs.redrive_listed(client, tasks.task_ids or [], from_step), as_json)
 
 
 @dead_command.command("delete")
-@click.argument("given", metavar="[ID]...", type=TASK_ID, nargs=-1)
+@click.argument("ids_or_prefixes", metavar="[ID]...", type=TASK_ID, nargs=-1)
 @click.option("--queue", help="All dead tasks of this queue.", shell_complete=queue_names)
 @click.option("--all", "every", is_flag=True, help="All dead tasks.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @pass_client
 def delete_dead(
     client: Client,
-    given: tuple[Given, ...],
+    ids_or_prefixes: tuple[IdOrPrefix, ...],
     queue: str | None,
     every: bool,
     yes: bool,
     as_json: bool,
 ) -> None:
     """Delete dead tasks permanently."""
-    _report(verbs.delete(client, _selection(client, given, queue, every), yes=yes), as_json)
+    tasks = _selection(client, ids_or_prefixes, queue, every)
+    _report_and_exit(verbs.delete(client, tasks, yes=yes), as_json)
 
 
 def _selection(
-    client: Client, given: tuple[Given, ...], queue: str | None, every: bool
+    client: Client, ids_or_prefixes: tuple[IdOrPrefix, ...], queue: str | None, every: bool
 ) -> Selection:
-    """Always ids, because only clusters of feature level 3 can act on a filter."""
-    if sum([bool(given), queue is not None, every]) != 1:
+    """Returns the selected dead tasks as a list of ids.
+
+    A filter is not used, because older clusters (below feature level 3) cannot act on filters.
+    """
+    selectors = [bool(ids_or_prefixes), queue is not None, every]
+    if selectors.count(True) != 1:
         raise click.UsageError("Specify task ids, --queue NAME or --all.")
-    # A task that is redriven and dies again while the list is read is in it twice.
-    found = dict.fromkeys(all_whole(client, given))
-    if not given:
-        with status_line() as tell:
+    # The dict removes duplicates. A task that is redriven and dies again may be listed twice.
+    task_ids = dict.fromkeys(resolve_ids(client, ids_or_prefixes))
+    if not ids_or_prefixes:
+        with status_line() as show_status:
             for task in client.dead(queue=queue):
-                found[task.id] = None
-                tell(f"Listing: {counted(len(found), 'dead task')}")
-    return Selection(list(found), only_dead=True)
+                task_ids[task.id] = None
+                show_status(f"Listing: {counted(len(task_ids), 'dead task')}")
+    return Selection(list(task_ids), only_dead=True)
 
 
-def _report(outcome: Outcome, as_json: bool) -> None:
-    """Prints what was done, and ends the command: with 1 if tasks were refused."""
-    word, done = outcome.verb.done, outcome.selected - len(outcome.errors)
-    document = {word: done, "errors": outcome.errors, **outcome.workflow_fields()}
+def _report_and_exit(outcome: Outcome, as_json: bool) -> None:
+    """Prints the outcome and exits. The exit code is 1 if the action failed for any task."""
+    action = outcome.verb.done
+    done_count = outcome.selected - len(outcome.errors)
+    document = {action: done_count, "errors": outcome.errors, **outcome.workflow_fields()}
     undone_count = outcome.skipped[SkipReason.UNDONE]
     if undone_count:
         document["skipped"] = {SkipReason.UNDONE.value: undone_count}
-    print_answer(document, f"{counted(done, 'task')} {word}.", as_json)
+    print_answer(document, f"{counted(done_count, 'task')} {action}.", as_json)
     if undone_count:
         note(f"Left alone: {counted(undone_count, 'child task')} whose workflow has run its undos.")
     outcome.print_workflow_notes()

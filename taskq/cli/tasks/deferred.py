@@ -1,6 +1,10 @@
-"""After `taskq cancel`: finds out which workflows defer their cancellation, and says so.
+"""Tells the user of `taskq cancel` which workflows will not stop immediately.
 
-The cancellation has succeeded by then, so a request that fails here does not fail the command.
+A workflow can shield some of its work from cancellation. The cancellation is then deferred until
+that work has finished.
+
+These functions run after the cancellation was accepted. They ignore failed requests, so that the
+command still succeeds.
 """
 
 from __future__ import annotations
@@ -18,50 +22,52 @@ from taskq.client.views import TaskStatus
 from taskq.errors import TaskqError
 from taskq.results import TaskState, WaitCode
 
-# Only a run shows whether a workflow's wait is shielded. The command waits so long for that run.
-_PATIENCE_SECS = 1.0
+# How long to wait for cancelled workflows to run. Only a run reveals whether they shield any work.
+_SETTLE_TIMEOUT_SECS = 1.0
 _POLL_SECS = 0.05
-# After a filter, so many tasks of each state are examined.
+# If the tasks were selected by a filter, at most this many are examined per state.
 _EXAMINED_COUNT = 100
 _SHOWN_COUNT = 20
 
 
 def matching_ids(client: Client, where: Mapping[str, Any]) -> list[UUID]:
-    """The ids of the newest tasks of a filter that were asked to stop, and have not."""
-    # The cancellation has resumed them, so they may be in another state or wait than before.
-    lasting = {name: value for name, value in where.items() if name not in ("state", "waits_for")}
+    """Returns the ids of the newest tasks that match `where` and have a pending cancellation."""
+    # The cancellation resumed the workflows, so these two conditions may no longer match.
+    conditions = {
+        name: value for name, value in where.items() if name not in ("state", "waits_for")
+    }
     task_ids: list[UUID] = []
-    # In the order in which a resumed workflow passes through the states, so that none is missed.
+    # Search the states in the order in which a workflow passes through them, so none is missed.
     for state in ("ready", "leased", "retrying", "suspended"):
         with suppress(TaskqError):
-            tasks = client.search(**lasting, state=state, limit=_EXAMINED_COUNT, args=False)
+            tasks = client.search(**conditions, state=state, limit=_EXAMINED_COUNT, args=False)
             task_ids += [task.id for task in tasks if task.cancel_requested]
     return list(dict.fromkeys(task_ids))
 
 
 def settled_workflows(client: Client, task_ids: Sequence[UUID]) -> list[TaskStatus]:
-    """The statuses of those tasks that are workflows, once they have run or the time is over."""
-    deadline = time.monotonic() + _PATIENCE_SECS
+    """Waits briefly until the workflows among `task_ids` have run, and returns their statuses."""
+    deadline = time.monotonic() + _SETTLE_TIMEOUT_SECS
     workflows: dict[UUID, TaskStatus] = {}
     with suppress(TaskqError):
         while task_ids:
             statuses = client.statuses(task_ids, args=False)
-            found = [status for status in statuses if status is not None and status.has_steps]
-            workflows.update((status.id, status) for status in found)
-            task_ids = [status.id for status in found if _is_moving(status)]
+            current = [status for status in statuses if status is not None and status.has_steps]
+            workflows.update((status.id, status) for status in current)
+            task_ids = [status.id for status in current if _is_active(status)]
             if not task_ids or time.monotonic() >= deadline:
                 break
             time.sleep(_POLL_SECS)
     return list(workflows.values())
 
 
-def _is_moving(status: TaskStatus) -> bool:
-    """Whether a task runs, or a worker is about to claim it."""
+def _is_active(status: TaskStatus) -> bool:
+    """Returns whether a task is running, or is only waiting for its turn in the queue."""
     return status.waits is not None and status.waits.code in (WaitCode.RUNNING, WaitCode.QUEUED)
 
 
 def print_deferrals(workflows: Sequence[TaskStatus]) -> None:
-    """Prints on standard error what keeps these workflows from ending."""
+    """Prints to standard error why these workflows have not ended yet."""
     deferring = [status for status in workflows if status.cancel_note]
     for status in deferring[:_SHOWN_COUNT]:
         note(f"Task {status.id}: {status.cancel_note}")

@@ -1,4 +1,9 @@
-"""`taskq encryption`: makes a key for an app, and shows which keys the cluster's tasks need."""
+"""Implements `taskq encryption create-key` and `taskq encryption usage`.
+
+An app can encrypt the data of its tasks. Every encrypted value carries the id of its key in
+plaintext. `usage` counts these ids, so that an operator can tell when an old key is no longer
+needed.
+"""
 
 from __future__ import annotations
 
@@ -8,12 +13,13 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import islice
+from typing import NamedTuple
 
 import click
 
 from taskq.cli.command import CommandGroup, json_option, pass_client
 from taskq.cli.completion import queue_names
-from taskq.cli.tasks.counting import Examined
+from taskq.cli.tasks.counting import SearchProgress
 from taskq.cli.terminal.output import note, print_answer, print_json, show
 from taskq.cli.terminal.progress import status_line
 from taskq.cli.terminal.quantity import count_text, counted
@@ -32,8 +38,16 @@ from taskq.results import FINAL_STATES, TaskState
 from taskq.workflows.shown.values import read_values
 
 _COLUMNS = ("unfinished", "dead", "ended")
-# So many tasks are read side by side.
+# The number of tasks that are read concurrently.
 _READ_COUNT = 100
+
+
+class _KeyUsage(NamedTuple):
+    """The encryption keys that one task needs."""
+
+    column: str  # The table column in which the task is counted.
+    key_ids: set[str]  # An empty id stands for data that is not encrypted.
+    is_complete: bool  # False if the task has hidden data, which may need other keys.
 
 
 @click.group("encryption", cls=CommandGroup)
@@ -58,24 +72,25 @@ def create_key(as_json: bool) -> None:
 def usage(client: Client, queue: str | None, as_json: bool) -> None:
     """Count the tasks that need each key.
 
-    It reads all tasks, with their steps, signals, answers, values, output and kept logs. It needs
-    no key.
+    This reads all tasks, with their steps, signals, answers, values, output and logs. It does not
+    need any encryption key.
     """
     counts: defaultdict[str, Counter[str]] = defaultdict(Counter)
     hidden_count = 0
-    with status_line() as tell:
-        tasks = client.search(queue=queue, progress=Examined("Reading", tell))
-        for column, key_ids, is_whole in _needs(client, tasks):
-            hidden_count += not is_whole
+    with status_line() as show_status:
+        tasks = client.search(queue=queue, progress=SearchProgress("Reading", show_status))
+        for column, key_ids, is_complete in _key_usages(client, tasks):
+            if not is_complete:
+                hidden_count += 1
             for key_id in key_ids:
                 counts[key_id][column] += 1
-    own = (one for one in client.schedules.list() if one.app is None)
-    schedules = [one.name for one in own if queue in (None, one.queue)]
+    runtime_schedules = [schedule for schedule in client.schedules.list() if schedule.app is None]
+    schedules = [schedule.name for schedule in runtime_schedules if queue in (None, schedule.queue)]
     if as_json:
-        keys = [
-            {"id": key or None, **{name: counts[key][name] for name in _COLUMNS}}
-            for key in sorted(counts)
-        ]
+        keys = []
+        for key in sorted(counts):
+            by_column = {name: counts[key][name] for name in _COLUMNS}
+            keys.append({"id": key or None, **by_column})
         print_json({"keys": keys, "hidden": hidden_count, "schedules": schedules})
         return
     from taskq.cli.terminal.table import table
@@ -92,60 +107,72 @@ def usage(client: Client, queue: str | None, as_json: bool) -> None:
 
 
 def _column_of(state: TaskState) -> str:
-    return "dead" if state is TaskState.DEAD else "ended" if state in FINAL_STATES else "unfinished"
+    if state is TaskState.DEAD:
+        return "dead"
+    if state in FINAL_STATES:
+        return "ended"
+    return "unfinished"
 
 
-def _needs(client: Client, tasks: Iterable[FoundTask]) -> Iterator[tuple[str, set[str], bool]]:
-    """For each task its column, the ids of its keys, "" for none, and whether those are all. It
-    leaves out the deliveries of webhooks, which no app runs."""
+def _key_usages(client: Client, tasks: Iterable[FoundTask]) -> Iterator[_KeyUsage]:
+    """Yields the key usage of each task, except for webhook deliveries, which no app runs."""
 
-    async def of_all(some: list[FoundTask], core: AsyncClient) -> list[tuple[str, set[str], bool]]:
-        statuses = await core.statuses([one.id for one in some], args=False)
-        return await asyncio.gather(*map(partial(_need, core), some, statuses))
+    async def read_batch(batch: list[FoundTask], core: AsyncClient) -> list[_KeyUsage]:
+        statuses = await core.statuses([task.id for task in batch], args=False)
+        return await asyncio.gather(*map(partial(_key_usage, core), batch, statuses))
 
-    left = (one for one in tasks if one.queue != WEBHOOK_QUEUE)
+    remaining = (task for task in tasks if task.queue != WEBHOOK_QUEUE)
     core = thread_core(client)
-    while some := list(islice(left, _READ_COUNT)):
-        yield from finish(on_loop(core, partial(of_all, some), core.channel.timeout))
+    while batch := list(islice(remaining, _READ_COUNT)):
+        # Run the coroutine on the client's event loop, and wait for its result.
+        yield from finish(on_loop(core, partial(read_batch, batch), core.channel.timeout))
 
 
-async def _need(
-    client: AsyncClient, task: FoundTask, status: TaskStatus | None
-) -> tuple[str, set[str], bool]:
+async def _key_usage(client: AsyncClient, task: FoundTask, status: TaskStatus | None) -> _KeyUsage:
+    """Collects the key ids in a task's data. `status` is None if the task no longer exists."""
     column = _column_of(task.state)
-    own = sealed.key_id_of(task.payload) or sealed.task_key_id(task.headers)
-    found, is_whole, may_have_restarted = {own}, True, False
+    payload_key_id = sealed.key_id_of(task.payload) or sealed.task_key_id(task.headers)
+    key_ids = {payload_key_id}
+    if status is None:
+        return _KeyUsage(column, key_ids, is_complete=True)
+    is_complete = True
+    may_have_restarted = False
     with suppress(NotFound):
-        if status is not None and status.has_steps:
-            read = await client.steps.read(task.id, value_size=sealed.HEAD_SIZE)
-            found.update(filter(None, (sealed.key_id_of(step.value) for step in read.steps)))
-            may_have_restarted = read.generation > 0
-            if column != "ended":
-                is_whole = not (read.hidden and read.count)
-                signals = [one.value for one in read.steps if one.kind == StepKind.SIGNAL]
-                found.update(() if read.hidden else map(sealed.key_id_of, signals))
-        # In a batch, a task that is not encrypted writes with the key of another.
-        if status is not None and (may_have_restarted or not own):
-            found |= await _written_keys(client, status)
+        if status.has_steps:
+            history = await client.steps.read(task.id, value_size=sealed.HEAD_SIZE)
+            step_key_ids = [sealed.key_id_of(step.value) for step in history.steps]
+            key_ids.update(key_id for key_id in step_key_ids if key_id)
+            may_have_restarted = history.generation > 0
+            if column != "ended" and history.hidden:
+                is_complete = not history.count
+            elif column != "ended":
+                # Also count unencrypted signals, which the workflow may still have to read.
+                signals = [step.value for step in history.steps if step.kind == StepKind.SIGNAL]
+                key_ids.update(map(sealed.key_id_of, signals))
+        # A task normally writes with the key of its payload. But a restarted workflow may have
+        # changed keys, and an unencrypted task in a batch writes with another task's key.
+        if may_have_restarted or not payload_key_id:
+            key_ids |= await _written_keys(client, status)
             if status.started_at or status.has_steps:
                 values = await read_values(client.call, ReadValues(task.id.bytes, reveal=True))
-                found.update(sealed.key_id_of(one.value) for one in values if one.value)
-                is_whole &= all(one.value is not None for one in values)
-        if status is not None and may_have_restarted and status.has_result:
-            found.add(sealed.key_id_of(await client.result(task.id, timeout=0)))
-    return column, found, is_whole
+                key_ids.update(sealed.key_id_of(entry.value) for entry in values if entry.value)
+                if any(entry.value is None for entry in values):
+                    is_complete = False
+        if may_have_restarted and status.has_result:
+            key_ids.add(sealed.key_id_of(await client.result(task.id, timeout=0)))
+    return _KeyUsage(column, key_ids, is_complete)
 
 
 async def _written_keys(client: AsyncClient, status: TaskStatus) -> set[str]:
-    """The ids of the keys of a task's output and log."""
-    found: set[str] = set()
+    """Returns the ids of the keys that encrypt a task's output and log."""
+    key_ids: set[str] = set()
 
     def note_key(data: bytes, _content_type: str) -> None:
-        found.add(sealed.key_id_of(data))
+        key_ids.add(sealed.key_id_of(data))
 
     follower = Follower(status.id.bytes, decode=note_key)
     while status.has_output and not follower.is_current:
         follower.take(await client.send(follower.request(0)))
     if status.has_log:
         await read_log(client, status.id.bytes, None, note_key)
-    return found
+    return key_ids

@@ -1,4 +1,4 @@
-"""The flags that select tasks, the same for lists, counts and actions."""
+"""Defines the filter flags, such as `--queue`, for commands that list, count or modify tasks."""
 
 from __future__ import annotations
 
@@ -17,17 +17,20 @@ from taskq.text.duration import parse_duration
 from taskq.text.spelling import plain
 
 STATES = list(FILTER_WORDS.values())
+# Characters from this code point on are escaped in a printed command. It is the first combining
+# accent, so Latin letters remain readable.
+_FIRST_ESCAPED_CODE_POINT = 0x300
 
 
 class _Moment(click.ParamType):  # type: ignore[type-arg]  # generic from click 8.3 on
-    """A date, in local time unless it has a time zone, or how long ago."""
+    """A click parameter type for an ISO date, or a duration that is counted back from now."""
 
     name = "time"
 
     def convert(
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
     ) -> datetime:
-        """The date with a time zone."""
+        """Returns the time in UTC. A date without a time zone is read as local time."""
         if isinstance(value, datetime):
             return value
         text = plain(value)
@@ -36,7 +39,7 @@ class _Moment(click.ParamType):  # type: ignore[type-arg]  # generic from click 
                 self.fail(
                     f"{value!r} needs a unit, such as {text}s; a date has hyphens", param, ctx
                 )
-            if text[4:5] == "-":
+            if text[4:5] == "-":  # The text begins with a year.
                 moment = datetime.fromisoformat(text.upper()).astimezone(UTC)
             else:
                 moment = datetime.now(UTC) - timedelta(seconds=parse_duration(text))
@@ -46,9 +49,13 @@ class _Moment(click.ParamType):  # type: ignore[type-arg]  # generic from click 
         return max(moment, datetime.fromtimestamp(0, UTC))
 
 
-def _once(_: click.Context, flag: click.Parameter, values: tuple[Any, ...]) -> Any:
-    """The value of a flag. Click would keep the last of several, and select other tasks than were
-    meant. An empty value is most likely a variable of the shell that is not set."""
+def _single_value(_: click.Context, flag: click.Parameter, values: tuple[Any, ...]) -> Any:
+    """Returns the only value of a flag, or None if the flag was not given.
+
+    A repeated flag is rejected, because click would silently keep the last value and select the
+    wrong tasks. An empty queue, tag or text is rejected, because it probably comes from an unset
+    shell variable.
+    """
     if len(values) > 1:
         raise click.BadParameter("may be given only once")
     if values == ("",) and flag.name in ("queue", "tag", "text"):
@@ -64,7 +71,10 @@ _FLAGS: dict[str, dict[str, Any]] = {
     "since": {"help": "Only tasks submitted since: 2h (ago), 2027-01-31T08:00.", "type": _Moment()},
     "until": {"help": "Only tasks submitted before this time.", "type": _Moment()},
     "error": {"help": "Only dead and retrying tasks with this type of error."},
-    "message": {"help": "The same for the message, as `taskq dead list --group` shows it."},
+    "message": {
+        "help": "Only dead and retrying tasks with this error message, as `taskq dead list --group`"
+        " shows it."
+    },
     "text": {"help": "Only tasks with this text in their tags, arguments or errors."},
     "waits_for": {
         "help": "Only workflows that wait for: signal:NAME, child, sleep, answer, other."
@@ -74,21 +84,21 @@ assert _FLAGS.keys() == TaskFilter.__annotations__.keys()
 
 
 def filter_flags(function: Callable[..., None]) -> Callable[..., None]:
-    """Adds a flag for each condition, and passes the command those that are given as `where`."""
+    """Adds the filter flags to a command, which receives their values in the dictionary `where`."""
 
     @wraps(function)
     def run(*arguments: Any, **others: Any) -> None:
-        given = {name: others.pop(name) for name in _FLAGS}
-        where = {name: value for name, value in given.items() if value is not None}
+        values = {name: others.pop(name) for name in _FLAGS}
+        where = {name: value for name, value in values.items() if value is not None}
         function(*arguments, where=where, **others)
 
-    for name, how in reversed(_FLAGS.items()):
-        click.option(_flag(name), multiple=True, callback=_once, **how)(run)
+    for name, settings in reversed(_FLAGS.items()):
+        click.option(_flag(name), multiple=True, callback=_single_value, **settings)(run)
     return run
 
 
 def as_flags(**where: str | None) -> str:
-    """Conditions as they are typed into a shell."""
+    """Formats filter conditions as flags that can be pasted into a shell."""
     return " ".join(
         f"{_flag(name)} {_quoted(text)}" for name, text in where.items() if text is not None
     )
@@ -99,12 +109,15 @@ def _flag(name: str) -> str:
 
 
 def _quoted(text: str) -> str:
+    """Quotes `text` for a shell."""
     if text.isascii() and text.isprintable():
         return shlex.quote(text)
-    # What a terminal shows of other text is not always what would have to be typed.
-    printable = {sign for sign in text if sign.isprintable() and ord(sign) < 0x300} - set("'\\")
-    signs = [
-        sign if sign in printable else "".join(f"\\x{byte:02x}" for byte in sign.encode())
-        for sign in text
-    ]
-    return f"$'{''.join(signs)}'"
+    # Unusual characters may not survive being copied from a terminal, so use $'...' with escapes.
+    parts = []
+    for character in text:
+        is_readable = character.isprintable() and ord(character) < _FIRST_ESCAPED_CODE_POINT
+        if is_readable and character not in "'\\":
+            parts.append(character)
+        else:
+            parts.extend(f"\\x{byte:02x}" for byte in character.encode())
+    return f"$'{''.join(parts)}'"

@@ -1,4 +1,9 @@
-"""`taskq status` and `taskq result`: one task by its id."""
+"""Implements `taskq status` and `taskq result`, which show a single task.
+
+A workflow is a task that stores its progress as steps. An undo is a compensation task that a
+workflow has declared to reverse a step. A task's "values" are named pieces of state that it has
+published for clients to read.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +12,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import groupby
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 import click
@@ -18,11 +23,11 @@ from taskq.cli.command import (
     Command,
     Failure,
     cluster_options,
-    concerns,
     connected,
+    set_current_task,
 )
 from taskq.cli.tasks.app_keys import AppKeys, app_option, keys_and_url
-from taskq.cli.tasks.task_id import TASK_ID, Given, whole
+from taskq.cli.tasks.task_id import TASK_ID, IdOrPrefix, resolve_id
 from taskq.cli.tasks.undos import redrive_command
 from taskq.cli.tasks.watch import TaskWatch
 from taskq.cli.terminal.live_output import progress_text
@@ -56,29 +61,37 @@ from taskq.text.visible import visible_line
 from taskq.text.waiting_text import waiting_text
 from taskq.workflows.shown.values import shown_value
 
-# Without --all, the last lines of each attempt that are shown.
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+
+# The number of log lines that are shown per attempt without `--all`.
 _LOG_LINE_COUNT = 20
-# Without --all, the characters of each value.
+# The number of characters that are shown per value without `--all`.
 _VALUE_LENGTH = 300
-# A wait without a time-out says after so long if it has one of these causes.
+# After this time, an unlimited wait tells the user if the task is stuck for one of these causes.
 _SILENT_SECS = 3.0
-_NEED_A_PERSON = (WaitCode.NO_WORKER, WaitCode.PAUSED, WaitCode.UNKNOWN_NAME, WaitCode.BLOCKED)
+_CAUSES_NEEDING_ACTION = (
+    WaitCode.NO_WORKER,
+    WaitCode.PAUSED,
+    WaitCode.UNKNOWN_NAME,
+    WaitCode.BLOCKED,
+)
 
 
 @click.command("status", cls=Command)
-@click.argument("given", metavar="ID", type=TASK_ID)
+@click.argument("id_or_prefix", metavar="ID", type=TASK_ID)
 @click.option("--watch", is_flag=True, help="First show its output and progress until it ends.")
 @click.option("--no-args", is_flag=True, help="Do not show arguments, values, or the log.")
 @click.option(
     "--all",
     "every",
     is_flag=True,
-    help="Show every step, also of children, and whole arguments, values and logs.",
+    help="Show every step, including the children's, and complete arguments, values and logs.",
 )
 @app_option
 @cluster_options
 def status_command(
-    given: Given,
+    id_or_prefix: IdOrPrefix,
     watch: bool,
     no_args: bool,
     every: bool,
@@ -90,11 +103,11 @@ def status_command(
     """Show the state and history of a task, and why it waits.
 
     A unique prefix of the id is enough. A workflow is shown with its steps and children. With
-    --watch and --json, each line is a document, and the last one has the task.
+    --watch and --json, each line is a JSON document, and the last line describes the task.
     """
     keys, url = keys_and_url(app_name, url)
     with connected(url, request_timeout) as client:
-        status = client.status(whole(client, given), args=not no_args)
+        status = client.status(resolve_id(client, id_or_prefix), args=not no_args)
         if watch:
             _watch(
                 client, status, TaskWatch(client, status.id, keys, request_timeout), as_json=as_json
@@ -116,10 +129,12 @@ def _print_end(document: dict[str, Any]) -> None:
 
 
 def _watch(client: Client, status: TaskStatus, watch: TaskWatch, *, as_json: bool) -> None:
-    """Returns when the task has ended."""
+    """Shows the task's output and progress until the task ends."""
     if status.waits is not None and not as_json:
         note(f"Task {status.id}: {status.waits.text}")
-    if not (watch.print_events() if as_json else watch.show(stderr=False)):
+    has_ended = watch.print_events() if as_json else watch.show(stderr=False)
+    if not has_ended:
+        # The node is too old to stream output, so only wait for the task to end.
         with suppress(TaskError):
             client.result(status.id)
 
@@ -134,14 +149,24 @@ def report_task(
     values: bool = True,
     print_document: Callable[[dict[str, Any]], None] = print_json,
 ) -> None:
-    """Prints a task with its values, its steps and its log."""
-    steps: Any = {} if as_json else []
+    """Prints a task with its values, its steps and its log.
+
+    - `every`: whether to show everything, without truncation.
+    - `values`: whether to include published values, step results and the log.
+    - `print_document`: the function that prints the JSON document if `as_json` is set.
+    """
+    step_fields: dict[str, Any] = {}
+    step_tables: list[RenderableType] = []
+    # The table also shows a step that is being retried, even if no step has been stored yet.
     if status.has_steps or (not as_json and status.retries and failed_step(status.error)):
         from taskq.cli.tasks.tree import StepReader, steps_document, steps_table
 
-        with status_line() as tell:
-            reader = StepReader(client, keys, tell, whole=every, values=values)
-            steps = (steps_document if as_json else steps_table)(reader, status)
+        with status_line() as show_status:
+            reader = StepReader(client, keys, show_status, whole=every, values=values)
+            if as_json:
+                step_fields = steps_document(reader, status)
+            else:
+                step_tables = steps_table(reader, status)
     args = keys.arguments(client, status, whole=every)
     published = keys.values(client, status.id) if values else {}
     log = None
@@ -155,17 +180,20 @@ def report_task(
             )
         )
     if as_json:
-        print_document(
-            task_document(status)
-            | {"args": args}
-            | _values_document(published)
-            | steps
-            | ({"log": log} if log else {})
-        )
+        document = task_document(status)
+        document["args"] = args
+        document |= _values_document(published)
+        document |= step_fields
+        if log:
+            document["log"] = log
+        print_document(document)
     else:
         length = None if every else _VALUE_LENGTH
-        rows = [(visible_line(name), shown_value(one, length)) for name, one in published.items()]
-        _show_status(status, args, rows, steps, _log_parts(log, whole=every) if log else ())
+        rows = [
+            (visible_line(name), shown_value(value, length)) for name, value in published.items()
+        ]
+        log_parts = _log_parts(log, whole=every) if log else ()
+        _show_status(status, args, rows, step_tables, log_parts)
         if not every and len(args or "") == ARGS_LENGTH_MAX:
             note(f"For the whole arguments: taskq status --all {status.id}")
 
@@ -175,15 +203,17 @@ def _values_document(values: dict[str, bytes | None]) -> dict[str, Any]:
         return {}
     from taskq.cli.tasks.tree import value_document
 
-    return {"values": {name: value_document(one, len(one or b"")) for name, one in values.items()}}
+    return {
+        "values": {name: value_document(value, len(value or b"")) for name, value in values.items()}
+    }
 
 
 def _show_status(
     status: TaskStatus,
     args: str | None,
     values: Sequence[tuple[str, str]],
-    steps: Sequence[Any],
-    log: Iterable[Any],
+    steps: Sequence[RenderableType],
+    log: Iterable[RenderableType],
 ) -> None:
     """Shows tables of a task's fields, `values` and `steps`, and its attempts with their `log`."""
     from taskq.cli.terminal.table import pairs
@@ -191,11 +221,18 @@ def _show_status(
     state = state_text(state_name(status))
     if status.cancel_requested and not status.finished:
         state.append("  (cancellation requested)", style="magenta")
-    due = None if status.finished or status.due_at == status.submitted_at else status.due_at
-    ran = ""
+    due = None
+    if not status.finished and status.due_at != status.submitted_at:
+        due = status.due_at
+    attempt = ""
+    if status.attempt:
+        attempt = str(status.attempt)
+    elif not steps:
+        attempt = "none yet"
+    run_time = ""
     if status.started_at and status.ended_at and not status.has_steps:
-        ran = duration_text((status.ended_at - status.started_at).total_seconds())
-    shown = [
+        run_time = duration_text((status.ended_at - status.started_at).total_seconds())
+    fields = [
         ("state", state),
         ("why", status.waits.text if status.waits else ""),
         ("progress", progress_text(status.progress) if status.progress else ""),
@@ -215,15 +252,15 @@ def _show_status(
         ("due", date_text(due)),
         ("last run" if steps else "started", date_text(status.started_at)),
         ("ended", date_text(status.ended_at)),
-        ("ran for", ran),
-        ("attempt", f"{status.attempt}" if status.attempt else "" if steps else "none yet"),
+        ("ran for", run_time),
+        ("attempt", attempt),
         ("retries", f"{status.retries} of {status.max_retries}"),
         ("lost leases", count_text(status.lease_expiries) if status.lease_expiries else ""),
         ("worker", status.worker),
         ("output", f"yes: taskq status --watch {status.id}" if status.has_output else ""),
         ("result", "yes: taskq result " + str(status.id) if status.has_result else ""),
     ]
-    parts: list[Any] = [pairs(f"Task {status.id}", shown)]
+    parts: list[RenderableType] = [pairs(f"Task {status.id}", fields)]
     if values:
         parts += ["", pairs("Values", values)]
     if steps:
@@ -232,28 +269,30 @@ def _show_status(
         parts += ["", _attempts_table(status)]
     parts += log
     if not status.finished or status.state.name == "DEAD":
-        last = status.attempts[-1].error.strip() if status.attempts else ""
-        if "\n" in last:
+        last_error = status.attempts[-1].error.strip() if status.attempts else ""
+        if "\n" in last_error:
             from rich.text import Text
 
-            parts += [Text("Last error", style="bold"), last]
+            parts += [Text("Last error", style="bold"), last_error]
     show(*parts)
 
 
 def _workflow_fields(status: TaskStatus) -> Iterator[tuple[str, str]]:
-    """Yields the rows about a workflow's undos, and about what is left to do after its end."""
+    """Yields table rows about a workflow's undos, its cancellation, and how to run it again."""
     is_dead = status.state is TaskState.DEAD
     are_dropped = status.finished and not is_dead
-    yield "dropped undos" if are_dropped else "undos", ", ".join(status.undos)
+    undos_label = "dropped undos" if are_dropped else "undos"
+    yield undos_label, ", ".join(status.undos)
     if status.finished:
-        yield "cancellation" if is_dead else "children", status.cancel_note
+        note_label = "cancellation" if is_dead else "children"
+        yield note_label, status.cancel_note
     if is_dead and status.undos:
         yield "to continue", f"taskq dead redrive {status.id}"
     elif is_dead and status.redrive_from:
         yield "to run again", redrive_command(status.id, status.redrive_from)
 
 
-def _attempts_table(status: TaskStatus) -> Any:
+def _attempts_table(status: TaskStatus) -> RenderableType:
     from taskq.cli.terminal.table import table
 
     rows = [
@@ -261,18 +300,22 @@ def _attempts_table(status: TaskStatus) -> Any:
             attempt.number,
             attempt.outcome,
             moment_text(attempt.started_at),
-            duration_text((attempt.ended_at - attempt.started_at).total_seconds())
-            if attempt.ended_at and attempt.started_at
-            else "",
+            _run_time_text(attempt),
             _worker_text(attempt),
             first_line(attempt.error),
         )
         for attempt in status.attempts
     ]
     columns = ("#", "outcome", "started", "ran for", "worker", "error")
-    is_part = len(rows) >= ATTEMPT_HISTORY_MAX and status.attempts[0].number > 1
-    title = f"The last {len(rows)} attempts" if is_part else "Attempts"
+    is_truncated = len(rows) >= ATTEMPT_HISTORY_MAX and status.attempts[0].number > 1
+    title = f"The last {len(rows)} attempts" if is_truncated else "Attempts"
     return table(title, columns, rows, numbers=("#", "started", "ran for"))
+
+
+def _run_time_text(attempt: TaskAttempt) -> str:
+    if attempt.ended_at and attempt.started_at:
+        return duration_text((attempt.ended_at - attempt.started_at).total_seconds())
+    return ""
 
 
 def _worker_text(attempt: TaskAttempt) -> str:
@@ -281,14 +324,14 @@ def _worker_text(attempt: TaskAttempt) -> str:
 
 
 def _tier_text(priority: int) -> str:
-    """A priority with the name of its tier."""
+    """Formats a priority as its number, followed by "high", "normal" or "low"."""
     if priority >= TIER_HIGH_MIN:
         return f"{priority} (high)"
     return f"{priority} ({'normal' if priority >= TIER_NORMAL_MIN else 'low'})"
 
 
-def _log_parts(log: TaskLog, *, whole: bool) -> Iterator[Any]:
-    """The lines below a title for each attempt, and what is left out."""
+def _log_parts(log: TaskLog, *, whole: bool) -> Iterator[RenderableType]:
+    """Yields a heading and the log lines for each attempt, and notes about any omitted lines."""
     from rich.text import Text
 
     if log.hidden:
@@ -300,18 +343,23 @@ def _log_parts(log: TaskLog, *, whole: bool) -> Iterator[Any]:
         for attempt, lines in groupby(log.lines, lambda line: line.attempt)
     ]
     is_abridged = not whole and len(runs) > ATTEMPT_HISTORY_MAX
-    for attempt, lines in runs[-ATTEMPT_HISTORY_MAX:] if is_abridged else runs:
+    if is_abridged:
+        runs = runs[-ATTEMPT_HISTORY_MAX:]
+    for attempt, lines in runs:
         yield Text(f"Log of attempt {attempt}", style="bold")
         if all(map(sealed.is_shown, lines)):
+            # Every line is a placeholder for encrypted text, so remove the repetitions.
             lines = list(dict.fromkeys(lines))
-        is_abridged |= not whole and len(lines) > _LOG_LINE_COUNT
-        yield "\n".join(lines if whole else lines[-_LOG_LINE_COUNT:])
+        if not whole and len(lines) > _LOG_LINE_COUNT:
+            is_abridged = True
+            lines = lines[-_LOG_LINE_COUNT:]
+        yield "\n".join(lines)
     if is_abridged:
         yield Text("Only the end of the log is shown; --all shows every line.", style="dim")
 
 
 def task_document(status: TaskStatus) -> dict[str, Any]:
-    """A task for `--json`, without its result, which `taskq result` prints."""
+    """Returns a task's JSON document. It omits the result, which `taskq result` prints."""
     document: dict[str, Any] = to_json(status)
     del document["result"], document["payload"], document["payload_hidden"]
     return document | {
@@ -322,13 +370,13 @@ def task_document(status: TaskStatus) -> dict[str, Any]:
 
 
 def wait_for_result(client: Client, task_id: UUID, timeout: float | None) -> bytes | None:
-    """Waits for the result of a task. After a time-out it raises Failure with that exit code."""
+    """Waits for a task and returns its result. Raises Failure if `timeout` seconds pass first."""
     if timeout is None:
         with suppress(TimeoutError, ConnectionFailed, Unavailable):
             return client.result(task_id, timeout=_SILENT_SECS)
         with suppress(TaskqError):
             (reason,) = client.explain([task_id])
-            if reason is not None and reason.code in _NEED_A_PERSON:
+            if reason is not None and reason.code in _CAUSES_NEEDING_ACTION:
                 note(f"Still waiting. {reason.text}")
     try:
         return client.result(task_id, timeout=timeout)
@@ -338,7 +386,7 @@ def wait_for_result(client: Client, task_id: UUID, timeout: float | None) -> byt
 
 
 def with_cause(client: Client, task_id: UUID, text: str) -> str:
-    """A sentence, followed by why the task has not ended."""
+    """Returns `text`, followed by the reason why the task is still waiting if that is available."""
     with suppress(TaskqError):
         details = client.call(DescribeTask(task_id.bytes), ASK_SECONDS)
         return f"{text} {waiting_text(details.causes[0], details.wall_ms)}".rstrip()
@@ -346,7 +394,7 @@ def with_cause(client: Client, task_id: UUID, text: str) -> str:
 
 
 def _result_now(client: Client, task_id: UUID) -> bytes | None:
-    """The result of a task that has ended. Raises Failure if it has not."""
+    """Returns a task's result without waiting. Raises Failure if the task has not finished."""
     view = client.call(QueryStatus(task_id.bytes))
     if view.state not in FINAL_STATES:
         state = "suspended" if view.suspended else TaskState(view.state).name.lower()
@@ -356,7 +404,7 @@ def _result_now(client: Client, task_id: UUID) -> bytes | None:
 
 
 def result_document(task_id: UUID, result: bytes | None) -> dict[str, Any]:
-    """A result for `--json`: as base64, and also as text if it is UTF-8."""
+    """Returns a result for `--json`. The result is given as base64, and as text if it is UTF-8."""
     text: str | None = None
     if result is not None:
         try:
@@ -365,14 +413,18 @@ def result_document(task_id: UUID, result: bytes | None) -> dict[str, Any]:
             text = None
     encoded = None if result is None else base64.b64encode(result).decode()
     document = {"id": task_id, "state": "completed", "result": text, "result_base64": encoded}
-    return {**document, "encrypted": True} if sealed.key_id_of(result) else document
+    if sealed.key_id_of(result):
+        return {**document, "encrypted": True}
+    return document
 
 
 def write_result(result: bytes | None) -> None:
-    """Writes the bytes of a result unchanged. On a terminal it writes text with a line end."""
+    """Writes a result to standard output: as text on a terminal, and otherwise as raw bytes."""
     if result is None:
         note("The task completed without a result.")
-    elif key_id := sealed.key_id_of(result):
+        return
+    key_id = sealed.key_id_of(result)
+    if key_id:
         note(f"The result is encrypted with the key {key_id}. Pass --app to decrypt it.")
         if not sys.stdout.isatty():
             write_bytes(result)
@@ -381,13 +433,13 @@ def write_result(result: bytes | None) -> None:
 
 
 @click.command("result", cls=Command)
-@click.argument("given", metavar="ID", type=TASK_ID)
+@click.argument("id_or_prefix", metavar="ID", type=TASK_ID)
 @click.option("--wait", is_flag=True, help="Wait for the task to finish.")
 @click.option("--timeout", type=DURATION, help="Wait, but at most this long, e.g. 30s.")
 @app_option
 @cluster_options
 def result_command(
-    given: Given,
+    id_or_prefix: IdOrPrefix,
     wait: bool,
     timeout: float | None,
     app_name: str | None,
@@ -400,14 +452,14 @@ def result_command(
     If the task failed, its error goes to standard error, and the exit code is 1. If it has not
     ended, the exit code is 5.
     """
-    if isinstance(given, UUID):
-        concerns(given)
+    if isinstance(id_or_prefix, UUID):
+        set_current_task(id_or_prefix)
     keys, url = keys_and_url(app_name, url)
     with connected(url, request_timeout) as client:
-        task_id = whole(client, given)
-        concerns(task_id)
+        task_id = resolve_id(client, id_or_prefix)
+        set_current_task(task_id)
         if timeout is None and wait:
-            client.ping()  # fails now if no node answers, instead of waiting for ever
+            client.ping()  # Fail now if no node is reachable, instead of waiting forever.
         if wait or timeout is not None:
             result = wait_for_result(client, task_id, timeout)
         else:

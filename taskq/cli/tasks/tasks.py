@@ -1,4 +1,8 @@
-"""`taskq tasks` and `taskq search`: list and count tasks."""
+"""Implements `taskq tasks` and `taskq search`, which list and count tasks.
+
+In this module, a task's "details" are its tags, its arguments, its failure reason and what it waits
+for. They vary in length, so the layout depends on the terminal's width.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ import click
 
 from taskq.cli import exits
 from taskq.cli.command import Command, Function, pass_client
-from taskq.cli.tasks.counting import Examined, note_partly_searched
+from taskq.cli.tasks.counting import SearchProgress, note_partly_searched
 from taskq.cli.tasks.filters import as_flags, filter_flags
 from taskq.cli.tasks.task import task_document
 from taskq.cli.terminal.output import (
@@ -34,17 +38,17 @@ from taskq.functions.failure import first_line
 from taskq.text.tag import ANY_LABEL, has_value
 from taskq.text.visible import visible_line
 
-# The conditions that every version can list by.
-_LISTED = {"queue", "state", "name"}
+# The filters that a plain listing supports. Other filters need a search, which old clusters lack.
+_BASIC_FILTERS = {"queue", "state", "name"}
 
-
-# On a narrower terminal, tags, arguments and errors stand below the row of their task.
+# On a narrower terminal, the details are printed below each task instead of in columns.
 _WIDE_MIN = 150
 _ID_SIZE = 36
-# Width of the columns that are always there, but for queue and name; and of those that a pipe
-# has as well.
-_FIRM_SIZE = 75
-_SPARE_SIZE = 36
+# The total width of the columns that are always shown, not counting the queue and the name.
+_FIXED_COLUMNS_WIDTH = 75
+# The width of the additional columns that are shown in a pipe or on a very wide terminal.
+_OPTIONAL_COLUMNS_WIDTH = 36
+_COLUMN_GAP = 2
 
 _Task = TaskStatus | FoundTask
 
@@ -65,115 +69,126 @@ def _list_options(function: Function) -> Function:
 )
 @_list_options
 @pass_client
-def tasks_command(client: Client, where: dict[str, Any], newest: bool, **how: Any) -> None:
+def tasks_command(client: Client, where: dict[str, Any], newest: bool, **options: Any) -> None:
     """List or count tasks.
 
-    With no other filter than --queue, --state and --name, the oldest come first. With any other,
-    this is `taskq search`, and the newest come first.
+    If you filter only by --queue, --state and --name, the oldest tasks come first. With any other
+    filter, the command works like `taskq search`, and the newest tasks come first.
     """
-    if how["count"] or where.keys() - _LISTED:
-        _search(client, where, **how)
+    if options["count"] or where.keys() - _BASIC_FILTERS:
+        _search(client, where, **options)
         return
-    limit = how["limit"]
-    # One more than is shown, to know whether there are more.
-    found = list(client.tasks(**where, limit=limit + 1, newest=newest))
-    more, found = len(found) > limit, found[:limit]
-    details = client.statuses([task.id for task in found], args=not how["no_args"])
-    found = [
-        replace(task, payload=one.payload, payload_hidden=one.payload_hidden, terms=one.terms)
-        if one is not None
-        else task
-        for task, one in zip(found, details, strict=True)
-    ]
-    if how["as_json"]:
-        print_json({"tasks": [task_document(task) for task in found], "more": more})
+    limit = options["limit"]
+    # Fetch one extra task to find out whether the list is truncated.
+    tasks = list(client.tasks(**where, limit=limit + 1, newest=newest))
+    has_more = len(tasks) > limit
+    tasks = tasks[:limit]
+    # A listing omits the arguments and some options, so copy them from each task's full status.
+    statuses = client.statuses([task.id for task in tasks], args=not options["no_args"])
+    for index, status in enumerate(statuses):
+        if status is not None:
+            tasks[index] = replace(
+                tasks[index],
+                payload=status.payload,
+                payload_hidden=status.payload_hidden,
+                terms=status.terms,
+            )
+    if options["as_json"]:
+        print_json({"tasks": [task_document(task) for task in tasks], "more": has_more})
         return
-    _show(
-        client, found, where, limit if more else None, f"{'newest' if newest else 'oldest'} first"
-    )
-    if more and not newest:
+    order = "newest first" if newest else "oldest first"
+    _show(client, tasks, where, limit if has_more else None, order)
+    if has_more and not newest:
         note("These have the lowest ids (with UUIDv7, the oldest); --newest shows the highest.")
 
 
 @click.command("search", cls=Command)
-@click.argument("words", metavar="[TEXT]", required=False)
+@click.argument("query", metavar="[TEXT]", required=False)
 @filter_flags
 @_list_options
 @pass_client
-def search_command(client: Client, words: str | None, where: dict[str, Any], **how: Any) -> None:
+def search_command(
+    client: Client, query: str | None, where: dict[str, Any], **options: Any
+) -> None:
     """Find tasks by a tag or a text, newest first.
 
-    TEXT is short for --text. It examines task after task; --tag uses an index.
+    TEXT is short for --text. A text search scans the tasks one by one, while --tag uses an index.
 
     \b
     taskq search --tag order_id:4711
     taskq search --tag '*:4711'
     taskq search ann@example.org --queue mails --since 2h
     """
-    if words is not None:
-        if "text" in where or not words:
+    if query is not None:
+        if "text" in where or not query:
             raise click.UsageError("TEXT must not be empty, and cannot be combined with --text.")
-        where["text"] = words
-        if sys.stderr.isatty():  # before a search that may take minutes
-            _suggest_tags(client, words)
-    _search(client, where, **how)
+        where["text"] = query
+        if sys.stderr.isatty():  # Suggest a faster query first, as this search may take minutes.
+            _suggest_tags(client, query)
+    _search(client, where, **options)
 
 
 def _search(
     client: Client, where: dict[str, Any], *, limit: int, count: bool, no_args: bool, as_json: bool
 ) -> None:
-    """After Ctrl-C it shows what was found until then."""
-    found: list[FoundTask] = []
+    """Searches or counts tasks and prints the result. After Ctrl-C, it prints a partial result."""
+    tasks: list[FoundTask] = []
     interrupted = False
-    with status_line() as tell:
-        examined = Examined("Counting" if count else "Searching", tell)
+    with status_line() as show_status:
+        examined = SearchProgress("Counting" if count else "Searching", show_status)
         try:
             if count:
                 client.count(**where, progress=examined)
             else:
-                found += client.search(
+                tasks += client.search(
                     **where, limit=limit + 1, args=not no_args, progress=examined
                 )
         except KeyboardInterrupt:
             interrupted = True
-    more, found = len(found) > limit, found[:limit]
+    has_more = len(tasks) > limit
+    tasks = tasks[:limit]
     last = examined.last
-    partly = last.partly_searched if last else 0
+    partly_searched = last.partly_searched if last else 0
     if count:
         number = last.count if last else 0
-        document = {"count": number, "complete": not interrupted, "partly_searched": partly}
+        document = {
+            "count": number,
+            "complete": not interrupted,
+            "partly_searched": partly_searched,
+        }
         print_answer(document, f"at least {number}" if interrupted else str(number), as_json)
     elif as_json:
-        print_json({"tasks": _documents(client, found), "more": more or interrupted})
-    elif found or not interrupted:
-        _show(client, found, where, limit if more else None, "newest first")
-        if not found and "tag" in where:
+        print_json({"tasks": _documents(client, tasks), "more": has_more or interrupted})
+    elif tasks or not interrupted:
+        _show(client, tasks, where, limit if has_more else None, "newest first")
+        if not tasks and "tag" in where:
             _suggest_tags(client, where["tag"])
-    note_partly_searched(partly)
+    note_partly_searched(partly_searched)
     if interrupted:
         note(f"Interrupted: {examined.text}. More may match.")
         raise click.exceptions.Exit(exits.INTERRUPTED)
 
 
 def _suggest_tags(client: Client, value: str) -> None:
-    """Names the tag `order_id:4711` to a user who knows only 4711."""
+    """Suggests existing tags that have this value, such as `order_id:4711` for "4711"."""
     try:
         tasks = list(client.search(tag=ANY_LABEL + value, limit=50, args=False))
-    except InvalidRequest:  # below feature level 3 there are no tags
+    except InvalidRequest:  # Older clusters (below feature level 3) do not support tags.
         return
-    for tag in dict.fromkeys(tag for one in tasks for tag in one.tags):
+    for tag in dict.fromkeys(tag for task in tasks for tag in task.tags):
         if has_value(tag, value):
             note(f"There is a tag with this value: taskq search {as_flags(tag=tag)}")
 
 
 def _show(
-    client: Client, found: Sequence[_Task], where: dict[str, Any], limit: int | None, order: str
+    client: Client, tasks: Sequence[_Task], where: dict[str, Any], limit: int | None, order: str
 ) -> None:
-    """`limit`: only if there are more tasks."""
-    if found:
-        ids = [task.id for task in found if task.suspended]
+    """Prints the tasks, or hints if there are none. `limit` is set if the list is truncated."""
+    if tasks:
+        ids = [task.id for task in tasks if task.suspended]
         waits = dict(zip(ids, client.explain(ids), strict=True)) if ids else {}
-        _show_tasks(f"Tasks, {order}", found, [_details(one, waits.get(one.id)) for one in found])
+        details = [_details(task, waits.get(task.id)) for task in tasks]
+        _show_tasks(f"Tasks, {order}", tasks, details)
     else:
         hints = {
             "name": "--name takes the full name, such as shop.add.",
@@ -185,27 +200,31 @@ def _show(
         note(f"There are more tasks: --limit {limit * 10} shows more, and --count counts them.")
 
 
-def _documents(client: Client, found: Sequence[FoundTask]) -> list[dict[str, Any]]:
-    """The tasks as they were found, with the fields that only `taskq status` has. A task that has
-    been removed since is left out."""
-    shared = [one.name for one in fields(FoundTask) if one.name != "tags"]
-    details = client.statuses([task.id for task in found], args=False)
-    return [
-        task_document(replace(one, waits=None, **{name: getattr(task, name) for name in shared}))
-        for task, one in zip(found, details, strict=True)
-        if one is not None
-    ]
+def _documents(client: Client, tasks: Sequence[FoundTask]) -> list[dict[str, Any]]:
+    """Returns JSON documents for search results, completed with each task's full status.
+
+    Fields of the search result take precedence. Tasks that were deleted since the search are
+    omitted.
+    """
+    field_names = [field.name for field in fields(FoundTask) if field.name != "tags"]
+    statuses = client.statuses([task.id for task in tasks], args=False)
+    documents = []
+    for task, status in zip(tasks, statuses, strict=True):
+        if status is not None:
+            search_fields = {name: getattr(task, name) for name in field_names}
+            documents.append(task_document(replace(status, waits=None, **search_fields)))
+    return documents
 
 
 def _show_tasks(title: str, tasks: Sequence[_Task], details: Sequence[dict[str, str]]) -> None:
-    """Shows each task with its whole id and name: in a table if there is room for the arguments,
-    and otherwise on several lines."""
+    """Prints the tasks as a table if their details fit, and otherwise on several lines each."""
     width = console().width
-    filled = [name for name in details[0] if any(one[name] for one in details)]
-    if filled and width < _WIDE_MIN:
+    used_columns = [name for name in details[0] if any(row[name] for row in details)]
+    if used_columns and width < _WIDE_MIN:
         _show_lines(title, tasks, details, width)
     else:
-        _show_table(title, tasks, [{name: one[name] for name in filled} for one in details], width)
+        used_details = [{name: row[name] for name in used_columns} for row in details]
+        _show_table(title, tasks, used_details, width)
 
 
 def _details(task: _Task, wait: WaitReason | None) -> dict[str, str]:
@@ -217,7 +236,7 @@ def _details(task: _Task, wait: WaitReason | None) -> dict[str, str]:
     }
 
 
-def _cut(text: str, size: int) -> str:
+def _truncate(text: str, size: int) -> str:
     from rich.text import Text
 
     cell = Text(visible_line(text))
@@ -232,15 +251,20 @@ def _show_table(
 
     from taskq.cli.terminal.table import FOLD_SIZE_MIN, table
 
-    # The details share what the other columns leave, so that each task has one line.
-    room = width - _FIRM_SIZE - max(len(task.queue) for task in tasks)
-    room -= max(cell_len(task.name) for task in tasks) + (width >= PIPE_WIDTH) * _SPARE_SIZE
-    needs = {name: max(cell_len(one[name]) for one in details) for name in details[0]}
+    # Divide the remaining width among the details, so that each task fits on one line.
+    remaining = width - _FIXED_COLUMNS_WIDTH
+    remaining -= max(len(task.queue) for task in tasks)
+    remaining -= max(cell_len(task.name) for task in tasks)
+    if width >= PIPE_WIDTH:
+        remaining -= _OPTIONAL_COLUMNS_WIDTH
+    full_widths = {name: max(cell_len(row[name]) for row in details) for name in details[0]}
     sizes: dict[str, int] = {}
-    for name in sorted(needs, key=needs.__getitem__):
-        share = room // (len(needs) - len(sizes)) - 2
-        sizes[name] = min(needs[name], max(share, FOLD_SIZE_MIN))
-        room -= sizes[name] + 2
+    # Start with the narrowest column, so that wider columns get the space that it does not need.
+    for name in sorted(full_widths, key=full_widths.__getitem__):
+        columns_left = len(full_widths) - len(sizes)
+        share = remaining // columns_left - _COLUMN_GAP
+        sizes[name] = min(full_widths[name], max(share, FOLD_SIZE_MIN))
+        remaining -= sizes[name] + _COLUMN_GAP
     rows = [
         (
             task.id,
@@ -251,35 +275,38 @@ def _show_table(
             task.attempt,
             moment_text(task.submitted_at),
             age_text(task.submitted_at),
-            *(_cut(text, sizes[name]) for name, text in more.items()),
+            *(_truncate(text, sizes[name]) for name, text in task_details.items()),
         )
-        for task, more in zip(tasks, details, strict=True)
+        for task, task_details in zip(tasks, details, strict=True)
     ]
     numbers = ("priority", "attempt", "submitted", "age")
-    columns = ("id", "state", "queue", "name", *numbers, *needs)
+    columns = ("id", "state", "queue", "name", *numbers, *full_widths)
     spare = ("submitted", "priority", "attempt", "age", "queue")
-    keep = ("id", "state", "name", *needs)
+    keep = ("id", "state", "name", *full_widths)
     show(table(title, columns, rows, numbers=numbers, keep=keep, spare=spare))
 
 
 def _show_lines(
     title: str, tasks: Sequence[_Task], details: Sequence[dict[str, str]], width: int
 ) -> None:
+    """Prints a heading for each task, with its call and its details indented below."""
     from rich.text import Text
 
     lines = [Text(title, style="bold")]
-    for task, more in zip(tasks, details, strict=True):
+    for task, task_details in zip(tasks, details, strict=True):
         state = state_name(task)
-        rest = f"{' ' * (9 - len(state))}  {task.queue}  {age_text(task.submitted_at)} ago"
-        lines += [Text(), Text.assemble(f"{task.id}  ", state_text(state), (rest, "dim"))]
+        padding = " " * (len("completed") - len(state))  # No state has a longer name.
+        suffix = f"{padding}  {task.queue}  {age_text(task.submitted_at)} ago"
+        lines += [Text(), Text.assemble(f"{task.id}  ", state_text(state), (suffix, "dim"))]
         name = visible_line(task.name)
-        call = _cut(more["arguments"], max(width - len(name) - 4, _ID_SIZE))
+        call = _truncate(task_details["arguments"], max(width - len(name) - 4, _ID_SIZE))
         if not task.payload_hidden and name and task.args is not None:
             call = f"({call})"
         elif name and call:
             call = f" {call}"
-        below = [(name + call, ""), (_cut(more["tags"], width - 2), "cyan")]
-        below.append((_cut(more["reason"], width - 2), "red"))
-        below.append((more["waits for"] and _cut(f"waits for {more['waits for']}", width - 2), ""))
+        below = [(name + call, ""), (_truncate(task_details["tags"], width - 2), "cyan")]
+        below.append((_truncate(task_details["reason"], width - 2), "red"))
+        if task_details["waits for"]:
+            below.append((_truncate(f"waits for {task_details['waits for']}", width - 2), ""))
         lines += [Text(f"  {text}", style=style) for text, style in below if text]
     show(Text("\n").join(lines))

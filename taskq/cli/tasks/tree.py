@@ -1,4 +1,9 @@
-"""The steps of a workflow for `taskq status`, with those of its children: a tree, or a document."""
+"""Shows the steps of a workflow and of its children for `taskq status`, as a tree or as JSON.
+
+A step is a stored result of a workflow: a function call, a child task, a timer or a signal. An
+`Entry` is a node of the displayed tree, and may group several steps as its parts. A `Gap` stands
+for entries that are omitted to keep the output short.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +12,7 @@ import json
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
 from taskq.cli.tasks.app_keys import AppKeys
@@ -28,79 +33,101 @@ from taskq.workflows.shown.outline import WAITING, Entry, Gap, abridged, outline
 from taskq.workflows.shown.picture import not_started, plan_in, plan_question
 from taskq.workflows.shown.undos import UNDO, entry_document
 
-# Without --all, the steps of so many children are read, and so many of their steps in all.
-CHILD_COUNT_MAX = 100
-NESTED_COUNT_MAX = STEP_COUNT_MAX
-# Without --all, the entries of the task, of a child and of a gather that are drawn; and the rows
-# after which no further child is opened.
-_TOP_COUNT, _NESTED_COUNT, _PART_COUNT, _ROW_COUNT = 40, 12, 6, 80
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+
+# The following six limits do not apply with `--all`.
+CHILD_COUNT_MAX = 100  # The number of children whose steps are read.
+NESTED_COUNT_MAX = STEP_COUNT_MAX  # The total number of steps that are read from children.
+_TOP_COUNT = 40  # The number of entries that are shown for the workflow itself.
+_NESTED_COUNT = 12  # The number of entries that are shown for each child.
+_PART_COUNT = 6  # The number of parts that are shown for a group, such as a `gather`.
+_ROW_COUNT = 80  # After this many rows, no further entry is expanded.
+
 _NAME_LENGTH = 48
-# Other columns are left out until results have this width.
+_COLUMN_GAP = 2
+# Optional columns are dropped until the result column has at least this width.
 _TEXT_LENGTH_MIN = 36
 _COLUMNS = ("step", "kind", "state", "began", "took", "task", "result")
-_SPARE = ("began", "kind", "task")
+_OPTIONAL_COLUMNS = ("began", "kind", "task")
 
 
 class StepReader:
-    """Reads the steps of a task, and of its children within bounds. `whole`: without bounds.
-    `values=False` leaves values out. `tell` gets the progress."""
+    """Reads the steps of a workflow and its children from the cluster.
+
+    - `keys`: decrypts the steps' values.
+    - `show_status`: is called with progress messages.
+    - `whole`: whether to read all children and complete values, ignoring the limits.
+    - `values`: whether to read the steps' values at all.
+    """
 
     def __init__(
         self,
         client: Client,
         keys: AppKeys,
-        tell: Callable[[str], None],
+        show_status: Callable[[str], None],
         *,
         whole: bool,
         values: bool,
     ) -> None:
         self.client = client
         self.whole = whole
-        # False once the steps of a child were left out.
+        # Whether no child has been skipped because of the limits.
         self.is_complete = True
-        self._keys, self._tell = keys, tell
+        self._keys = keys
+        self._show_status = show_status
         self._value_size = 0
         if values:
             self._value_size = WHOLE_VALUES if whole else KIB
-        self._child_count = self._nested_count = 0
+        self._child_count = 0
+        self._nested_count = 0
 
     def read(self, task_id: UUID) -> TaskSteps:
-        """Raises NotFound."""
+        """Returns the steps of a task. Raises NotFound if the task does not exist."""
         return self._keys.steps(self.client, task_id, self._value_size)
 
     def entries(self, task: TaskSteps, began: datetime | None, note: str = "") -> list[Entry]:
-        """The outline; of a graph with the parts that have not started."""
-        entries, question = outline(task, began, note), plan_question(task)
-        plan = None if question is None else plan_in(self.client.call(question))
+        """Returns the entries to show for a workflow.
+
+        If the workflow was declared as a graph of tasks, this includes tasks that have not started.
+        """
+        entries = outline(task, began, note)
+        request = plan_question(task)
+        plan = None if request is None else plan_in(self.client.call(request))
         return entries + not_started(plan or [], entries)
 
     def of_child(self, step: StepStatus | None) -> TaskSteps | None:
-        """None if the step is no child with steps, or if the bounds are reached."""
+        """Returns the steps of the child workflow that `step` started.
+
+        Returns None if there is no such child, or if the limits have been reached.
+        """
         if step is None or step.child_id is None or not step.child_has_steps:
             return None
-        if step.kind != StepKind.CHILD:  # it has asked a child
+        if step.kind != StepKind.CHILD:  # This step only waits for the child to answer a signal.
             return None
-        is_enough = self._child_count >= CHILD_COUNT_MAX or self._nested_count >= NESTED_COUNT_MAX
-        if is_enough and not self.whole:
+        is_at_limit = self._child_count >= CHILD_COUNT_MAX or self._nested_count >= NESTED_COUNT_MAX
+        if is_at_limit and not self.whole:
             self.is_complete = False
             return None
         self._child_count += 1
-        self._tell(f"Reading the steps of child {self._child_count:,}")
+        self._show_status(f"Reading the steps of child {self._child_count:,}")
         try:
-            found = self.read(step.child_id)
+            child = self.read(step.child_id)
         except NotFound:
             return None
-        self._nested_count += len(found.steps)
-        return found
+        self._nested_count += len(child.steps)
+        return child
 
 
 def steps_document(reader: StepReader, status: TaskStatus) -> dict[str, Any]:
-    """What `--json` adds for a task with steps."""
+    """Returns the fields that describe a workflow's steps in `taskq status --json`."""
 
     def documents(task: TaskSteps | None) -> list[dict[str, Any]] | None:
         if task is None:
             return None
-        return [_document(one) | {"steps": documents(reader.of_child(one))} for one in task.steps]
+        return [
+            _document(step) | {"steps": documents(reader.of_child(step))} for step in task.steps
+        ]
 
     task = reader.read(status.id)
     steps = documents(task)
@@ -117,17 +144,19 @@ def _document(step: StepStatus) -> dict[str, Any]:
 
 
 def value_document(data: bytes | None, size: int, content_type: str = "") -> dict[str, Any]:
-    """The fields for a value of `size` bytes: as JSON if it is whole and JSON can carry it."""
+    """Returns the JSON fields for a stored value whose full length is `size` bytes.
+
+    The decoded value goes into "value" if `data` is complete and JSON can represent it exactly.
+    Otherwise the bytes go into "value_base64".
+    """
     document: dict[str, Any] = {"value": None, "value_base64": None}
     if data:
         codec = codec_of(content_type or None)
         if codec is not None and len(data) == size:
             with suppress(ValueError, TypeError, RecursionError):
                 value = codec.decode(data)
-                if (
-                    json.loads(json.dumps(value, allow_nan=False, ensure_ascii=False).encode())
-                    == value
-                ):
+                as_json = json.dumps(value, allow_nan=False, ensure_ascii=False).encode()
+                if json.loads(as_json) == value:
                     return document | {"value": value}
         document["value_base64"] = base64.b64encode(data).decode()
         if sealed.key_id_of(data):
@@ -136,12 +165,12 @@ def value_document(data: bytes | None, size: int, content_type: str = "") -> dic
 
 
 class _Row(NamedTuple):
-    branch: str
+    branch: str  # The tree-drawing characters in front of the entry's name.
     entry: Entry | Gap
 
 
-def steps_table(reader: StepReader, status: TaskStatus) -> list[Any]:
-    """The tree as a table, and a line about what it leaves out."""
+def steps_table(reader: StepReader, status: TaskStatus) -> list[RenderableType]:
+    """Returns the tree of steps as a table, followed by notes about anything that is omitted."""
     from rich.text import Text
 
     from taskq.cli.terminal.table import table
@@ -154,17 +183,15 @@ def steps_table(reader: StepReader, status: TaskStatus) -> list[Any]:
     rows = list(tree.rows(with_retries(status, entries), "", _TOP_COUNT))
     if not rows:
         return []
-    why = _reasons(reader, [row.entry for row in rows])
+    wait_reasons = _reasons(reader, [row.entry for row in rows])
     now = task.time or datetime.now().astimezone()
     title = f"Steps ({task.count:,} of at most {STEP_COUNT_MAX:,}; {size_text(task.size)})"
-    cells = [_cells(row, why, now) for row in rows]
-    length, has_ids = _room(cells)
-    cells = [
-        (*others, _result(text, row.entry, length))
-        for row, (*others, text) in zip(rows, cells, strict=True)
-    ]
-    parts: list[Any] = [
-        table(title, _COLUMNS, cells, numbers=("took",), keep=_COLUMNS, spare=_SPARE)
+    cells = [_cells(row, wait_reasons, now) for row in rows]
+    length, has_ids = _result_layout(cells)
+    for row, row_cells in zip(rows, cells, strict=True):
+        row_cells[-1] = _result(row_cells[-1], row.entry, length)
+    parts: list[RenderableType] = [
+        table(title, _COLUMNS, cells, numbers=("took",), keep=_COLUMNS, spare=_OPTIONAL_COLUMNS)
     ]
     if not has_ids:
         parts += map(Text, _dead_children(rows))
@@ -176,96 +203,113 @@ def steps_table(reader: StepReader, status: TaskStatus) -> list[Any]:
 
 
 class _Tree:
+    """Flattens nested entries into table rows. `is_abridged` says whether any were omitted."""
+
     def __init__(self, reader: StepReader) -> None:
         self.is_abridged = False
         self._reader = reader
-        self._count = 0
+        self._row_count = 0
 
     def rows(self, entries: Sequence[Entry], indent: str, count: int) -> Iterator[_Row]:
+        """Yields the rows for `entries` and their descendants. `count` limits the entries shown."""
         shown = list(entries) if self._reader.whole else abridged(entries, count)
-        self._count += len(shown)
-        for place, one in enumerate(shown, 1):
-            is_last = place == len(shown)
-            yield _Row(indent + ("└ " if is_last else "├ "), one)
-            if isinstance(one, Gap):
+        self._row_count += len(shown)
+        for position, entry in enumerate(shown, 1):
+            is_last = position == len(shown)
+            yield _Row(indent + ("└ " if is_last else "├ "), entry)
+            if isinstance(entry, Gap):
                 self.is_abridged = True
             else:
-                yield from self._below(one, indent + ("  " if is_last else "│ "))
+                yield from self._rows_below(entry, indent + ("  " if is_last else "│ "))
 
-    def _below(self, entry: Entry, indent: str) -> Iterator[_Row]:
-        if not (entry.parts or (entry.step is not None and entry.step.child_has_steps)):
+    def _rows_below(self, entry: Entry, indent: str) -> Iterator[_Row]:
+        has_child_steps = entry.step is not None and entry.step.child_has_steps
+        if not (entry.parts or has_child_steps):
             return
-        if self._count >= _ROW_COUNT and not self._reader.whole:
+        if self._row_count >= _ROW_COUNT and not self._reader.whole:
             self.is_abridged = True
         elif entry.parts:
             yield from self.rows(entry.parts, indent, _PART_COUNT)
-        elif (child := self._reader.of_child(entry.step)) is not None:
-            yield from self.rows(self._reader.entries(child, entry.began), indent, _NESTED_COUNT)
+        else:
+            child = self._reader.of_child(entry.step)
+            if child is not None:
+                yield from self.rows(
+                    self._reader.entries(child, entry.began), indent, _NESTED_COUNT
+                )
 
 
 def _reasons(reader: StepReader, shown: Sequence[Entry | Gap]) -> dict[UUID | None, str]:
-    """Why the open children wait."""
-    steps = [one.step for one in shown if isinstance(one, Entry) and one.step and not one.number]
+    """Returns the reason why each unfinished child is waiting, by the child's id."""
+    # An entry gets its number when it finishes.
+    unfinished = [entry for entry in shown if isinstance(entry, Entry) and not entry.number]
+    steps = [entry.step for entry in unfinished if entry.step]
     ids = [step.child_id for step in steps if step.child_id is not None]
-    reasons = zip(ids, reader.client.explain(ids) if ids else [], strict=True)
+    if not ids:
+        return {}
+    reasons = zip(ids, reader.client.explain(ids), strict=True)
     return {task_id: reason.text for task_id, reason in reasons if reason is not None}
 
 
-def _cells(row: _Row, why: dict[UUID | None, str], now: datetime) -> tuple[Any, ...]:
-    one = row.entry
-    if isinstance(one, Gap):
-        more = f"{row.branch}… {counted(len(one.entries), 'more step')}"
-        return more, "", "", "", "", "", one.text
-    child_id = None if one.step is None else one.step.child_id
-    text = one.text or why.get(child_id, "")
-    if one.due is not None and one.state == WAITING:
-        text = f"until {moment_text(one.due)}"
-    if one.step is not None and one.kind != UNDO and not one.name.startswith(one.step.child_name):
-        text = f"{one.step.child_name}: {text}" if text else one.step.child_name
+def _cells(row: _Row, wait_reasons: dict[UUID | None, str], now: datetime) -> list[Any]:
+    """Returns the cells of a row, in the order of `_COLUMNS`."""
+    entry = row.entry
+    if isinstance(entry, Gap):
+        more = f"{row.branch}… {counted(len(entry.entries), 'more step')}"
+        return [more, "", "", "", "", "", entry.text]
+    child_id = None if entry.step is None else entry.step.child_id
+    text = entry.text or wait_reasons.get(child_id, "")
+    if entry.due is not None and entry.state == WAITING:
+        text = f"until {moment_text(entry.due)}"
+    if entry.step is not None and entry.kind != UNDO:
+        child_name = entry.step.child_name
+        if not entry.name.startswith(child_name):
+            text = f"{child_name}: {text}" if text else child_name
     took = ""
-    if one.began is not None and not one.is_moment and one.state != "unfinished":
-        took = duration_text(round(max(((one.ended or now) - one.began).total_seconds(), 0), 3))
-    name = row.branch + _cut(one.name, _NAME_LENGTH)
-    began = moment_text(one.began)
-    return (
-        name,
-        one.kind,
-        state_text(one.state),
-        began,
-        took,
-        child_id or "",
-        text,
-    )
+    if entry.began is not None and not entry.is_moment and entry.state != "unfinished":
+        elapsed = (entry.ended or now) - entry.began
+        took = duration_text(round(max(elapsed.total_seconds(), 0), 3))
+    name = row.branch + _truncate(entry.name, _NAME_LENGTH)
+    began = moment_text(entry.began)
+    return [name, entry.kind, state_text(entry.state), began, took, child_id or "", text]
 
 
 def _dead_children(rows: Sequence[_Row]) -> Iterator[str]:
-    """Their ids lead to their errors, so they are shown even if their column is not."""
-    for _, one in rows:
-        if isinstance(one, Entry) and one.state == "dead" and one.step and one.step.child_id:
-            yield f"Dead child {_cut(one.name, _NAME_LENGTH)}: {one.step.child_id}"
+    """Yields a line with the id of each dead child, which the user needs to look up its error."""
+    for _, entry in rows:
+        if (
+            isinstance(entry, Entry)
+            and entry.state == "dead"
+            and entry.step
+            and entry.step.child_id
+        ):
+            yield f"Dead child {_truncate(entry.name, _NAME_LENGTH)}: {entry.step.child_id}"
 
 
-def _room(cells: Sequence[Sequence[Any]]) -> tuple[int, bool]:
-    """The width of the last column, and whether the ids fit beside it. A folded line would break
-    the branches of the tree."""
-    sizes = {
-        name: max(len(name), *(len(str(row[at])) for row in cells)) + 2
-        for at, name in enumerate(_COLUMNS[:-1])
-    }
-    for name in _SPARE:
-        if console().width - sum(sizes.values()) - 2 < _TEXT_LENGTH_MIN:
-            del sizes[name]
-    return max(console().width - sum(sizes.values()) - 2, _TEXT_LENGTH_MIN // 2), "task" in sizes
+def _result_layout(cells: Sequence[Sequence[Any]]) -> tuple[int, bool]:
+    """Returns the width of the result column, and whether the column of task ids fits.
+
+    Results are truncated to this width, because a wrapped line would break the tree's branches.
+    """
+    widths = {}
+    for index, name in enumerate(_COLUMNS[:-1]):
+        widest_cell = max(len(str(row[index])) for row in cells)
+        widths[name] = max(len(name), widest_cell) + _COLUMN_GAP
+    remaining = console().width - sum(widths.values()) - _COLUMN_GAP
+    for name in _OPTIONAL_COLUMNS:
+        if remaining < _TEXT_LENGTH_MIN:
+            remaining += widths.pop(name)
+    return max(remaining, _TEXT_LENGTH_MIN // 2), "task" in widths
 
 
 def _result(text: str, entry: Entry | Gap, length: int) -> str:
-    """A long signal leaves half of the room to its answer."""
+    """Truncates a result to `length`. For a signal, up to half is reserved for its answer."""
     if isinstance(entry, Entry) and entry.answer:
         answer = f" → {entry.answer}"
-        text = (_cut(text, max(length - len(answer), length // 2)) + answer).lstrip()
-    return _cut(text, length)
+        signal_length = max(length - len(answer), length // 2)
+        text = (_truncate(text, signal_length) + answer).lstrip()
+    return _truncate(text, length)
 
 
-def _cut(text: str, length: int) -> str:
+def _truncate(text: str, length: int) -> str:
     text = visible_line(text)
     return text if len(text) <= length else f"{text[: length - 1]}…"

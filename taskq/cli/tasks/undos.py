@@ -1,7 +1,11 @@
-"""Finds out what a command means for the undos of workflows, and says so.
+"""Tells the user how a command, such as `taskq delete`, affects the undos of workflows.
 
-Only the status of a single task names its undos, so a command reads the statuses before it acts.
-They serve only its messages, so a request that is refused here does not fail the command.
+An undo is a compensation task that a workflow has declared to reverse one of its steps. It is
+*pending* until it has run or is dropped. To redrive a workflow is to run it again after it has died
+(failed permanently).
+
+Listings do not include undos, so a command reads each workflow's status before it acts. The
+statuses are used only for messages, so refused requests are ignored.
 """
 
 from __future__ import annotations
@@ -27,14 +31,16 @@ from taskq.workflows.shown.undos import pending_since
 # The task names of undos, by the ids of their workflows.
 UndoNames = Mapping[UUID, Sequence[str]]
 
-# A command reads at most so many statuses, because each takes a request.
+# The maximum number of statuses to read, because each status needs a separate request.
 _EXAMINED_COUNT_MAX = 10_000
 _SHOWN_COUNT = 20
 
 
 def read_workflows(client: Client, task_ids: Iterable[UUID]) -> list[TaskStatus]:
-    """Returns the statuses of those tasks that are workflows. On a cluster that cannot have undos,
-    it returns none, and does not iterate over `task_ids`."""
+    """Returns the statuses of the workflows among `task_ids`.
+
+    If the cluster cannot have any undos, this returns an empty list without consuming `task_ids`.
+    """
     try:
         if not _may_have_undos(client):
             return []
@@ -48,16 +54,18 @@ def read_workflows(client: Client, task_ids: Iterable[UUID]) -> list[TaskStatus]
 
 
 def _may_have_undos(client: Client) -> bool:
+    """Returns False if the cluster is too old for undos, or has never stored a workflow step."""
     with suppress(RequestRefused):
         if client.call(GetCluster()).level < levels.DECLARED_UNDOS:
             return False
         totals = client.stats().totals
-        return not totals or "steps" in totals  # A key for some queues gets no totals.
+        # An API key that is restricted to some queues gets no totals.
+        return not totals or "steps" in totals
     return True
 
 
-def begun_ids(client: Client, where: Mapping[str, Any], states: Iterable[str]) -> Iterator[UUID]:
-    """Yields the ids of the tasks of a filter that have run, and are unfinished or dead."""
+def started_ids(client: Client, where: Mapping[str, Any], states: Iterable[str]) -> Iterator[UUID]:
+    """Yields the ids of the unfinished or dead tasks that match `where` and have started."""
     for state in states:
         if state not in ("completed", "cancelled", "expired"):
             tasks = client.search(**{**where, "state": state}, args=False)
@@ -65,7 +73,7 @@ def begun_ids(client: Client, where: Mapping[str, Any], states: Iterable[str]) -
 
 
 def with_descendants(client: Client, workflows: Sequence[TaskStatus]) -> list[TaskStatus]:
-    """Returns these workflows, and the child workflows that a cancellation by force ends, too."""
+    """Returns `workflows`, plus the descendant workflows that a forced cancellation would end."""
     found: list[TaskStatus] = []
     generation = workflows
     while generation and len(found) < _EXAMINED_COUNT_MAX:
@@ -79,6 +87,7 @@ def _open_child_ids(client: Client, parents: Iterable[TaskStatus]) -> Iterator[U
         if parent.finished and not _has_pending(parent):
             continue
         for step in client.steps.read(parent.id, value_size=0).steps:
+            # A step gets its number when it finishes.
             is_open_child = step.kind == StepKind.CHILD and not step.number
             if is_open_child and step.child_has_steps and step.child_id is not None:
                 yield step.child_id
@@ -94,21 +103,26 @@ def _has_pending(status: TaskStatus) -> bool:
 
 
 def dropped_by_redrive(client: Client, task_ids: Sequence[UUID], step: str) -> UndoNames:
-    """Returns the pending undos that a redrive from this step drops, because they were declared
-    after it. An empty name stands for the start."""
+    """Returns the pending undos that a redrive from `step` would drop.
+
+    These are the undos that were declared after that step. An empty `step` means the start of the
+    workflow.
+    """
     pending = pending_undos(read_workflows(client, task_ids))
     if not step:
         return pending
     dropped = {}
     for task_id in pending:
         with suppress(RequestRefused):
-            if names := _declared_after(client, task_id, step):
+            names = _declared_after(client, task_id, step)
+            if names:
                 dropped[task_id] = names
     return dropped
 
 
 def _declared_after(client: Client, task_id: UUID, step: str) -> list[str]:
     task = client.steps.read(task_id)
+    # Match the step itself, and any steps that are nested under its name.
     parts = [part for part in task.steps if (part.name + SEPARATOR).startswith(step + SEPARATOR)]
     if not parts:
         return []
@@ -116,7 +130,7 @@ def _declared_after(client: Client, task_id: UUID, step: str) -> list[str]:
 
 
 def summary(undos: UndoNames) -> str:
-    """Returns words such as "2 workflows (shop.refund, shop.restock)"."""
+    """Returns a phrase such as "2 workflows (shop.refund, shop.restock)"."""
     names = dict.fromkeys(name for pending in undos.values() for name in pending)
     return f"{counted(len(undos), 'workflow')} ({', '.join(names)})"
 
@@ -127,7 +141,7 @@ def redrive_command(task_id: UUID, step: str) -> str:
 
 
 def print_dropped(undos: UndoNames) -> None:
-    """Names on standard error the undos that will never run."""
+    """Prints the names of dropped undos to standard error."""
     for task_id, names in islice(undos.items(), _SHOWN_COUNT):
         note(f"Task {task_id}: its pending undos were dropped: {', '.join(names)}.")
     if len(undos) > _SHOWN_COUNT:
@@ -135,7 +149,10 @@ def print_dropped(undos: UndoNames) -> None:
 
 
 def print_futile_redrives(steps: Mapping[UUID, str]) -> None:
-    """Says on standard error from which step each of these workflows must be redriven."""
+    """Warns that redriven workflows will fail again, and prints the command that would help.
+
+    `steps` maps each workflow's id to the step from which it must be redriven.
+    """
     for task_id, step in islice(steps.items(), _SHOWN_COUNT):
         note(
             f"Task {task_id} has already acted on a stored error, and will raise it again unless"

@@ -1,11 +1,15 @@
-"""The verbs of the command line: cancel, redrive, delete, run now and purge.
+"""Carries out the actions ("verbs") cancel, redrive, delete, run now and purge.
 
-Each verb is carried out here, whichever command names it: `taskq redrive` and `taskq dead redrive`
-both call `redrive`. A verb asks for confirmation, shows its progress, and returns an `Outcome`. The
-commands only read their flags and print that outcome, each in the form that it was released with.
+Several commands may share a verb. For example, `taskq redrive` and `taskq dead redrive` both call
+`redrive`. A verb asks for confirmation, shows its progress, and returns an `Outcome` for the
+command to print.
 
-`client.actions` needs feature level 3. For dead tasks, for a cancel by id and for a purge there are
-also messages that every level has, and the verbs choose between the two.
+A dead task has failed permanently, and redriving it makes it run again. An undo is a compensation
+task that a workflow has declared to reverse one of its steps.
+
+A cluster's feature level determines which requests it supports. The bulk requests in
+`client.actions` need level 3. Requests for dead tasks, cancellation by id and purging also exist in
+an older form that works at every level.
 """
 
 from __future__ import annotations
@@ -22,7 +26,7 @@ import click
 
 from taskq.cli.command import confirm, for_each, warn
 from taskq.cli.tasks import undos
-from taskq.cli.tasks.counting import Examined, note_partly_searched
+from taskq.cli.tasks.counting import SearchProgress, note_partly_searched
 from taskq.cli.terminal.output import note
 from taskq.cli.terminal.progress import Work, status_line, working
 from taskq.cli.terminal.quantity import count_text, counted, list_text
@@ -42,30 +46,33 @@ INEXACT = "The number may be too low: an answer was lost, and its request was se
 
 _WAITING = ("scheduled", "ready", "retrying")
 _ENDED = ("completed", "dead", "cancelled", "expired")
-# Tasks of a filter that were skipped for these reasons no longer are what the question named.
-_MOVED = {SkipReason.CHANGED, SkipReason.NOT_FOUND, SkipReason.WRONG_STATE, SkipReason.RUNNING}
-# A bulk redrive skips tasks for these reasons on purpose, so they are no errors.
+# These reasons mean that a task has changed since it was counted for the confirmation prompt.
+_NO_LONGER_MATCHING = {
+    SkipReason.CHANGED,
+    SkipReason.NOT_FOUND,
+    SkipReason.WRONG_STATE,
+    SkipReason.RUNNING,
+}
+# A bulk redrive skips tasks for these reasons on purpose, so they are not reported as errors.
 _INTENDED = {SkipReason.LEFT_TO_PARENT, SkipReason.UNDONE}
-# Refusals that concern one task, and say nothing about the others.
+# The errors that affect only one task, each with the reason under which the task is skipped.
 _REASON_OF_CODE: dict[str, str] = {
     ErrorCode.NOT_FOUND: SkipReason.NOT_FOUND.value,
     ErrorCode.WRONG_STATE: SkipReason.WRONG_STATE.value,
     ErrorCode.ALREADY_EXISTS: SkipReason.KEY_HELD.value,
 }
-# Ids of dead tasks in one request. It limits the work of one log entry.
+# The number of dead tasks per request. This bounds the work that one request causes in a node.
 _CHUNK_COUNT = 500
 
 
 class Verb(NamedTuple):
-    """An action and its words."""
+    """An action, with the wording and the task states that belong to it."""
 
     action: Action
-    # With {} for the tasks.
-    question: str
-    done: str
-    # The states that a filter selects, and those that --state may name as well.
-    states: tuple[str, ...]
-    other_states: tuple[str, ...] = ()
+    question: str  # The confirmation prompt, with {} in place of the task count.
+    done: str  # The past participle for messages, such as "cancelled".
+    states: tuple[str, ...]  # The states that a filter selects by default.
+    other_states: tuple[str, ...] = ()  # Additional states that `--state` may select.
 
 
 CANCEL = Verb(Action.CANCEL, "Cancel {}", "cancelled", (*_WAITING, "leased"), ("suspended",))
@@ -76,24 +83,29 @@ PURGE = Verb(Action.PURGE, "Cancel {}", "cancelled", _WAITING)
 
 
 class Selection(NamedTuple):
-    """The tasks that a command names: `task_ids`, or if that is None, all that match `where`."""
+    """The tasks to act on. If `task_ids` is None, all tasks that match `where` are selected."""
 
     task_ids: Sequence[UUID] | None
     where: Mapping[str, Any] = {}
-    # Set by `taskq dead`: ids of tasks that are not dead are refused. This works at every level.
+    # Whether tasks that are not dead are refused. `taskq dead` sets this.
     only_dead: bool = False
 
 
 @dataclass
 class Outcome:
-    """What a verb has done with `selected` tasks. Most other fields are as in `ActionResult`."""
+    """The result of applying a verb to the selected tasks."""
 
     verb: Verb
+    # The number of selected tasks.
     selected: int
+    # The number of tasks that the verb acted on.
     done: int = 0
+    # How many of the `done` tasks were only asked to stop.
     stopping: int = 0
+    # The number of skipped tasks, by `SkipReason`.
     skipped: Counter[str] = field(default_factory=Counter)
     errors: dict[UUID, str] = field(default_factory=dict)
+    # False if a reply was lost, so that the counts may be too low.
     exact: bool = True
     # Why tasks were skipped, including those that do not count as errors.
     skip_messages: dict[UUID, str] = field(default_factory=dict)
@@ -105,7 +117,7 @@ class Outcome:
     redrive_from: dict[UUID, str] = field(default_factory=dict)
 
     def workflow_fields(self) -> dict[str, Any]:
-        """Returns the fields about workflows for `--json`, without empty ones."""
+        """Returns the non-empty fields about undos and redrives, for `--json`."""
         fields = {
             "dropped_undos": self.dropped_undos,
             "due_undos": self.due_undos,
@@ -114,7 +126,7 @@ class Outcome:
         return {name: value for name, value in fields.items() if value}
 
     def print_workflow_notes(self) -> None:
-        """Prints the same fields as sentences on standard error."""
+        """Prints the content of `workflow_fields` as sentences on standard error."""
         undos.print_dropped(self.dropped_undos)
         undos.print_futile_redrives(self.redrive_from)
         if self.due_undos:
@@ -131,8 +143,10 @@ class Outcome:
 
 
 def redrive(client: Client, tasks: Selection, from_step: str | None, *, yes: bool) -> Outcome:
-    """Makes tasks ready again. With `from_step`, workflows go back to that step; an empty name
-    means their start."""
+    """Makes dead tasks ready again.
+
+    If `from_step` is given, workflows run again from that step. An empty name means from the start.
+    """
     if from_step is not None:
         return _redrive_from_step(client, tasks, from_step, yes=yes)
     task_ids = tasks.task_ids
@@ -141,12 +155,13 @@ def redrive(client: Client, tasks: Selection, from_step: str | None, *, yes: boo
         outcome = _in_chunks(REDRIVE, task_ids, client.redrive, _CHUNK_COUNT)
     else:
         outcome = act(client, REDRIVE, tasks, yes=yes)
+    # A workflow with `redrive_from` would fail again after a plain redrive, so tell the user.
     for workflow in workflows:
         if not workflow.redrive_from:
             continue
         refusal = outcome.skip_messages.get(workflow.id)
         if refusal is not None and workflow.parent is None:
-            outcome.errors[workflow.id] = refusal  # It names the `--from` to use.
+            outcome.errors[workflow.id] = refusal  # The message says which `--from` to use.
         elif refusal is None and len(outcome.redrive_from) < outcome.done:
             outcome.redrive_from[workflow.id] = workflow.redrive_from
     return outcome
@@ -156,15 +171,15 @@ def _redrive_from_step(client: Client, tasks: Selection, step: str, *, yes: bool
     listed: Mapping[UUID, FoundTask] = {}
     task_ids = tasks.task_ids
     if task_ids is None:
-        listed = _confirmed(client, REDRIVE, tasks.where, yes=yes)
+        listed = _list_and_confirm(client, REDRIVE, tasks.where, yes=yes)
         task_ids = list(listed)
     dropped = undos.dropped_by_redrive(client, task_ids, step)
-    outcome = _in_chunks(REDRIVE, task_ids, partial(_redrive_from, client, step, listed), 1)
+    outcome = _in_chunks(REDRIVE, task_ids, partial(_redrive_from, client, step, listed), count=1)
     outcome.dropped_undos = {
         task_id: names for task_id, names in dropped.items() if task_id not in outcome.errors
     }
     if listed and outcome.skipped.keys() <= {*_INTENDED, SkipReason.CHANGED}:
-        outcome.errors.clear()  # As without a step, these are no errors.
+        outcome.errors.clear()  # A plain redrive does not report these skips as errors either.
     return outcome
 
 
@@ -172,22 +187,30 @@ def _selected_workflows(client: Client, verb: Verb, tasks: Selection) -> list[Ta
     """Returns the statuses of the workflows that a verb is about to act on."""
     if tasks.task_ids is not None:
         return undos.read_workflows(client, tasks.task_ids)
-    task_ids = undos.begun_ids(client, tasks.where, _states(verb, tasks.where))
+    task_ids = undos.started_ids(client, tasks.where, _states(verb, tasks.where))
     return undos.read_workflows(client, task_ids)
 
 
 def redrive_listed(client: Client, task_ids: Sequence[UUID], from_step: str | None) -> Outcome:
-    """Redrives all dead tasks of a listing. A child that is left to its parent is no error, nor is
-    one whose parent has run its undos."""
+    """Redrives the tasks that `taskq dead redrive` has listed for `--all` or `--queue`.
+
+    Two kinds of children are skipped without an error: children whose parent is also redriven, and
+    children whose parent has run its undos.
+    """
     listed_children = _children(client, task_ids)
     undone = {child.id for child in listed_children if has_rollback_mark(child.reason)}
     task_ids = [task_id for task_id in task_ids if task_id not in undone]
     parents = _parents(listed_children)
     _warn_of_children(client, parents)
     outcome = redrive(client, Selection(task_ids, only_dead=True), from_step, yes=True)
-    going_on, errors = set(task_ids) - outcome.errors.keys(), outcome.errors
-    while children := [one for one in errors if parents.get(one) in going_on]:
-        going_on.update(children)
+    errors = outcome.errors
+    redriven = set(task_ids) - errors.keys()
+    # Discard the errors of children whose parent was redriven, one generation at a time.
+    while True:
+        children = [task_id for task_id in errors if parents.get(task_id) in redriven]
+        if not children:
+            break
+        redriven.update(children)
         outcome.selected -= len(children)
         for child in children:
             del errors[child]
@@ -197,13 +220,13 @@ def redrive_listed(client: Client, task_ids: Sequence[UUID], from_step: str | No
 
 
 def _children(client: Client, task_ids: Sequence[UUID]) -> list[TaskStatus]:
-    """Returns the statuses of those tasks that are children. Listings do not tell that."""
+    """Returns the statuses of the tasks that have a parent workflow."""
     tasks = client.statuses(task_ids, args=False)
     return [task for task in tasks if task is not None and task.parent]
 
 
 def _parents(children: Sequence[TaskStatus]) -> dict[UUID, UUID]:
-    """Returns the workflow of each child, unless it has run its undos."""
+    """Maps each child's id to its parent's id, except where the parent has run its undos."""
     return {
         child.id: child.parent
         for child in children
@@ -212,11 +235,17 @@ def _parents(children: Sequence[TaskStatus]) -> dict[UUID, UUID]:
 
 
 def _warn_of_children(client: Client, parents: Mapping[UUID, UUID]) -> None:
-    """Only its code knows whether a workflow that has ended still wants the work of a child."""
-    counts = Counter(parents.values())
-    states = [one.state if one else None for one in client.statuses(counts, args=False)]
-    ended = (None, TaskState.COMPLETED, TaskState.CANCELLED)
-    if count := sum(n for n, state in zip(counts.values(), states, strict=True) if state in ended):
+    """Warns if a redrive includes children whose parent workflow has ended.
+
+    This is only a warning, because taskq cannot know whether their work is still wanted.
+    """
+    child_counts = Counter(parents.values())
+    statuses = client.statuses(child_counts, args=False)
+    count = 0
+    for child_count, parent in zip(child_counts.values(), statuses, strict=True):
+        if parent is None or parent.state in (TaskState.COMPLETED, TaskState.CANCELLED):
+            count += child_count
+    if count:
         warn(
             f"this includes {counted(count, 'child task')} whose workflow has ended. It may have"
             " acted on the failure, for example with a refund."
@@ -226,19 +255,27 @@ def _warn_of_children(client: Client, parents: Mapping[UUID, UUID]) -> None:
 def _redrive_from(
     client: Client, step: str, listed: Mapping[UUID, FoundTask], task_ids: Sequence[UUID]
 ) -> list[TaskqError | None]:
-    """As `Client.redrive`, for one task. The request has no condition, so a task that a filter has
-    `listed` is looked at once more."""
+    """Redrives a single workflow from `step`. Takes and returns one-item lists, for `_in_chunks`.
+
+    `listed` contains the tasks as a filter found them. The request is unconditional, so this
+    function first checks that a listed task has not changed.
+    """
     (task_id,) = task_ids
     try:
-        if (was := listed.get(task_id)) is not None:
+        before = listed.get(task_id)
+        if before is not None:
             now = client.status(task_id, args=False)
             if now.parent and has_rollback_mark(now.reason):
                 text = f"task {task_id} belongs to a workflow that has run its undos"
                 return [RequestRefused(SkipReason.UNDONE.value, text)]
-            if now.parent in listed:  # its work would be done twice
+            if now.parent in listed:  # Redriving both would repeat the child's work.
                 text = f"task {task_id} is left to its parent"
                 return [RequestRefused(SkipReason.LEFT_TO_PARENT.value, text)]
-            if (now.state, now.ended_at, now.attempt) != (was.state, was.ended_at, was.attempt):
+            if (
+                now.state != before.state
+                or now.ended_at != before.ended_at
+                or now.attempt != before.attempt
+            ):
                 text = f"task {task_id} has changed since it was selected"
                 return [RequestRefused(SkipReason.CHANGED.value, text)]
         client.steps.redrive(task_id, from_step=step)
@@ -250,7 +287,10 @@ def _redrive_from(
 
 
 def delete(client: Client, tasks: Selection, *, yes: bool) -> Outcome:
-    """Deletes tasks. From feature level 3 on, those that change during the question stay."""
+    """Deletes tasks.
+
+    From feature level 3 on, tasks that change during the confirmation prompt are kept.
+    """
     pending = undos.pending_undos(_selected_workflows(client, DELETE, tasks))
     if pending and not yes:
         warn(
@@ -272,38 +312,42 @@ def _delete(client: Client, tasks: Selection, *, yes: bool) -> Outcome:
         if not tasks.only_dead:
             return _delete_unchanged(client, _look_up(client, task_ids))
         if _has_actions(client):
-            return _delete_unchanged(client, _Seen({"dead": task_ids}, [], _cluster_time(client)))
+            snapshot = _Snapshot({"dead": task_ids}, missing=[], as_of=_cluster_time(client))
+            return _delete_unchanged(client, snapshot)
         confirm(f"Delete {counted(len(task_ids), 'dead task')}?", "delete", "deleted")
     if task_ids is not None and tasks.only_dead:
         return _in_chunks(DELETE, task_ids, client.delete_dead, _CHUNK_COUNT)
     return act(client, DELETE, tasks, yes=yes)
 
 
-def _delete_unchanged(client: Client, tasks: _Seen) -> Outcome:
-    """Asks, and deletes those of the tasks that have not changed since they were seen."""
+def _delete_unchanged(client: Client, tasks: _Snapshot) -> Outcome:
+    """Asks for confirmation, and deletes the tasks that have not changed since the snapshot."""
     counts = {state: len(task_ids) for state, task_ids in tasks.by_state.items()}
     if counts:
-        confirm(f"Delete {_in_words(counts)}?", "delete", "deleted")
+        confirm(f"Delete {_counts_text(counts)}?", "delete", "deleted")
     outcome = Outcome(DELETE, sum(counts.values()) + len(tasks.missing))
     for task_id in tasks.missing:
         outcome.skipped[SkipReason.NOT_FOUND.value] += 1
         outcome.errors[task_id] = f"there is no task {task_id}"
     with working(DELETE.done, outcome.selected) as work:
         for state, task_ids in tasks.by_state.items():
-            _call(client, outcome, work, task_ids=task_ids, state=state, as_of=tasks.as_of)
+            _send_action(client, outcome, work, task_ids=task_ids, state=state, as_of=tasks.as_of)
     return outcome
 
 
 def cancel_each(
     client: Client, task_ids: Sequence[UUID], *, force: bool
 ) -> tuple[list[dict[str, Any]], dict[UUID, str], int]:
-    """Cancels tasks one by one, and returns what `for_each` does. Unlike `act`, this tells the
-    state of each task, can force, and needs neither feature level 3 nor an admin's key."""
+    """Cancels tasks one by one, and returns the replies, the errors by task id, and the exit code.
+
+    Unlike `act`, this reports each task's state and supports `force`. It needs neither feature
+    level 3 nor an admin key.
+    """
     with working(CANCEL.done, len(task_ids)) as work:
 
         def cancel(task_id: UUID) -> dict[str, Any]:
             answer = client.cancel(task_id, force=force)
-            work.reach(work.done + 1)
+            work.update(work.done + 1)
             state = answer.state.name.lower()
             return {"id": task_id, "state": state, "requested": answer.requested}
 
@@ -311,8 +355,10 @@ def cancel_each(
 
 
 def purge(client: Client, queue: str, *, yes: bool) -> Outcome:
-    """Cancels the waiting tasks of a queue. From feature level 3 on, those that begin to wait
-    during the question stay."""
+    """Cancels the waiting tasks of a queue.
+
+    From feature level 3 on, tasks that start waiting during the confirmation prompt are kept.
+    """
     workflows = _selected_workflows(client, PURGE, Selection(None, {"queue": queue}))
     pending = undos.pending_undos(workflows)
     outcome = _purge(client, queue, pending, yes=yes)
@@ -321,10 +367,10 @@ def purge(client: Client, queue: str, *, yes: bool) -> Outcome:
 
 
 def _purge(client: Client, queue: str, pending: undos.UndoNames, *, yes: bool) -> Outcome:
-    found = [one for one in client.queues() if one.name == queue]
-    waiting = sum(one.ready + one.scheduled + one.retrying for one in found)
+    matches = [status for status in client.queues() if status.name == queue]
+    waiting = sum(status.ready + status.scheduled + status.retrying for status in matches)
     if not yes:
-        if not found:
+        if not matches:
             raise NotFound(ErrorCode.NOT_FOUND.value, f"there is no queue {queue}")
         if _has_actions(client):
             return _purge_counted(client, queue, pending)
@@ -332,7 +378,7 @@ def _purge(client: Client, queue: str, pending: undos.UndoNames, *, yes: bool) -
         confirm(question, "purge", "purged")
     outcome = Outcome(PURGE, waiting)
     with working(PURGE.done, waiting) as work:
-        outcome.add(finish(purge_all(through_call(client), queue, work.reach)))
+        outcome.add(finish(purge_all(through_call(client), queue, work.update)))
     return outcome
 
 
@@ -346,28 +392,28 @@ def _purge_counted(client: Client, queue: str, pending: undos.UndoNames) -> Outc
             f"{subject} end with their children, and cannot undo their steps;"
             f" `taskq cancel --queue {queue}` lets them."
         )
-        confirm(f"Cancel {_in_words(tasks.by_state)} of {queue}?", "purge", "purged")
-    return _on_counted(client, PURGE, tasks)
+        confirm(f"Cancel {_counts_text(tasks.by_state)} of {queue}?", "purge", "purged")
+    return _act_on_counted(client, PURGE, tasks)
 
 
 def act(client: Client, verb: Verb, tasks: Selection, *, yes: bool) -> Outcome:
-    """Carries out a verb with `client.actions`. For a filter it first counts the tasks and asks,
-    and leaves alone those that come to match later."""
+    """Carries out a verb with the bulk requests of `client.actions`.
+
+    For a filter, it first counts the tasks and asks for confirmation. Tasks that match only after
+    the count are not affected.
+    """
     if tasks.task_ids is not None:
         outcome = Outcome(verb, len(tasks.task_ids))
         with working(verb.done, outcome.selected) as work:
-            _call(client, outcome, work, task_ids=tasks.task_ids)
+            _send_action(client, outcome, work, task_ids=tasks.task_ids)
         return outcome
     matching = _count(client, tasks.where, _states(verb, tasks.where))
     if not yes:
         if verb is REDRIVE and matching.by_state:
-            found = client.search(**{"state": "dead", **tasks.where}, args=False)
-            _warn_of_children(client, _parents(_children(client, [task.id for task in found])))
+            candidates = client.search(**{"state": "dead", **tasks.where}, args=False)
+            _warn_of_children(client, _parents(_children(client, [task.id for task in candidates])))
         _confirm(verb, matching.by_state)
-    return _on_counted(client, verb, matching)
-
-
-# --- what a question names ------------------------------------------------------------------------
+    return _act_on_counted(client, verb, matching)
 
 
 class _Counted(NamedTuple):
@@ -378,8 +424,8 @@ class _Counted(NamedTuple):
     as_of: datetime
 
 
-class _Seen(NamedTuple):
-    """Tasks by the state in which they were at `as_of`."""
+class _Snapshot(NamedTuple):
+    """Task ids grouped by their state at the time `as_of`. `missing` lists the unknown ids."""
 
     by_state: Mapping[str, Sequence[UUID]]
     missing: Sequence[UUID]
@@ -387,7 +433,7 @@ class _Seen(NamedTuple):
 
 
 def _states(verb: Verb, where: Mapping[str, Any]) -> Sequence[str]:
-    """The states that a filter selects. Raises click.UsageError."""
+    """Returns the states that a filter selects. Raises click.UsageError for an unsuitable state."""
     if "state" not in where:
         return verb.states
     allowed = (*verb.states, *verb.other_states)
@@ -399,103 +445,116 @@ def _states(verb: Verb, where: Mapping[str, Any]) -> Sequence[str]:
 def _count(client: Client, where: Mapping[str, Any], states: Sequence[str]) -> _Counted:
     """Counts the tasks that match and are in one of the states."""
     counts = {}
-    with status_line() as tell:
+    with status_line() as show_status:
         for state in states:
-            progress = Examined(f"Counting {state} tasks", tell)
+            progress = SearchProgress(f"Counting {state} tasks", show_status)
             counts[state] = client.count(**{**where, "state": state}, progress=progress)
-    note_partly_searched(sum(one.partly_searched for one in counts.values()))
-    by_state = {state: one.count for state, one in counts.items() if one.count}
+    note_partly_searched(sum(result.partly_searched for result in counts.values()))
+    by_state = {state: result.count for state, result in counts.items() if result.count}
     return _Counted(where, by_state, counts[states[0]].as_of)
 
 
-def _confirmed(
+def _list_and_confirm(
     client: Client, verb: Verb, where: Mapping[str, Any], *, yes: bool
 ) -> dict[UUID, FoundTask]:
-    """Lists the tasks of a filter and asks, for a request that takes no filter."""
-    found: dict[UUID, FoundTask] = {}
-    with status_line() as tell:
+    """Lists the tasks that match `where`, asks for confirmation, and returns them oldest first."""
+    tasks_by_id: dict[UUID, FoundTask] = {}
+    with status_line() as show_status:
         for state in _states(verb, where):
-            progress = Examined(f"Listing {state} tasks", tell)
+            progress = SearchProgress(f"Listing {state} tasks", show_status)
             tasks = client.search(**{**where, "state": state}, args=False, progress=progress)
-            found |= {task.id: task for task in tasks}
+            tasks_by_id |= {task.id: task for task in tasks}
             note_partly_searched(progress.last.partly_searched if progress.last else 0)
     if not yes:
-        _warn_of_children(client, _parents(_children(client, list(found))))
-        _confirm(verb, Counter(task.state.name.lower() for task in found.values()))
-    return dict(reversed(found.items()))  # a search has the newest first
+        _warn_of_children(client, _parents(_children(client, list(tasks_by_id))))
+        _confirm(verb, Counter(task.state.name.lower() for task in tasks_by_id.values()))
+    return dict(reversed(tasks_by_id.items()))  # A search returns the newest tasks first.
 
 
-def _look_up(client: Client, task_ids: Sequence[UUID]) -> _Seen:
+def _look_up(client: Client, task_ids: Sequence[UUID]) -> _Snapshot:
     as_of = _cluster_time(client)
     by_state: dict[str, list[UUID]] = defaultdict(list)
     missing: list[UUID] = []
     for task_id, task in zip(task_ids, client.statuses(task_ids, args=False), strict=True):
-        (missing if task is None else by_state[task.state.name.lower()]).append(task_id)
-    return _Seen(by_state, missing, as_of)
+        if task is None:
+            missing.append(task_id)
+        else:
+            by_state[task.state.name.lower()].append(task_id)
+    return _Snapshot(by_state, missing, as_of)
 
 
 def _cluster_time(client: Client) -> datetime:
-    """The `as_of` for tasks that are read next. The clock of this machine may differ from the
-    cluster's, so the time is taken from the first page of a search."""
+    """Returns the cluster's current time, for use as `as_of`.
+
+    The local clock may differ from the cluster's clock, so the time is taken from the reply to a
+    minimal search.
+    """
     pages: list[TaskCount] = []
     list(client.search(limit=1, args=False, progress=pages.append))
     return pages[0].as_of
 
 
 def _has_actions(client: Client) -> bool:
-    """Whether the cluster can limit an action to the tasks that a question has named."""
+    """Returns whether the cluster supports the bulk requests of `client.actions`."""
     return bool(client.call(GetCluster()).level >= LEVEL)
 
 
 def _confirm(verb: Verb, by_state: Mapping[str, int]) -> None:
-    """Asks, unless there are no tasks. Raises Failure if the answer is no."""
+    """Asks for confirmation if there are any tasks. Raises Failure if the user declines."""
     if by_state:
         needs_args = verb is REDRIVE and "dead" not in by_state
         caveat = " (only those with keep_args can run again)" if needs_args else ""
-        confirm(f"{verb.question.format(_in_words(by_state))}{caveat}?", "go ahead", verb.done)
+        confirm(f"{verb.question.format(_counts_text(by_state))}{caveat}?", "go ahead", verb.done)
 
 
-def _in_words(by_state: Mapping[str, int]) -> str:
-    """Such as "2 dead tasks", or "3 tasks (1 ready, 2 running)"."""
-    words = {"running" if state == "leased" else state: n for state, n in by_state.items()}
-    total = sum(words.values())
-    if len(words) == 1:
-        return counted(total, f"{next(iter(words))} task")
-    parts = ", ".join(f"{count_text(count)} {word}" for word, count in words.items())
+def _counts_text(by_state: Mapping[str, int]) -> str:
+    """Formats counts, for example as "2 dead tasks" or "3 tasks (1 ready, 2 running)"."""
+    labels = {"leased": "running"}
+    by_label = {labels.get(state, state): count for state, count in by_state.items()}
+    total = sum(by_label.values())
+    if len(by_label) == 1:
+        return counted(total, f"{next(iter(by_label))} task")
+    parts = ", ".join(f"{count_text(count)} {label}" for label, count in by_label.items())
     return f"{counted(total, 'task')} ({parts})"
 
 
-# --- the requests ---------------------------------------------------------------------------------
-
-
-def _on_counted(client: Client, verb: Verb, tasks: _Counted) -> Outcome:
+def _act_on_counted(client: Client, verb: Verb, tasks: _Counted) -> Outcome:
     """Acts on the tasks that were counted, state by state."""
     outcome = Outcome(verb, sum(tasks.by_state.values()))
+    states = tuple(tasks.by_state)
+    if verb is PURGE and states:
+        # Purging a task may resume a related workflow, so cover states whose count was 0, too.
+        states = _WAITING
     with working(verb.done, outcome.selected) as work:
-        # A purge also ends the workflows that it wakes itself, by ending their relatives.
-        for state in _WAITING if verb is PURGE and tasks.by_state else tasks.by_state:
-            _call(client, outcome, work, **{**tasks.where, "state": state}, as_of=tasks.as_of)
+        for state in states:
+            conditions = {**tasks.where, "state": state}
+            _send_action(client, outcome, work, **conditions, as_of=tasks.as_of)
         if verb is CANCEL and "state" not in tasks.where and outcome.done < outcome.selected:
-            # A cancel follows the tasks that have gone on to another state since the count. This
-            # comes last, because without a state the action also passes all tasks that have ended.
-            asked = outcome.stopping
-            _call(client, outcome, work, **tasks.where, all_tasks=True, as_of=tasks.as_of)
-            twice = min(asked, outcome.stopping - asked)  # running tasks that were asked before
-            outcome.done -= twice
-            outcome.stopping -= twice
-    # A task that has only changed since the count is no error.
-    outcome.skipped = Counter({why: n for why, n in outcome.skipped.items() if why not in _MOVED})
+            # Also cancel the tasks that have changed state since the count. This is done last,
+            # because a request without a state has to scan all finished tasks as well.
+            stopping_before = outcome.stopping
+            _send_action(client, outcome, work, **tasks.where, all_tasks=True, as_of=tasks.as_of)
+            # Tasks that are still running have now been asked to stop twice. Count them once.
+            counted_twice = min(stopping_before, outcome.stopping - stopping_before)
+            outcome.done -= counted_twice
+            outcome.stopping -= counted_twice
+    # It is not an error if a task has merely changed since the count.
+    for reason in _NO_LONGER_MATCHING:
+        outcome.skipped.pop(reason, None)
     if outcome.skipped.keys() <= _INTENDED:
         outcome.errors = {}
-    if outcome.exact and (rest := outcome.selected - outcome.done - outcome.skipped.total()) > 0:
-        outcome.skipped[SkipReason.CHANGED.value] = rest
+    changed_count = outcome.selected - outcome.done - outcome.skipped.total()
+    if outcome.exact and changed_count > 0:
+        outcome.skipped[SkipReason.CHANGED.value] = changed_count
     return outcome
 
 
-def _call(client: Client, outcome: Outcome, work: Work, **selection: Any) -> None:
+def _send_action(client: Client, outcome: Outcome, work: Work, **selection: Any) -> None:
     """Calls the verb's method of `client.actions`, and adds its result to the outcome."""
     method = getattr(client.actions, outcome.verb.action.value)
-    outcome.add(method(**selection, progress=lambda so_far: work.reach(outcome.done + so_far.done)))
+    outcome.add(
+        method(**selection, progress=lambda so_far: work.update(outcome.done + so_far.done))
+    )
 
 
 def _in_chunks(
@@ -504,7 +563,10 @@ def _in_chunks(
     request: Callable[[Sequence[UUID]], list[TaskqError | None]],
     count: int,
 ) -> Outcome:
-    """Passes `request` at most `count` ids at a time. It returns None or an error for each."""
+    """Calls `request` with at most `count` ids at a time, and collects the outcome.
+
+    `request` must return one item per id: None for success, or the error.
+    """
     outcome = Outcome(verb, len(task_ids))
     with working(verb.done, outcome.selected) as work:
         for first in range(0, len(task_ids), count):
@@ -517,5 +579,5 @@ def _in_chunks(
                     outcome.skipped[_REASON_OF_CODE.get(code, code)] += 1
                     outcome.errors[task_id] = str(error)
                     outcome.skip_messages[task_id] = str(error)
-            work.reach(outcome.done)
+            work.update(outcome.done)
     return outcome

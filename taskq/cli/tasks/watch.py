@@ -1,4 +1,4 @@
-"""Follows a task to its end, for `taskq status --watch` and `taskq submit --wait`."""
+"""Streams a task's output and progress, for `taskq status --watch` and `taskq submit --wait`."""
 
 from __future__ import annotations
 
@@ -20,8 +20,11 @@ from taskq.messages import sealed
 
 
 class TaskWatch:
-    """One task that is followed. `show` and `print_events` return False if the task has not ended
-    within `timeout` seconds, or if a node is too old to know output."""
+    """Follows one task until it ends.
+
+    `show` and `print_events` return True once the task has ended. They return False after `timeout`
+    seconds, or if the node is too old to stream output.
+    """
 
     def __init__(
         self,
@@ -31,47 +34,58 @@ class TaskWatch:
         request_timeout: float,
         timeout: float | None = None,
     ) -> None:
-        self._client, self._task_id, self._keys = client, task_id, keys
+        self._client = client
+        self._task_id = task_id
+        self._keys = keys
         self._request_timeout = request_timeout
         self._deadline = time.monotonic() + (math.inf if timeout is None else timeout)
-        self._follower = Follower(task_id.bytes, progress=True, decode=self._text)
+        self._follower = Follower(task_id.bytes, progress=True, decode=self._decode)
 
     def show(self, *, stderr: bool) -> bool:
-        """Shows its output and progress to people."""
+        """Shows the task's output and progress, on standard error if `stderr` is set."""
         with closing(live_output(stderr=stderr)) as output:
             return self._follow(output.show, lambda: output.is_behind)
 
     def show_during(self, wait: Callable[[], bytes | None]) -> bytes | None:
-        """Shows them on standard error, and returns what `wait` does. That runs meanwhile, because
-        retention may delete a task as soon as it has ended."""
+        """Shows the output on standard error while `wait` runs, and returns the result of `wait`.
+
+        `wait` runs in a thread rather than afterwards, because the cluster may delete a task as
+        soon as it has ended.
+        """
         result: Future[bytes | None] = Future()
 
-        def keep() -> None:
+        def store_result() -> None:
             try:
                 result.set_result(wait())
             except Exception as error:  # noqa: BLE001 - raised in the caller's thread
                 result.set_exception(error)
 
-        threading.Thread(target=keep, daemon=True).start()
+        threading.Thread(target=store_result, daemon=True).start()
         with suppress(NotFound):
             self.show(stderr=True)
         return result.result()
 
     def print_events(self) -> bool:
-        """Prints a JSON document on one line for each item of its stream."""
+        """Prints a line of JSON for each item in the task's output stream."""
         return self._follow(_print_events, lambda: False)
 
-    def _text(self, data: bytes, _content_type: str) -> str:
+    def _decode(self, data: bytes, _content_type: str) -> str:
         return self._keys.text(data, sealed.OUTPUT, self._task_id)
 
     def _follow(self, show: Callable[[list[Item]], None], is_behind: Callable[[], bool]) -> bool:
+        """Long-polls the task's stream, and passes each page of items to `show`.
+
+        `is_behind` returns whether the display has buffered output. The poll is then kept short, so
+        that `show` is called again soon.
+        """
         follower = self._follower
         while True:
-            longest = min(max(self._deadline - time.monotonic(), 0.0), WAIT_SECONDS)
-            wait = min(longest, PAUSE_SECS) if is_behind() else longest
-            request = follower.request(math.ceil(wait * 1000))
+            remaining_secs = max(self._deadline - time.monotonic(), 0.0)
+            wait_secs_max = min(remaining_secs, WAIT_SECONDS)
+            wait_secs = min(wait_secs_max, PAUSE_SECS) if is_behind() else wait_secs_max
+            request = follower.request(math.ceil(wait_secs * 1000))
             try:
-                page = self._client.call(request, longest + self._request_timeout)
+                page = self._client.call(request, wait_secs_max + self._request_timeout)
             except InvalidRequest as error:
                 if error.code != ErrorCode.UNKNOWN_MESSAGE:
                     raise

@@ -1,1 +1,1 @@
-"""Text on a terminal: tables, bars, progress, amounts."""
+"""Formats the output of commands: tables, JSON, progress bars and quantities."""

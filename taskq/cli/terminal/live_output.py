@@ -1,8 +1,15 @@
-"""The output and the progress of a task while it runs.
+"""Displays the output and the progress of a running task.
 
-On a terminal, a bar stands below the output. Elsewhere the output is plain text, and the progress
-is a line on standard error every few seconds. Text that was printed cannot be taken back, so a line
-says where a run began anew.
+A task's stream contains four kinds of items:
+
+- `Piece`: text that the task or one of its workflow steps has written.
+- `Progress`: how much of its work the task has done.
+- `Again`: the task or a step has restarted, so its earlier output is obsolete.
+- `Gap`: some output was lost.
+
+On a terminal, a progress bar is drawn below the output. Otherwise a progress line is written to
+standard error every few seconds. Printed text cannot be erased, so a restart is marked with a
+notice.
 """
 
 from __future__ import annotations
@@ -11,7 +18,7 @@ import sys
 import time
 from collections.abc import Iterable
 from itertools import chain
-from typing import Any
+from typing import TYPE_CHECKING
 
 from taskq.cli.terminal.output import console, note
 from taskq.cli.terminal.progress import LINE_INTERVAL_SECS
@@ -19,27 +26,38 @@ from taskq.client.output import Again, Gap, Item, Piece, Progress
 from taskq.messages import sealed
 from taskq.text.visible import visible, visible_line
 
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+
 _BAR_WIDTH = 40
-# Steps that write at the same time take turns. A turn ends after such a pause, or after so long.
-PAUSE_SECS, _TURN_SECS = 0.5, 3.0
+# If several steps write concurrently, one step is shown while the output of the others is buffered.
+# The buffer is written when the current step has been silent for this long.
+PAUSE_SECS = 0.5
+# The buffer is also written when it has been waiting for this long.
+_TURN_SECS = 3.0
 
 
 def progress_text(progress: Progress) -> str:
-    """ "40 of 100 (40%)", or "40" if the task has not said of how many."""
-    done, of = progress.done, progress.of
-    if of is None:
-        return _amount(done)
-    # It is rounded down, but 100 * 0.29 is just below 29.
-    share = f" ({int(100 * min(done, of) / of + 1e-9)}%)" if of else ""
-    return f"{_amount(done)} of {_amount(of)}{share}"
+    """Formats progress as "40 of 100 (40%)", or as "40" if the total is unknown."""
+    total = progress.of
+    if total is None:
+        return _amount(progress.done)
+    text = f"{_amount(progress.done)} of {_amount(total)}"
+    if total:
+        # Round down. The small offset corrects floating-point errors: 100 * 0.29 is just below 29.
+        percent = int(100 * min(progress.done, total) / total + 1e-9)
+        text += f" ({percent}%)"
+    return text
 
 
 def _amount(value: float) -> str:
-    return f"{value:,}" if isinstance(value, int) else f"{value:,.2f}".rstrip("0").rstrip(".")
+    if isinstance(value, int):
+        return f"{value:,}"
+    return f"{value:,.2f}".rstrip("0").rstrip(".")
 
 
 def live_output(*, stderr: bool) -> PlainOutput:
-    """What fits standard error, or standard output. The caller closes it."""
+    """Returns a display for standard error or standard output. The caller must close it."""
     is_terminal = (sys.stderr if stderr else sys.stdout).isatty()
     if is_terminal and console(stderr=stderr).is_interactive:
         return _TerminalOutput(stderr=stderr)
@@ -47,88 +65,104 @@ def live_output(*, stderr: bool) -> PlainOutput:
 
 
 class PlainOutput:
-    """Writes to a pipe or file. Notices stand between the pieces, on lines of their own."""
+    """Writes a task's output to a pipe or a file, with notices on separate lines."""
 
     def __init__(self, *, stderr: bool) -> None:
         self._stderr = stderr
+        # The latest progress that was received.
         self._progress: Progress | None = None
-        self._told: Progress | None = None
-        self._due = 0.0
+        self._shown_progress: Progress | None = None
+        # The earliest time at which another progress line may be printed.
+        self._next_progress_at = 0.0
+        # The step whose output is being shown. None stands for the task itself.
         self._step: str | None = None
-        self._held: dict[str | None, list[Piece]] = {}  # of other steps, until the turn ends
-        self._wrote_at = self._held_at = 0.0
-        self._writers: set[str | None] = set()  # whose pieces are shown and count
-        self._is_in_line = self._is_after_return = False
-        self._notice = ""  # the last one, unless text has followed it
+        # The pieces of other steps that have not been shown yet, by step.
+        self._buffered: dict[str | None, list[Piece]] = {}
+        self._buffered_since = 0.0
+        # The time at which the last piece was written.
+        self._wrote_at = 0.0
+        # The steps that have shown output since they last started.
+        self._writers: set[str | None] = set()
+        # Whether the output so far ends with an unfinished line.
+        self._is_mid_line = False
+        # Whether the last piece ended with a carriage return.
+        self._is_after_return = False
+        # The last notice, or an empty string if output has followed it.
+        self._last_notice = ""
 
     @property
     def is_behind(self) -> bool:
-        """Whether a later call of `show` has something to say even without new items."""
-        return bool(self._held) or self._has_untold_progress()
+        """Whether buffered output or progress is waiting for the next call of `show`."""
+        return bool(self._buffered) or self._has_progress_to_show()
 
-    def _has_untold_progress(self) -> bool:
-        # It waits for the end of a line, because both streams may lead to one place.
-        return self._told != self._progress and not self._is_in_line
+    def _has_progress_to_show(self) -> bool:
+        # Wait for the end of the line, because output and progress may go to the same file.
+        return self._shown_progress != self._progress and not self._is_mid_line
 
     def show(self, items: Iterable[Item]) -> None:
-        """Shows what has arrived."""
+        """Displays new items, and any buffered output that is due."""
         now = time.monotonic()
         for item in items:
             if isinstance(item, Progress):
                 self._progress = None if item == Progress(0) else item
             elif not isinstance(item, Piece):
-                self._release()
-                self._break(item)
+                self._write_buffered()
+                self._show_interruption(item)
             elif item.step == self._step or not self._writers:
-                self._piece(item)
+                self._write_piece(item)
             else:
-                self._held_at = self._held_at if self._held else now
-                self._held.setdefault(item.step, []).append(item)
-        if now - self._wrote_at >= PAUSE_SECS or now - self._held_at >= _TURN_SECS:
-            self._release()
+                if not self._buffered:
+                    self._buffered_since = now
+                self._buffered.setdefault(item.step, []).append(item)
+        if now - self._wrote_at >= PAUSE_SECS or now - self._buffered_since >= _TURN_SECS:
+            self._write_buffered()
         self._flush()
 
     def close(self) -> None:
-        """Shows what is held back, ends the last line, and shows the last progress."""
-        self._release()
+        """Writes the buffered output, ends the last line, and shows the final progress."""
+        self._write_buffered()
         self._end_line()
-        self._due = 0.0
+        self._next_progress_at = 0.0
         self._flush()
 
-    def _release(self) -> None:
-        held, self._held = self._held, {}
-        for piece in chain.from_iterable(held.values()):
-            self._piece(piece)
+    def _write_buffered(self) -> None:
+        buffered = self._buffered
+        self._buffered = {}
+        for piece in chain.from_iterable(buffered.values()):
+            self._write_piece(piece)
 
-    def _break(self, item: Again | Gap) -> None:
+    def _show_interruption(self, item: Again | Gap) -> None:
         if isinstance(item, Gap):
-            self._tell("Some output is missing here.")
+            self._write_notice("Some output is missing here.")
         elif item.step in self._writers:
             self._writers.remove(item.step)
-            who = "The task" if item.step is None else f"The step {item.step}"
-            self._tell(f"{who} runs again. Its output above no longer counts.")
+            subject = "The task" if item.step is None else f"The step {item.step}"
+            self._write_notice(f"{subject} runs again. Its output above no longer counts.")
             self._step = None
 
-    def _tell(self, text: str) -> None:
-        """Says something that is no output. A notice that repeats the last one is left out."""
-        if text != self._notice:
-            self._notice = text
+    def _write_notice(self, text: str) -> None:
+        """Writes a notice, unless it would directly repeat the previous notice."""
+        if text != self._last_notice:
+            self._last_notice = text
             self._heading(f"--- {text} ---")
 
-    def _piece(self, piece: Piece) -> None:
+    def _write_piece(self, piece: Piece) -> None:
         if sealed.is_shown(piece):
-            self._tell(f"The output is {piece[1:-1]}; --app shows it.")
+            # The piece is only a bracketed placeholder for encrypted text.
+            self._write_notice(f"The output is {piece[1:-1]}; --app shows it.")
             return
         if piece.step != self._step:
             self._step = piece.step
             self._heading(f"--- {piece.step or 'the task'} ---")
         self._writers.add(piece.step)
         self._wrote_at = time.monotonic()
-        # A carriage return could overwrite what is shown, so it ends the line.
+        # Treat a carriage return as a line break, so that it cannot overwrite earlier output.
         text = piece.removeprefix("\n") if self._is_after_return else piece
-        self._is_after_return, self._notice = piece.endswith("\r"), ""
-        if text := text.replace("\r\n", "\n").replace("\r", "\n"):
-            self._is_in_line = not text.endswith("\n")
+        self._is_after_return = piece.endswith("\r")
+        self._last_notice = ""
+        text = text.replace("\r\n", "\n").replace("\r", "\n")
+        if text:
+            self._is_mid_line = not text.endswith("\n")
             self._write(visible(text))
 
     def _heading(self, text: str) -> None:
@@ -139,8 +173,8 @@ class PlainOutput:
         self._write(text + "\n")
 
     def _end_line(self) -> None:
-        if self._is_in_line:
-            self._is_in_line = False
+        if self._is_mid_line:
+            self._is_mid_line = False
             self._write("\n")
 
     def _write(self, text: str) -> None:
@@ -149,14 +183,15 @@ class PlainOutput:
     def _flush(self) -> None:
         (sys.stderr if self._stderr else sys.stdout).flush()
         if self._progress is None:
-            self._told = None
-        elif self._has_untold_progress() and time.monotonic() >= self._due:
-            self._told, self._due = self._progress, time.monotonic() + LINE_INTERVAL_SECS
+            self._shown_progress = None
+        elif self._has_progress_to_show() and time.monotonic() >= self._next_progress_at:
+            self._shown_progress = self._progress
+            self._next_progress_at = time.monotonic() + LINE_INTERVAL_SECS
             note(f"Progress: {progress_text(self._progress)}")
 
 
 class _TerminalOutput(PlainOutput):
-    """The unfinished line and the bar below it are drawn anew with each change."""
+    """Writes to a terminal, and redraws the unfinished line and the progress bar on each change."""
 
     def __init__(self, *, stderr: bool) -> None:
         from rich.live import Live
@@ -188,15 +223,19 @@ class _TerminalOutput(PlainOutput):
         self._console.out(text, style="dim")
 
     def _print_lines(self) -> str:
-        """Prints the finished lines, and returns the rest."""
-        lines, found, rest = "".join(self._unwritten).rpartition("\n")
-        # What has left the screen cannot be drawn anew.
-        room = self._console.width * max(self._console.height // 4, 1)
-        if len(rest.expandtabs()) > room:
-            end = rest.rfind(" ", -self._console.width) + 1 or len(rest)
-            lines, found, rest = lines + found + rest[:end], "\n", rest[end:]
+        """Prints the finished lines, and returns the unfinished last line."""
+        lines, newline, rest = "".join(self._unwritten).rpartition("\n")
+        # Text that has scrolled off the screen cannot be redrawn. So break an unfinished line once
+        # it fills a quarter of the screen, if possible after a space.
+        length_max = self._console.width * max(self._console.height // 4, 1)
+        is_too_long = len(rest.expandtabs()) > length_max
+        if is_too_long:
+            last_space = rest.rfind(" ", -self._console.width)
+            end = last_space + 1 if last_space >= 0 else len(rest)
+            lines += newline + rest[:end]
+            rest = rest[end:]
         self._unwritten = [rest]
-        if found:
+        if newline or is_too_long:
             self._console.out(lines)
         return rest
 
@@ -204,16 +243,16 @@ class _TerminalOutput(PlainOutput):
         from rich.console import Group
         from rich.text import Text
 
-        self._told = self._progress
+        self._shown_progress = self._progress
         rest = self._print_lines()
-        parts: list[Any] = [Text(rest)] if rest else []
+        parts: list[RenderableType] = [Text(rest)] if rest else []
         if self._progress is not None:
             parts.append(self._bar(self._progress))
         self._live.update(Group(*parts), refresh=True)
         if parts:
             self._live.start(refresh=True)
 
-    def _bar(self, progress: Progress) -> Any:
+    def _bar(self, progress: Progress) -> RenderableType:
         from rich.text import Text
 
         text = progress_text(progress)
@@ -221,7 +260,8 @@ class _TerminalOutput(PlainOutput):
             return Text(f"Progress: {text}")
         width = max(min(_BAR_WIDTH, self._console.width - len(text) - 3), 0)
         full = int(width * min(progress.done, progress.of) // progress.of)
-        marks = "#-" if self._console.options.ascii_only else "━─"
+        done_mark, todo_mark = ("#", "-") if self._console.options.ascii_only else ("━", "─")
         style = "green" if progress.done >= progress.of else "cyan"
-        bar = (marks[0] * full, style), (marks[1] * (width - full), "dim")
-        return Text.assemble(*bar, f"  {text}")
+        done_part = (done_mark * full, style)
+        todo_part = (todo_mark * (width - full), "dim")
+        return Text.assemble(done_part, todo_part, f"  {text}")

@@ -1,9 +1,11 @@
-"""The answer of a command on standard output: tables for people, or one JSON document for programs.
+"""Prints the output of commands, as text and tables or as JSON.
 
-Everything else (progress, questions, errors) goes to standard error, so that a pipe gets only the
-answer. Rich is loaded only to draw tables; `--json` and errors work without it. All text goes
-through `visible`: it may come from a producer, and its control characters must not reach the
-terminal.
+A command's result goes to standard output. Progress, prompts and errors go to standard error, so
+that a pipe receives only the result. The Rich library is imported only when it is needed; `--json`
+and error messages work without it.
+
+Text may come from untrusted tasks. It is therefore passed through `visible`, which escapes control
+characters before they reach the terminal.
 """
 
 from __future__ import annotations
@@ -21,18 +23,27 @@ from uuid import UUID
 from taskq.text.visible import visible, visible_json
 
 if TYPE_CHECKING:
-    from rich.console import Console
+    from rich.console import Console, RenderableType
+    from rich.text import Text
+
+    from taskq.client.features.search import FoundTask
+    from taskq.client.views import TaskStatus
 
 DEBUG_VARIABLE = "TASKQ_DEBUG"
-# Width of a table in a file or pipe: wide enough that nothing is cut.
+# The width of tables in a file or a pipe. It is large enough to avoid truncation.
 PIPE_WIDTH = 200
 
 
 def to_json(value: Any) -> Any:
-    """A value of the client library for JSON: ids and dates as text, states as names in lower case,
-    bytes only by their length."""
+    """Recursively converts a value from the client library to JSON-compatible types.
+
+    UUIDs and dates become strings, and enum members become their lower-case names. Bytes are
+    replaced with a text that gives their length.
+    """
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        return {f.name: to_json(getattr(value, f.name)) for f in dataclasses.fields(value)}
+        return {
+            field.name: to_json(getattr(value, field.name)) for field in dataclasses.fields(value)
+        }
     if isinstance(value, tuple) and hasattr(value, "_asdict"):
         return {name: to_json(member) for name, member in value._asdict().items()}
     if isinstance(value, Enum):
@@ -56,41 +67,43 @@ def print_json(document: Any) -> None:
 
 
 def print_json_line(document: Any) -> None:
-    """Prints a JSON document on one line: an event of a command that keeps running, or an error."""
+    """Prints a JSON document on a single line, as used for events and errors."""
     _print(json_text(document))
 
 
 def json_text(document: Any, indent: int | None = None) -> str:
-    """A JSON document as text, without control characters."""
+    """Serializes a document as JSON, with all control characters escaped."""
     return visible_json(json.dumps(to_json(document), indent=indent, ensure_ascii=False))
 
 
 def print_text(text: str) -> None:
-    """Prints a line of the answer on standard output."""
+    """Prints a line on standard output."""
     _print(visible(text))
 
 
 def print_answer(document: Any, text: str, as_json: bool) -> None:
-    """Prints the answer of a command: `document` with `--json`, else `text`."""
-    print_json(document) if as_json else print_text(text)
+    """Prints a command's result: `document` if `as_json` is set, and otherwise `text`."""
+    if as_json:
+        print_json(document)
+    else:
+        print_text(text)
 
 
 class Events:
-    """The output of a command that keeps running: the text of each event, or with `--json` its
-    name and fields as one document a line."""
+    """Prints the events of a long-running command, as text or as one line of JSON each."""
 
     def __init__(self, as_json: bool) -> None:
         self._as_json = as_json
 
     def answer(self, event: str, text: str, **fields: Any) -> None:
-        """An event for which the command was started. Its text goes to standard output."""
+        """Prints the command's main result, such as "ready". Its text goes to standard output."""
         if self._as_json:
             print_json_line({"event": event, **fields})
         else:
             print_text(text)
 
-    def aside(self, event: str, text: str, **fields: Any) -> None:
-        """Any other event. Its text goes to standard error, and with `--json` into "message"."""
+    def log(self, event: str, text: str, **fields: Any) -> None:
+        """Prints a status message. Its text goes to standard error, or into the JSON "message"."""
         if self._as_json:
             print_json_line({"event": event, "message": text.strip(), **fields})
         else:
@@ -98,7 +111,7 @@ class Events:
 
 
 def write_bytes(data: bytes) -> None:
-    """Writes bytes unchanged. On a terminal it writes text with a line end."""
+    """Writes `data` to standard output: as text on a terminal, and otherwise unchanged."""
     if sys.stdout.isatty():
         print_text(data.decode(errors="backslashreplace").removesuffix("\n"))
     else:
@@ -119,8 +132,8 @@ def note(text: str) -> None:
 
 
 def console(*, stderr: bool = False) -> Console:
-    """A Rich console as wide as the terminal. Control characters in texts are made visible."""
-    from rich.console import Console, ConsoleOptions, RenderableType
+    """Returns a Rich console that escapes the control characters in any text that it prints."""
+    from rich.console import Console, ConsoleOptions
     from rich.segment import Segment
 
     class Screen(Console):
@@ -130,11 +143,11 @@ def console(*, stderr: bool = False) -> Console:
         def render(
             self, renderable: RenderableType, options: ConsoleOptions | None = None
         ) -> Iterator[Segment]:
-            for piece in super().render(renderable, options):
-                if piece.control is None:
-                    yield Segment(visible(piece.text), piece.style)
+            for segment in super().render(renderable, options):
+                if segment.control is None:
+                    yield Segment(visible(segment.text), segment.style)
                 else:
-                    yield piece
+                    yield segment
 
     stream = sys.stderr if stderr else sys.stdout
     return Screen(
@@ -145,15 +158,15 @@ def console(*, stderr: bool = False) -> Console:
     )
 
 
-def show(*parts: Any) -> None:
-    """Prints tables and lines for people. Strings are printed without markup."""
+def show(*parts: RenderableType) -> None:
+    """Prints Rich objects and strings on standard output. Markup in strings is not interpreted."""
     from rich.text import Text
 
     screen = console()
     for part in parts:
-        drawn = Text(visible(part)) if isinstance(part, str) else part
+        renderable = Text(visible(part)) if isinstance(part, str) else part
         # A part that is wider than the terminal is wrapped, not cut.
-        screen.print(drawn, crop=False)
+        screen.print(renderable, crop=False)
 
 
 _STATE_STYLES = {
@@ -165,7 +178,7 @@ _STATE_STYLES = {
     "dead": "red",
     "cancelled": "magenta",
     "expired": "magenta",
-    # Of workflows and their steps.
+    # The states of workflows and their steps.
     "suspended": "blue",
     "waiting": "blue",
     "timed out": "yellow",
@@ -179,25 +192,28 @@ _STATE_STYLES = {
 }
 
 
-def state_text(name: str) -> Any:
-    """The name of a state in its colour."""
+def state_text(name: str) -> Text:
+    """Returns the name of a state as coloured text."""
     from rich.text import Text
 
     return Text(name, style=_STATE_STYLES.get(name, ""))
 
 
-def state_name(task: Any) -> str:
-    """The state of a task for people. A suspended workflow is not called scheduled."""
+def state_name(task: TaskStatus | FoundTask) -> str:
+    """Returns a task's state for display, with "suspended" for a workflow that is waiting."""
     return "suspended" if task.suspended else str(task.state.name.lower())
 
 
 def debugging() -> bool:
-    """Whether tracebacks are wanted (TASKQ_DEBUG=1)."""
+    """Returns whether the user has enabled tracebacks with TASKQ_DEBUG=1."""
     return os.environ.get(DEBUG_VARIABLE, "") not in ("", "0")
 
 
 def ask(question: str, read: Callable[[], str] = input) -> bool:
-    """Asks a question on standard error. True only for y or yes; false without a terminal."""
+    """Prompts on standard error, and returns True if the user answers "y" or "yes".
+
+    Returns False without prompting if standard input is not a terminal.
+    """
     if not sys.stdin.isatty():
         return False
     sys.stderr.write(f"{visible(question)} [y/N] ")

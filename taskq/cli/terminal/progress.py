@@ -1,4 +1,8 @@
-"""Progress on standard error: bars on a terminal, otherwise a line every few seconds."""
+"""Shows the progress of a command on standard error.
+
+A terminal gets progress bars or a status line that is updated in place. A file or a pipe gets a new
+line every few seconds.
+"""
 
 from __future__ import annotations
 
@@ -12,19 +16,20 @@ from collections.abc import Callable, Iterator
 from taskq.cli.terminal.output import console, note
 from taskq.cli.terminal.quantity import count_text, counted
 
-# Seconds between two lines without a terminal.
+# The interval between progress lines in a file or a pipe.
 LINE_INTERVAL_SECS = 2.0
 
-# Work that ends sooner shows no line on a terminal.
+# On a terminal, the status line appears only after this delay.
 _FIRST_LINE_SECS = 0.3
 _REDRAW_SECS = 0.1
 
+# A function that takes the label of a progress bar and its new count.
 Step = Callable[[str, int], None]
 
 
 @contextlib.contextmanager
 def progress(labels: list[str], total: int) -> Iterator[Step]:
-    """Shows progress with these labels. Yields `step(label, count)`, which sets one of them."""
+    """Shows a progress bar for each label, and yields a function that updates a bar's count."""
     if sys.stderr.isatty():
         with _bars(labels, total) as step:
             yield step
@@ -34,15 +39,19 @@ def progress(labels: list[str], total: int) -> Iterator[Step]:
 
 @contextlib.contextmanager
 def status_line() -> Iterator[Callable[[str], None]]:
-    """For work that may be short. Yields `tell(text)`. On a terminal, each text replaces the one
-    before it, and the last one is erased."""
+    """Yields a function that shows a status message. Messages are throttled.
+
+    Nothing is shown if the work finishes quickly. On a terminal, each message replaces the previous
+    message, and the line is erased at the end.
+    """
     on_terminal = sys.stderr.isatty()
     due = time.monotonic() + (_FIRST_LINE_SECS if on_terminal else LINE_INTERVAL_SECS)
-    size = 0
+    size = 0  # The length of the longest message so far.
 
-    def tell(text: str) -> None:
+    def show_status(text: str) -> None:
         nonlocal due, size
-        if (now := time.monotonic()) < due:
+        now = time.monotonic()
+        if now < due:
             return
         due = now + (_REDRAW_SECS if on_terminal else LINE_INTERVAL_SECS)
         if not on_terminal:
@@ -54,49 +63,60 @@ def status_line() -> Iterator[Callable[[str], None]]:
         sys.stderr.flush()
 
     try:
-        yield tell
+        yield show_status
     finally:
         if size:
-            sys.stderr.write(f"\r{'':<{size + 2}}\r")  # with the ^C that the terminal may show
+            # Erase two extra columns, in case the terminal has echoed "^C".
+            sys.stderr.write(f"\r{'':<{size + 2}}\r")
             sys.stderr.flush()
 
 
 class Work:
-    """Work on tasks, of which `done` are finished."""
+    """Tracks how many tasks a bulk action has processed. `done_word` is a word like "deleted"."""
 
-    def __init__(self, done_word: str, total: int | None, tell: Callable[[str], None]) -> None:
+    def __init__(
+        self, done_word: str, total: int | None, show_status: Callable[[str], None]
+    ) -> None:
         self.done = 0
         self.is_interrupted = False
-        self._done_word, self._total, self._tell = done_word, total, tell
+        self._done_word = done_word
+        self._total = total
+        self._show_status = show_status
 
     def __str__(self) -> str:
         if self._total is None or self._total < self.done:
             return f"{counted(self.done, 'task')} {self._done_word}"
         return f"{count_text(self.done)} of {counted(self._total, 'task')} {self._done_word}"
 
-    def reach(self, done: int) -> None:
-        """Called between two requests. Raises KeyboardInterrupt after Ctrl-C."""
+    def update(self, done: int) -> None:
+        """Records that `done` tasks have been processed. Call this between requests.
+
+        Raises KeyboardInterrupt if the user has pressed Ctrl-C.
+        """
         self.done = done
         if self.is_interrupted:
             raise _Stopped
-        self._tell(str(self))
+        self._show_status(str(self))
 
 
 class _Stopped(KeyboardInterrupt):
-    """Ctrl-C between two requests: it is known what was done."""
+    """A Ctrl-C that is raised between two requests, when the count of processed tasks is exact."""
 
 
 @contextlib.contextmanager
 def working(done_word: str, total: int | None) -> Iterator[Work]:
-    """Shows the progress of work that changes tasks, and how far it got if it ends early. The first
-    Ctrl-C waits for the request that is under way, so that this number is exact."""
+    """Shows the progress of a bulk action, and reports how far the action got if it ends early.
+
+    The first Ctrl-C lets the current request finish, so that the reported count is exact. A second
+    Ctrl-C interrupts immediately.
+    """
 
     def interrupt(*_: object) -> None:
         if work.is_interrupted:
             raise KeyboardInterrupt
         work.is_interrupted = True
 
-    is_ours = (
+    can_handle_sigint = (
         threading.current_thread() is threading.main_thread()
         and signal.getsignal(signal.SIGINT) is signal.default_int_handler
     )
@@ -104,7 +124,7 @@ def working(done_word: str, total: int | None) -> Iterator[Work]:
     work = Work(done_word, total, line.enter_context(status_line()))
     try:
         with line:
-            if is_ours:
+            if can_handle_sigint:
                 signal.signal(signal.SIGINT, interrupt)
             yield work
     except _Stopped:
@@ -115,13 +135,15 @@ def working(done_word: str, total: int | None) -> Iterator[Work]:
             note(f"Stopped: at least {work}.")
         raise
     finally:
-        if is_ours:
+        if can_handle_sigint:
             signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def _lines(labels: list[str], total: int) -> Step:
+    """Returns an update function that prints lines of progress instead of drawing bars."""
     counts = dict.fromkeys(labels, 0)
-    began = printed_at = time.monotonic()
+    began = time.monotonic()
+    printed_at = began
 
     def step(label: str, count: int) -> None:
         nonlocal printed_at
@@ -152,7 +174,7 @@ def _bars(labels: list[str], total: int) -> Iterator[Step]:
     from rich.text import Text
 
     class RateColumn(ProgressColumn):
-        """Steps per second since the first."""
+        """Shows the average number of items per second."""
 
         def render(self, task: Task) -> Text:
             rate = task.completed / task.elapsed if task.elapsed else 0.0

@@ -1,4 +1,4 @@
-"""Durations, sizes, dates and counts as text for people."""
+"""Formats sizes, counts, dates and lists for display."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from taskq.text.duration import duration_text
 
 
 def size_text(size: int) -> str:
-    """ "512 B", "1.5 KiB", "2.0 GiB"."""
+    """Formats a number of bytes, for example as "512 B" or "1.5 KiB"."""
     if size < 1024:
         return f"{size} B"
     scaled = float(size)
@@ -23,34 +23,34 @@ def size_text(size: int) -> str:
 
 @lru_cache
 def count_text(count: int) -> str:
-    """With thousands separated."""
+    """Formats a number with thousands separators."""
     return f"{count:,}"
 
 
 def counted(count: int, noun: str) -> str:
-    """ "1 task", "2,000 tasks"."""
+    """Formats a count with its noun, for example as "1 task" or "2,000 tasks"."""
     return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
 def date_text(moment: datetime | None, now: datetime | None = None) -> str:
-    """Local time to the second, and how long ago that was; empty for None."""
+    """Formats a time in the local zone, followed by its distance from now. Returns "" for None."""
     if moment is None:
         return ""
     local = moment_text(moment)
     secs = ((now or datetime.now(UTC)) - moment).total_seconds()
     if abs(secs) < 1:
         return f"{local} (now)"
-    away = duration_text(float(round(abs(secs))))
-    return f"{local} ({away} ago)" if secs > 0 else f"{local} (in {away})"
+    distance = duration_text(float(round(abs(secs))))
+    return f"{local} ({distance} ago)" if secs > 0 else f"{local} (in {distance})"
 
 
 def moment_text(moment: datetime | None) -> str:
-    """Local time to the second, with its zone; empty for None."""
+    """Formats a time in the local zone, with whole seconds. Returns "" for None."""
     return "" if moment is None else moment.astimezone().strftime("%Y-%m-%d %H:%M:%S %Z")
 
 
 def age_text(moment: datetime | None, now: datetime | None = None) -> str:
-    """How long ago a moment was, in whole seconds; empty for None."""
+    """Formats the time since `moment`, rounded to whole seconds. Returns "" for None."""
     if moment is None:
         return ""
     secs = ((now or datetime.now(UTC)) - moment).total_seconds()
@@ -58,6 +58,6 @@ def age_text(moment: datetime | None, now: datetime | None = None) -> str:
 
 
 def list_text(words: Iterable[str]) -> str:
-    """ "a", "a and b", "a, b and c"."""
+    """Joins one or more words in the style "a, b and c"."""
     *first, last = words
     return f"{', '.join(first)} and {last}" if first else last

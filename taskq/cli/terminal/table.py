@@ -1,6 +1,7 @@
-"""Tables that fit the terminal. If there is no room, the least important columns are left out.
+"""Builds tables that fit the terminal, by hiding the least important columns if necessary.
 
-This module decides which columns are drawn; Rich divides the width among them.
+This module chooses the columns, and the Rich library divides the width among them. To "fold" a cell
+is to wrap its text onto further lines.
 """
 
 from __future__ import annotations
@@ -18,16 +19,15 @@ from rich.text import Text
 from taskq.cli.terminal.output import console
 from taskq.text.visible import visible, visible_line
 
-# A column whose cells may be folded is never narrower than this, if they need the width.
+# A column is not folded to less than this width.
 FOLD_SIZE_MIN = 16
-# Rich takes about a second for this many rows.
+# Longer tables use `LongTable`, because Rich needs about a second for this many rows.
 ROW_COUNT_MAX = 500
-# Blanks between two columns, and at both ends.
+# The number of spaces between two columns.
 _GAP_SIZE = 2
+# The total number of spaces at the left and right edges.
 _EDGE_SIZE = 2
-
-
-# Lines that Rich draws above the rows: title, blank, names of the columns, rule.
+# The number of lines above the rows: the title, a blank line, the column names and a rule.
 _HEAD_COUNT = 4
 
 Cell = str | Text
@@ -42,73 +42,85 @@ def table(
     keep: Sequence[str] = (),
     spare: Sequence[str] = (),
 ) -> Table | LongTable:
-    """A table, at most as wide as the terminal.
+    """Returns a table that fits the width of the terminal if possible.
 
-    - `numbers`: columns that are aligned right. They are never folded.
-    - `keep`: other columns that are never folded. If the terminal is too narrow for them, it wraps
-      the lines.
-    - `spare`: columns that are left out if there is no room, in this order. The caption names them.
-      Empty columns are left out first.
+    - `numbers`: columns that are right-aligned and never folded.
+    - `keep`: other columns that are never folded. If they do not fit, the terminal wraps whole
+      lines.
+    - `spare`: columns that may be hidden, in this order, if the table is too wide. The caption
+      lists the hidden columns. Empty columns are hidden first.
     """
-    cells = [[_cell(one) for one in row] for row in rows]
-    long = len(cells) > ROW_COUNT_MAX
-    firm = {*numbers, *keep}
-    needs = [
-        _needed(name, [row[place] for row in cells], name in firm)
-        for place, name in enumerate(columns)
+    cells = [[_cell(value) for value in row] for row in rows]
+    is_long = len(cells) > ROW_COUNT_MAX
+    no_fold = {*numbers, *keep}
+    min_widths = [
+        _minimum_width(name, [row[index] for row in cells], name in no_fold)
+        for index, name in enumerate(columns)
     ]
     width = console().width
-    chosen, missed = _chosen(columns, cells, needs, spare, width)
-    drawn = Table(
-        title=title, title_justify="left", title_style="bold", box=box.SIMPLE_HEAD,
-        pad_edge=False, padding=(0, 1, 0, 0), caption_justify="left", caption_style="dim",
-    )  # fmt: skip
-    if missed:
-        drawn.caption = Text(f" Hidden columns: {', '.join(missed)}.")
-    for place in chosen:
-        name = columns[place]
-        drawn.add_column(
+    chosen, hidden = _choose_columns(columns, cells, min_widths, spare, width)
+    rich_table = Table(
+        title=title,
+        title_justify="left",
+        title_style="bold",
+        box=box.SIMPLE_HEAD,
+        pad_edge=False,
+        padding=(0, 1, 0, 0),
+        caption_justify="left",
+        caption_style="dim",
+    )
+    if hidden:
+        rich_table.caption = Text(f" Hidden columns: {', '.join(hidden)}.")
+    for index in chosen:
+        name = columns[index]
+        rich_table.add_column(
             name,
             justify="right" if name in numbers else "left",
-            no_wrap=name in firm,
-            min_width=needs[place],
+            no_wrap=name in no_fold,
+            min_width=min_widths[index],
             overflow="fold",
         )
-    shown = [[row[place] for place in chosen] for row in cells]
-    if long:
-        firm_places = {place for place, one in enumerate(chosen) if columns[one] in firm}
-        return LongTable(drawn, shown, _sizes(shown, drawn, firm_places, width))
+    shown = [[row[index] for index in chosen] for row in cells]
+    if is_long:
+        names = [columns[index] for index in chosen]
+        fixed_indexes = {index for index, name in enumerate(names) if name in no_fold}
+        return LongTable(rich_table, shown, _column_widths(shown, rich_table, fixed_indexes, width))
     for row in shown:
-        drawn.add_row(*map(_text, row))
-    needed = _width([needs[place] for place in chosen])
+        rich_table.add_row(*map(_text, row))
+    needed = _total_width([min_widths[index] for index in chosen])
     if needed > width:
-        drawn.width = needed
-    return drawn
+        rich_table.width = needed
+    return rich_table
 
 
 def pairs(title: str, rows: Iterable[tuple[str, Any]]) -> Table:
-    """A table of names and values, without a head. Rows with an empty value are left out."""
-    drawn = Table(
-        title=title, title_justify="left", title_style="bold", box=None, show_header=False,
-        pad_edge=False, padding=(0, 2, 0, 0),
-    )  # fmt: skip
-    drawn.add_column(style="dim", no_wrap=True)
-    drawn.add_column(overflow="fold")
+    """Returns a two-column table of names and values. Rows with an empty value are omitted."""
+    rich_table = Table(
+        title=title,
+        title_justify="left",
+        title_style="bold",
+        box=None,
+        show_header=False,
+        pad_edge=False,
+        padding=(0, 2, 0, 0),
+    )
+    rich_table.add_column(style="dim", no_wrap=True)
+    rich_table.add_column(overflow="fold")
     for name, value in rows:
         if str(value) != "":
-            drawn.add_row(_text(name), _text(value))
-    return drawn
+            rich_table.add_row(_text(name), _text(value))
+    return rich_table
 
 
 def side_by_side(*tables: Table | LongTable) -> Table:
-    """Narrow tables in one row."""
+    """Returns a grid that places narrow tables next to each other."""
     grid = Table.grid(padding=(0, 6, 0, 0))
     grid.add_row(*tables)
     return grid
 
 
 def _cell(value: Any) -> Cell:
-    """A cell's text as it is shown, so that its width is right."""
+    """Converts a value to a cell. Control characters are escaped now, as that affects the width."""
     if isinstance(value, Text):
         return value
     text = str(value)
@@ -116,88 +128,94 @@ def _cell(value: Any) -> Cell:
 
 
 def _text(value: Any) -> Text:
-    """The value as `Text`, so that Rich does not take a queue named [red] for markup."""
+    """Wraps a value in `Text`, so that Rich does not interpret a name like "[red]" as markup."""
     return value if isinstance(value, Text) else Text(visible(str(value)))
 
 
-def _sizes(
-    rows: Sequence[Sequence[Cell]], drawn: Table, firm: Container[int], width: int
+def _column_widths(
+    rows: Sequence[Sequence[Cell]], rich_table: Table, no_fold: Container[int], width: int
 ) -> list[int]:
-    """The widths of the columns of a long table. If there is no room for all cells, the widest
-    column that may be folded gets narrower."""
+    """Returns the column widths of a long table.
+
+    The widest foldable column is narrowed repeatedly until the table fits into `width`.
+    """
+    cells_by_column = zip(*rows, strict=True)
     sizes = [
         max(column.min_width or 0, _column_size(cells))
-        for column, cells in zip(drawn.columns, zip(*rows, strict=True), strict=True)
+        for column, cells in zip(rich_table.columns, cells_by_column, strict=True)
     ]
-    while _width(sizes) > width:
+    while _total_width(sizes) > width:
         foldable = [
-            place
-            for place, column in enumerate(drawn.columns)
-            if place not in firm and sizes[place] > (column.min_width or 0)
+            index
+            for index, column in enumerate(rich_table.columns)
+            if index not in no_fold and sizes[index] > (column.min_width or 0)
         ]
         if not foldable:
             break
-        sizes[max(foldable, key=sizes.__getitem__)] -= 1
+        widest = max(foldable, key=sizes.__getitem__)
+        sizes[widest] -= 1
     return sizes
 
 
-def _needed(name: str, cells: Sequence[Cell], firm: bool) -> int:
-    """The smallest useful width of a column."""
+def _minimum_width(name: str, cells: Sequence[Cell], no_fold: bool) -> int:
+    """Returns the smallest width at which a column is still readable."""
     size = _column_size(cells)
-    if not firm:
+    if not no_fold:
         size = min(size, FOLD_SIZE_MIN)
     return max(size, cell_len(name))
 
 
-def _width(needs: Sequence[int]) -> int:
-    return sum(needs) + _GAP_SIZE * (len(needs) - 1) + _EDGE_SIZE
+def _total_width(widths: Sequence[int]) -> int:
+    return sum(widths) + _GAP_SIZE * (len(widths) - 1) + _EDGE_SIZE
 
 
-def _chosen(
+def _choose_columns(
     columns: Sequence[str],
     cells: Sequence[Sequence[Cell]],
-    needs: Sequence[int],
+    min_widths: Sequence[int],
     spare: Sequence[str],
     width: int,
 ) -> tuple[list[int], list[str]]:
-    """The places of the columns that are drawn, and the names of columns with content that are left
-    out."""
-    places = list(range(len(columns)))
-    empty = [place for place in places if not _column_size([row[place] for row in cells])]
+    """Returns the indexes of the columns to show, and the names of hidden non-empty columns."""
+    indexes = list(range(len(columns)))
+    empty = [index for index in indexes if not _column_size([row[index] for row in cells])]
     droppable = [*empty, *(columns.index(name) for name in spare)]
-    for place in droppable:
-        if _width([needs[one] for one in places]) <= width or len(places) == 1:
+    for index in droppable:
+        if _total_width([min_widths[kept] for kept in indexes]) <= width or len(indexes) == 1:
             break
-        if place in places:
-            places.remove(place)
-    missed = [
-        name for place, name in enumerate(columns) if place not in places and place not in empty
+        if index in indexes:
+            indexes.remove(index)
+    hidden = [
+        name for index, name in enumerate(columns) if index not in indexes and index not in empty
     ]
-    return places, missed
+    return indexes, hidden
 
 
 def _size_of(cell: Cell) -> int:
-    """The width of a cell on the terminal."""
+    """Returns the display width of a cell."""
     if isinstance(cell, Text):
         return cell.cell_len
     return len(cell) if cell.isascii() else cell_len(cell)
 
 
 def _column_size(cells: Sequence[Cell]) -> int:
-    """The width of the widest cell on the terminal."""
-    return max(map(len if _are_plain(cells) else _size_of, cells), default=0)
+    """Returns the display width of the widest cell."""
+    measure = len if _are_plain(cells) else _size_of  # `len` is faster.
+    return max(map(measure, cells), default=0)
 
 
 def _are_plain(cells: Sequence[Cell]) -> TypeGuard[Sequence[str]]:
-    return {*map(type, cells)} <= {str} and "".join(cells).isascii()  # type: ignore[arg-type]
+    """Returns whether all cells are ASCII strings without a style."""
+    cell_types = set(map(type, cells))
+    return cell_types <= {str} and "".join(cells).isascii()  # type: ignore[arg-type]
 
 
 class LongTable:
-    """Draws the rows of a long table without Rich, which takes 100 µs for each cell.
+    """Draws the rows of a long table directly, because Rich needs 100 µs per cell.
 
-    Rich still draws the title and head of `table`, which has no rows of its own, so that a long
-    table looks like a short one. `sizes`: the widths of the columns. A cell that is wider than its
-    column continues in the next line.
+    `table` has the columns but no rows. Rich still draws its title and header, so that long and
+    short tables look alike. `sizes` contains the column widths. A cell that is wider than its
+    column continues on the next line.
     """
 
     def __init__(self, table: Table, rows: Sequence[Sequence[Cell]], sizes: Sequence[int]) -> None:
@@ -206,6 +224,7 @@ class LongTable:
         self._sizes = sizes
         for column, size in zip(table.columns, sizes, strict=True):
             column.width = size
+        # Rich draws this placeholder row, which `__rich_console__` replaces with the real rows.
         table.add_row(*[""] * len(sizes))
         table.width = sum(sizes) + 2 * len(sizes)
 
@@ -213,12 +232,13 @@ class LongTable:
         wide = options.update(width=max(options.max_width, self._table.width or 0))
         lines = console.render_lines(self._table, wide, pad=False)
         yield from _joined(lines[:_HEAD_COUNT])
-        simple = self._simple_lines()
-        if simple:
-            yield Segment(simple)
-        plain: list[str] = []  # pieces without a style, which are drawn together
-        for row in () if simple else self._rows:
-            for piece in self._drawn(row):
+        all_lines = self._simple_lines()
+        if all_lines:
+            yield Segment(all_lines)
+        rows = () if all_lines else self._rows
+        plain: list[str] = []  # Consecutive unstyled pieces, which are merged into one segment.
+        for row in rows:
+            for piece in self._row_pieces(row):
                 if isinstance(piece, str):
                     plain.append(piece)
                 else:
@@ -229,7 +249,10 @@ class LongTable:
         yield from _joined(lines[_HEAD_COUNT + 1 :])
 
     def _simple_lines(self) -> str:
-        """All lines at once. Empty if a cell has a style or wide characters, or does not fit."""
+        """Returns all rows as one string, which is the fast path.
+
+        Returns an empty string if any cell is styled, is not ASCII, or does not fit its column.
+        """
         padded = []
         for column, size, cells in zip(
             self._table.columns, self._sizes, zip(*self._rows, strict=True), strict=True
@@ -240,25 +263,27 @@ class LongTable:
             padded.append([pad(cell, size) for cell in cells])
         return "".join([f" {'  '.join(row)} \n" for row in zip(*padded, strict=True)])
 
-    def _drawn(self, row: Sequence[Cell]) -> Iterator[Cell]:
-        """The pieces of a row. Each cell with a style is a piece of its own."""
-        rests = [""] * len(row)
-        edge = " "
-        for place, cell in enumerate(row):
-            size, length = self._sizes[place], _size_of(cell)
+    def _row_pieces(self, row: Sequence[Cell]) -> Iterator[Cell]:
+        """Yields the cells of a row and the spaces between them, over as many lines as needed."""
+        overflow = [""] * len(row)
+        gap = " "  # The spaces to write before the next cell.
+        for index, cell in enumerate(row):
+            size = self._sizes[index]
+            length = _size_of(cell)
             if length > size:
-                cell, *more = chop_cells(str(cell), size)
-                rests[place], length = "".join(more), _size_of(cell)
+                cell, *remainder = chop_cells(str(cell), size)
+                overflow[index] = "".join(remainder)
+                length = _size_of(cell)
             blanks = " " * (size - length)
-            yield edge
-            if self._table.columns[place].justify == "right":
+            yield gap
+            if self._table.columns[index].justify == "right":
                 yield blanks
                 blanks = ""
             yield cell if isinstance(cell, str) or cell.style else cell.plain
-            edge = blanks + "  "
-        yield edge[:-1] + "\n"
-        if any(rests):
-            yield from self._drawn(rests)
+            gap = blanks + "  "
+        yield gap[:-1] + "\n"
+        if any(overflow):
+            yield from self._row_pieces(overflow)
 
 
 def _joined(lines: Sequence[Sequence[Segment]]) -> Iterator[Segment]:

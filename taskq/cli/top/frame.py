@@ -1,11 +1,13 @@
-"""The picture of `taskq top`: lines for a terminal of a given width and height.
+"""Draws one screen (a frame) of `taskq top`.
 
-    title, and a sentence that sums it up
-    tasks by state    rates per second, with curves
-    members           one row each
-    queues, workers   the busiest first; the others are counted
+From top to bottom, a frame contains:
 
-Pure: the same sample, rates and size give the same picture.
+- a title, and a sentence about the cluster's health;
+- the task counts by state, next to the rates per second and their sparklines;
+- a row for each member of the cluster;
+- the busiest queues and workers, as many as fit.
+
+The functions do no I/O. The same content and terminal size always produce the same frame.
 """
 
 from __future__ import annotations
@@ -31,17 +33,17 @@ from taskq.text.visible import visible_line
 WIDTH_MIN = 60
 CURVE_SIZE = 20
 SENTENCE_LINES_MAX = 3
-# On a wide terminal, tables with few columns stay this narrow.
+# The table of members does not grow beyond this width.
 MEMBERS_WIDTH_MAX = 100
-# From this width on, the queues have room for a column of suspended workflows.
+# The minimum terminal width for showing a column of suspended workflows.
 _SUSPENDED_WIDTH_MIN = 76
-# And from this one on, for a column for each priority.
+# The minimum terminal width for showing a column for each priority.
 _TIERS_WIDTH_MIN = 100
 
 STATES = ("ready", "scheduled", "retrying", "leased", "dead")
 _LABELS = {"leased": "running", "leases_lost": "leases lost"}
 _RATE_STYLES = {"failed": "yellow", "leases_lost": "red"}
-# Why a queue's tasks wait, if somebody can do something about it: as long as a bar at most.
+# Labels for the wait reasons that an operator can act on. Each must fit into `BAR_SIZE` columns.
 _REASONS = {
     WaitCode.NO_WORKER.value: "no worker",
     WaitCode.DISK_FULL.value: "disk full",
@@ -72,7 +74,7 @@ Cell = Text | str
 
 
 class FrameContent(NamedTuple):
-    """What a frame shows: a sample, the rates, and the `time` of day and `interval` as text."""
+    """The data for one frame. `time` and the refresh `interval` are already formatted."""
 
     sample: Sample
     rates: Rates
@@ -81,36 +83,36 @@ class FrameContent(NamedTuple):
 
 
 def frame(content: FrameContent, width: int, height: int) -> list[Text]:
-    """At most `height` lines, each at most `width` wide. A `width` below `WIDTH_MIN` counts as
-    that."""
+    """Returns the lines of a frame, truncated to `width` and `height`.
+
+    A `width` below `WIDTH_MIN` is treated as `WIDTH_MIN`.
+    """
     width = max(width, WIDTH_MIN)
     sample = content.sample
-    lines = _head(content, width)
+    lines = _header(content, width)
     if sample.stats is not None:
         lines += [Text(), *_tasks(sample.stats, content.rates)]
     if sample.status is not None:
         lines += [Text(), *_members(sample.status, width)]
     if sample.stats is not None:
-        # Each of the two tables has a blank line, a line of titles, and at least one row.
-        room = max(2, height - len(lines) - 4)
-        queue_room = max(
-            1, min(len(sample.queues), max(room - room // 2, room - len(sample.workers)))
-        )
-        lines += [Text(), *_queues(sample, width, queue_room)]
-        lines += [Text(), *_workers(sample.workers, width, room - queue_room)]
+        # Each of the two tables needs a blank line and a header, and gets at least one row.
+        free_rows = max(2, height - len(lines) - 4)
+        # The queues get half of the rows, plus any rows that the workers do not need.
+        worker_share = min(free_rows // 2, len(sample.workers))
+        queue_rows = max(1, min(len(sample.queues), free_rows - worker_share))
+        lines += [Text(), *_queues(sample, width, queue_rows)]
+        lines += [Text(), *_workers(sample.workers, width, free_rows - queue_rows)]
     for line in lines:
         line.truncate(width, overflow="ellipsis")
-        # On an even narrower terminal a line is cut, not wrapped, so that the others keep their
-        # places.
-        line.no_wrap, line.overflow = True, "crop"
+        # On a terminal below `WIDTH_MIN`, crop the line. Wrapping would shift the following lines.
+        line.no_wrap = True
+        line.overflow = "crop"
     return lines[:height]
 
 
-# --- what matters ---------------------------------------------------------------------------------
-
-
-def _head(content: FrameContent, width: int) -> list[Text]:
-    sample, status = content.sample, content.sample.status
+def _header(content: FrameContent, width: int) -> list[Text]:
+    sample = content.sample
+    status = sample.status
     title = Text().append("taskq top", style="bold")
     if status is not None:
         title.append("  cluster ", style="dim").append(status.cluster_id[:8] or "being founded")
@@ -122,11 +124,16 @@ def _head(content: FrameContent, width: int) -> list[Text]:
     if sample.trouble or status is None:
         return [title, *_wrapped(sample.trouble, "bold red", width)]
     members = status.members
-    whole = all(
+    all_healthy = all(
         member.role in (MemberRole.LEADER.value, MemberRole.FOLLOWER.value)
         for member in voters(members)
     )
-    style = "bold red" if not status.leader else "green" if whole else "yellow"
+    if not status.leader:
+        style = "bold red"
+    elif all_healthy:
+        style = "green"
+    else:
+        style = "yellow"
     return [title, *_wrapped(verdict(status, members), style, width)]
 
 
@@ -136,20 +143,24 @@ def _wrapped(text: str, style: str, width: int) -> list[Text]:
 
 
 def _tasks(stats: Stats, rates: Rates) -> list[Text]:
-    """States on the left, rates on the right, row by row."""
-    lines, counts = [], by_state(stats)
+    """Returns lines with the task counts on the left and the rates on the right."""
+    lines = []
+    counts = by_state(stats)
     for state, name in zip(STATES, RATES, strict=True):
         line = _state(state, counts.get(state, 0))
         line.append(f"      {_LABELS.get(name, name):<11}", style="dim")
-        now = rates.now.get(name)
-        style = _RATE_STYLES.get(name, "bold")
-        line.append(f"{'-' if now is None else _rate_text(now):>9}", style=style if now else "dim")
+        rate = rates.now.get(name)
+        rate_text = "-" if rate is None else _rate_text(rate)
+        style = _RATE_STYLES.get(name, "bold") if rate else "dim"
+        line.append(f"{rate_text:>9}", style=style)
         line.append(" /s  ", style="dim")
-        past = rates.curves[name]
-        if len(past) > 1:  # a single block shows no change
-            line.append(curve(past, CURVE_SIZE), style=_RATE_STYLES.get(name, "cyan"))
+        history = rates.curves[name]
+        if len(history) > 1:  # A sparkline needs at least two values to show a trend.
+            line.append(curve(history, CURVE_SIZE), style=_RATE_STYLES.get(name, "cyan"))
         lines.append(line)
-    return [*lines, _state("suspended", stats.suspended)] if stats.suspended else lines
+    if stats.suspended:
+        lines.append(_state("suspended", stats.suspended))
+    return lines
 
 
 def _state(state: str, count: int) -> Text:
@@ -160,9 +171,6 @@ def _state(state: str, count: int) -> Text:
 
 def _rate_text(rate: float) -> str:
     return f"{rate:.1f}" if 0 < rate < 100 else f"{rate:,.0f}"
-
-
-# --- tables ---------------------------------------------------------------------------------------
 
 
 def _members(status: ClusterStatus, width: int) -> list[Text]:
@@ -181,28 +189,38 @@ def _members(status: ClusterStatus, width: int) -> list[Text]:
         )
         for member in status.members
     ]
-    return _rows_of(columns, rows, min(width, MEMBERS_WIDTH_MAX), len(rows))
+    return _table_lines(columns, rows, min(width, MEMBERS_WIDTH_MAX), len(rows))
 
 
 def _brief(secs: float) -> str:
-    """A duration in its larger unit alone."""
-    return " ".join(duration_text(round(secs, 1) if secs > 1 else secs).split()[:2])
+    """Formats a duration with only its largest unit."""
+    if secs > 1:
+        secs = round(secs, 1)
+    number_and_unit = duration_text(secs).split()[:2]
+    return " ".join(number_and_unit)
 
 
-def _queues(sample: Sample, width: int, room: int) -> list[Text]:
-    """The queues, the most urgent first. In place of the bar stands why the tasks wait, unless the
-    workers are just busy."""
+def _queues(sample: Sample, width: int, row_limit: int) -> list[Text]:
+    """Returns the table of queues, with the most urgent queue first.
+
+    A bar shows the number of waiting tasks. If the tasks wait for one of `_REASONS`, that reason
+    replaces the bar.
+    """
     queues = sample.queues
     if not queues:
         return [Text("  queue", style="bold"), Text("  none yet", style="dim")]
-    has_room = width >= _SUSPENDED_WIDTH_MIN
-    suspended = ("susp.",) if has_room and any(queue.suspended for queue in queues) else ()
-    tiers = ("high", "normal", "low") if width >= _TIERS_WIDTH_MIN else ()
-    names = (*(tiers or ["ready"]), "sched.", *suspended, "running", "dead")
+    show_suspended = width >= _SUSPENDED_WIDTH_MIN and any(queue.suspended for queue in queues)
+    show_priorities = width >= _TIERS_WIDTH_MIN
+    names = ["high", "normal", "low"] if show_priorities else ["ready"]
+    names.append("sched.")
+    if show_suspended:
+        names.append("susp.")
+    names += ["running", "dead"]
     columns = [_Column("queue", 0, left=True), _Column("waiting", BAR_SIZE, left=True)]
     columns += [_Column(name, max(6, len(name))) for name in names]
-    ordered = nsmallest(room, queues, key=urgency)
-    columns.insert(2, _Column("behind", max(6, *(len(behind_text(one)) for one in ordered))))
+    ordered = nsmallest(row_limit, queues, key=urgency)
+    behind_width = max(len(behind_text(queue)) for queue in ordered)
+    columns.insert(2, _Column("behind", max(6, behind_width)))
     deepest = max(1, *map(depth, ordered))
     rows: list[Sequence[Cell]] = []
     for queue in ordered:
@@ -210,62 +228,72 @@ def _queues(sample: Sample, width: int, room: int) -> list[Text]:
         waiting = Text(bar(depth(queue) / deepest), style="blue")
         if not queue.paused and sample.reasons.get(queue.name) in _REASONS:
             waiting = Text(_REASONS[sample.reasons[queue.name]], style="red")
-        later = [depth(queue) - queue.ready, *(queue.suspended for _ in suspended)]
-        ready = (queue.ready_high, queue.ready_normal, queue.ready_low) if tiers else (queue.ready,)
-        counts = (*ready, *later, queue.leased)
+        if show_priorities:
+            counts = [queue.ready_high, queue.ready_normal, queue.ready_low]
+        else:
+            counts = [queue.ready]
+        counts.append(depth(queue) - queue.ready)  # The scheduled and retrying tasks.
+        if show_suspended:
+            counts.append(queue.suspended)
+        counts.append(queue.leased)
         cells = [Text(short(count), style="" if count else "dim") for count in counts]
         dead = Text(short(queue.dead), style="red" if queue.dead else "dim")
         rows.append((name, waiting, behind_text(queue), *cells, dead))
-    return _rows_of(columns, rows, width, room, len(queues))
+    return _table_lines(columns, rows, width, row_limit, len(queues))
 
 
-def _workers(workers: Sequence[WorkerStatus], width: int, room: int) -> list[Text]:
-    """The workers, the busiest first."""
+def _workers(workers: Sequence[WorkerStatus], width: int, row_limit: int) -> list[Text]:
+    """Returns the table of workers, with the busiest worker first."""
     if not workers:
         return [Text("  worker", style="bold"), Text("  none", style="dim")]
     columns = [_Column("worker", 0, left=True), _Column("busy", BAR_SIZE, left=True)]
     columns += [_Column("running", 7), _Column("slots", 7), _Column("CPU", 7), _Column("memory", 9)]
     columns += [_Column("seen", 8)]
-    ordered = nsmallest(room, workers, key=lambda worker: (-worker.leased, worker.name, worker.id))
+    ordered = nsmallest(
+        row_limit, workers, key=lambda worker: (-worker.leased, worker.name, worker.id)
+    )
     rows: list[Sequence[Cell]] = [
         (
             worker.name or worker.id,
             Text(bar(worker.leased / max(worker.concurrency, 1)), style="cyan"),
             short(worker.leased),
             short(worker.concurrency),
-            # Unknown before the first heartbeat.
+            # CPU and memory use are unknown until the worker's first heartbeat.
             f"{worker.cpu:.0f} %" if worker.memory_size else "",
             size_text(worker.memory_size) if worker.memory_size else "",
             _brief(worker.seen),
         )
         for worker in ordered
     ]
-    return _rows_of(columns, rows, width, room, len(workers))
-
-
-# --- curves, bars and aligned columns -------------------------------------------------------------
+    return _table_lines(columns, rows, width, row_limit, len(workers))
 
 
 class _Column(NamedTuple):
-    """A column. `size` 0: it takes the width that the others leave."""
+    """A column of a table."""
 
     title: str
-    size: int
-    left: bool = False
+    size: int  # The width. A column with size 0 gets all remaining space.
+    left: bool = False  # Whether the column is left-aligned.
 
 
 def curve(values: Sequence[float], count: int) -> str:
-    """The last `count` values as blocks. The largest is a full block. Empty if all are 0."""
-    last = list(values)[-count:]
-    most = max(last, default=0.0)
-    if most <= 0:
+    """Returns a sparkline of the last `count` values, or an empty string if they are all 0."""
+    recent = list(values)[-count:]
+    peak = max(recent, default=0.0)
+    if peak <= 0:
         return ""
-    full = len(_BLOCKS) - 1
-    return "".join(_BLOCKS[max(1, round(one / most * full)) if one else 0] for one in last)
+    full_height = len(_BLOCKS) - 1
+    blocks = []
+    for value in recent:
+        height = round(value / peak * full_height)
+        if value:
+            height = max(1, height)  # Keep small values visible.
+        blocks.append(_BLOCKS[height])
+    return "".join(blocks)
 
 
 def bar(share: float) -> str:
-    """A bar of `BAR_SIZE` columns. It is full for 1 or more, and never empty for more than 0."""
+    """Returns a bar that is filled to `share`, from 0 to 1. Any positive share is visible."""
     eighths = round(min(max(share, 0.0), 1.0) * BAR_SIZE * 8)
     if share > 0:
         eighths = max(eighths, 1)
@@ -274,7 +302,7 @@ def bar(share: float) -> str:
 
 
 def short(count: int) -> str:
-    """At most six columns: 99,999 in full, then 100k, 1.2M."""
+    """Formats a count in at most six characters, such as "99,999", "100k" or "1.2M"."""
     if count < 100_000:
         return count_text(count)
     if count < 1_000_000:
@@ -284,18 +312,20 @@ def short(count: int) -> str:
     return f"{count / size:.1f}{unit}" if count < 100 * size else f"{count // size}{unit}"
 
 
-def _rows_of(
+def _table_lines(
     columns: Sequence[_Column],
     rows: Sequence[Sequence[Cell]],
     width: int,
-    room: int,
+    row_limit: int,
     count: int | None = None,
 ) -> list[Text]:
-    """A line of titles, and a line for each row, at most `room`. If there are more rows, the last
-    line says how many. `count`: the number of all rows, if `rows` has only the first `room` of
-    them. There are two blanks before each column. A cell that is too long is cut."""
+    """Returns a header line, followed by at most `row_limit` lines for the rows.
+
+    If the rows do not fit, the last line says how many are omitted. `count` is the total number of
+    rows, in case the caller has already shortened `rows`.
+    """
     count = len(rows) if count is None else count
-    shown = rows if count <= room else rows[: max(0, room - 1)]
+    shown = rows if count <= row_limit else rows[: max(0, row_limit - 1)]
     taken = sum(column.size for column in columns) + 2 * len(columns)
     sizes = [column.size or max(8, width - taken) for column in columns]
     titles = [Text(column.title, style="bold") for column in columns]
@@ -306,15 +336,17 @@ def _rows_of(
 
 
 def _line(columns: Sequence[_Column], sizes: Sequence[int], cells: Sequence[Cell]) -> Text:
+    """Formats one row. Each cell is padded or truncated, and preceded by two spaces."""
     line = Text()
-    for column, size, given in zip(columns, sizes, cells, strict=True):
-        # `Text`, so that Rich does not take a queue named [red] for markup.
-        cell = given.copy() if isinstance(given, Text) else Text(visible_line(given))
+    for column, size, content in zip(columns, sizes, cells, strict=True):
+        # Use `Text`, so that Rich does not interpret a name like "[red]" as markup.
+        cell = content.copy() if isinstance(content, Text) else Text(visible_line(content))
         cell.truncate(size, overflow="ellipsis")
         blanks = " " * (size - cell.cell_len)
         line.append("  ")
-        line.append_text(cell if column.left else Text(blanks)).append_text(
-            Text(blanks) if column.left else cell
-        )
+        if column.left:
+            line.append_text(cell).append_text(Text(blanks))
+        else:
+            line.append_text(Text(blanks)).append_text(cell)
     line.rstrip()
     return line

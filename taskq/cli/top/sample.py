@@ -1,7 +1,7 @@
-"""One sample of a cluster, and the rates per second between two samples.
+"""Reads the data for `taskq top`, and computes rates from consecutive samples.
 
-Without a leader the connected node answers from its own state (`stale`), so that the view also
-works when something is wrong.
+If the cluster has no leader, the connected node's own state is read, which may be stale. This keeps
+`taskq top` useful during an outage.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from taskq.errors import InvalidRequest, TaskqError
 from taskq.limits import EXPLAIN_COUNT_MAX, LIST_LIMIT_MAX
 from taskq.results import ClusterStatus, Stats
 
-# Rates that are shown, each the sum of these totals of `Stats`.
+# Maps each displayed rate to the counters in `Stats.totals` that are summed for it.
 RATES: dict[str, tuple[str, ...]] = {
     "submitted": ("submitted",),
     "claimed": ("claimed",),
@@ -28,34 +28,35 @@ RATES: dict[str, tuple[str, ...]] = {
     "failed": ("failed",),
     "leases_lost": ("lease_expiries", "worker_deaths"),
 }
-# How many values a curve keeps.
+# The number of past values that are kept for each rate's sparkline.
 CURVE_COUNT = 40
 
 
 @dataclass(frozen=True)
 class Sample:
-    """The cluster at `at` (seconds of a monotonic clock). If not everything could be read,
-    `trouble` is a sentence about the error, and the missing fields are None or empty."""
+    """The state of the cluster at one moment. Fields that could not be read are None or empty."""
 
-    at: float
+    at: float  # The monotonic time of the sample, in seconds.
     status: ClusterStatus | None = None
     stats: Stats | None = None
     queues: list[QueueStatus] = field(default_factory=list)
     workers: list[WorkerStatus] = field(default_factory=list)
+    # The error message if a request failed.
     trouble: str = ""
-    reasons: dict[str, str] = field(default_factory=dict)  # queue -> `WaitCode` of its next task
+    # Why each queue's next task is waiting, as a `WaitCode` by queue name.
+    reasons: dict[str, str] = field(default_factory=dict)
 
 
 def take_sample(client: Client, at: float) -> Sample:
-    """Reads everything. Never raises TaskqError: an error goes into `trouble`."""
+    """Queries the cluster. A TaskqError is not raised, but recorded in the sample's `trouble`."""
     status: ClusterStatus | None = None
     try:
         status = ask(client)
         stale = not status.leader
         stats: Stats = client.call(GetStats(stale=stale))
-        views = _all(client, ListQueues(limit=LIST_LIMIT_MAX, stale=stale))
+        views = _read_all_pages(client, ListQueues(limit=LIST_LIMIT_MAX, stale=stale))
         queues = [queue_status(view) for view in views]
-        workers = _all(client, ListWorkers(limit=LIST_LIMIT_MAX, stale=stale))
+        workers = _read_all_pages(client, ListWorkers(limit=LIST_LIMIT_MAX, stale=stale))
         reasons = _reasons(client, queues, stale=stale)
     except TaskqError as error:
         return Sample(at, status, trouble=sentence(error))
@@ -70,29 +71,30 @@ def take_sample(client: Client, at: float) -> Sample:
 
 
 def depth(queue: QueueStatus) -> int:
-    """The number of tasks in a queue that wait for a worker or for their time."""
+    """Returns the number of tasks in a queue that wait for a worker or for their due time."""
     return queue.ready + queue.scheduled - queue.suspended + queue.retrying
 
 
-def urgency(queue: QueueStatus) -> tuple[Any, ...]:
-    """Sorts queues by the whole minutes that they are behind, and then by their depth."""
-    return -((queue.oldest_ready or 0) // 60), -depth(queue), -queue.leased, queue.name
+def urgency(queue: QueueStatus) -> tuple[float, int, int, str]:
+    """Returns a sort key that puts queues with the longest wait first, then the fullest queues."""
+    minutes_behind = (queue.oldest_ready or 0) // 60
+    return -minutes_behind, -depth(queue), -queue.leased, queue.name
 
 
 def _reasons(client: Client, queues: list[QueueStatus], *, stale: bool) -> dict[str, str]:
-    """Why the next tasks of the most urgent queues wait: as many as a screen could show."""
+    """Returns why the next task is waiting, for each of the most urgent queues."""
     waiting = (queue for queue in queues if queue.ready or queue.scheduled)
     names = [queue.name for queue in nsmallest(EXPLAIN_COUNT_MAX, waiting, key=urgency)]
     if not names:
         return {}
     try:
         causes = client.call(ExplainQueues(names, stale=stale)).causes
-    except InvalidRequest:  # a node of an older version cannot tell
+    except InvalidRequest:  # The node is too old to support this query.
         return {}
     return {name: cause.code for name, cause in zip(names, causes, strict=True)}
 
 
-def _all(client: Client, command: Any) -> list[Any]:
+def _read_all_pages(client: Client, command: ListQueues | ListWorkers) -> list[Any]:
     records: list[Any] = []
     while True:
         page, after = client.call(command)
@@ -103,26 +105,36 @@ def _all(client: Client, command: Any) -> list[Any]:
 
 
 class Rates:
-    """Counts per second between the last two samples with counts, and the values before them."""
+    """Computes events per second from the counters of consecutive samples.
+
+    `now` contains the latest value of each rate, and `curves` contains its recent history.
+    """
 
     def __init__(self) -> None:
         self.now: dict[str, float] = {}
         self.curves: dict[str, deque[float]] = {name: deque(maxlen=CURVE_COUNT) for name in RATES}
-        self._before: tuple[float, dict[str, int]] | None = None
+        # The time and the counters of the last usable sample.
+        self._previous: tuple[float, dict[str, int]] | None = None
 
     def add(self, sample: Sample) -> None:
         """Adds the next sample."""
         if sample.stats is None:
-            return  # the next rates are means over the gap
+            return  # The next rates will be averaged over the gap.
         if not sample.stats.totals:
-            return  # a key for some queues gets no totals: the rates are unknown, not 0
+            return  # An API key that is restricted to some queues gets no totals.
         totals = sample.stats.totals
-        counts = {name: sum(totals.get(one, 0) for one in parts) for name, parts in RATES.items()}
-        before, self._before = self._before, (sample.at, counts)
-        if before is None or sample.at <= before[0]:
+        counts = {}
+        for name, counters in RATES.items():
+            counts[name] = sum(totals.get(counter, 0) for counter in counters)
+        previous = self._previous
+        self._previous = (sample.at, counts)
+        if previous is None:
             return
-        secs = sample.at - before[0]
+        previous_time, previous_counts = previous
+        secs = sample.at - previous_time
+        if secs <= 0:
+            return
         for name, count in counts.items():
-            # Never below 0: a stale answer may be older than the last one.
-            self.now[name] = max(0, count - before[1][name]) / secs
+            # A counter can appear to decrease if this sample came from a stale node.
+            self.now[name] = max(0, count - previous_counts[name]) / secs
             self.curves[name].append(self.now[name])

@@ -1,4 +1,7 @@
-"""`taskq top`: a live view of a cluster in the terminal."""
+"""Implements `taskq top`, a live view of a cluster in the terminal.
+
+This module runs the refresh loop. `sample.py` reads the data, and `frame.py` draws it.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ from taskq.text.duration import duration_text
 if TYPE_CHECKING:
     from rich.console import Group
 
-# Height of the picture without a terminal.
+# The height of a frame if the output is not a terminal.
 PIPE_HEIGHT = 60
 INTERVAL_SECS_MIN = 0.1
 
@@ -39,10 +42,10 @@ def top_command(
     """Watch a cluster: members, rates, queues, workers.
 
     Rates are counts per second between two updates. If there is no leader, or no node can be
-    reached, it says so and keeps trying. Ctrl-C stops it.
+    reached, the command shows the problem and keeps trying. Ctrl-C stops it.
 
-    --once prints one screen and --json one document, after one interval. Their exit code is 1 if
-    there is no leader.
+    With --once or --json, the command prints one screen or document after one interval, and exits.
+    The exit code is then 1 if there is no leader.
     """
     interval = max(interval, INTERVAL_SECS_MIN)
     with connected(url, request_timeout) as client:
@@ -53,7 +56,7 @@ def top_command(
         samples = _samples(client, interval, rates)
         sample = next(samples)
         if sample.status is not None:
-            sample = next(samples)
+            sample = next(samples)  # Rates need two samples.
     if sample.status is None:
         raise Failure(sample.trouble, exits.UNREACHABLE)
     if as_json:
@@ -61,12 +64,12 @@ def top_command(
     else:
         screen = console()
         height = screen.height if sys.stdout.isatty() else PIPE_HEIGHT
-        screen.print(_drawn(sample, rates, interval, screen.width, height))
+        screen.print(_render(sample, rates, interval, screen.width, height))
     raise click.exceptions.Exit(exits.OK if sample.status.leader else exits.FAILED)
 
 
 def _samples(client: Client, interval_secs: float, rates: Rates) -> Iterator[Sample]:
-    """Takes a sample every `interval_secs`, without end."""
+    """Yields a sample every `interval_secs` forever, and adds each sample to `rates`."""
     while True:
         began = time.monotonic()
         sample = take_sample(client, began)
@@ -76,12 +79,12 @@ def _samples(client: Client, interval_secs: float, rates: Rates) -> Iterator[Sam
 
 
 def _watch(client: Client, interval_secs: float) -> None:
-    """Draws on the whole terminal. Without a terminal it prints one picture after another."""
+    """Redraws the screen until Ctrl-C. Without a terminal, it prints one frame after another."""
     rates = Rates()
     screen = console()
     if not sys.stdout.isatty():
         for sample in _samples(client, interval_secs, rates):
-            screen.print(_drawn(sample, rates, interval_secs, screen.width, PIPE_HEIGHT))
+            screen.print(_render(sample, rates, interval_secs, screen.width, PIPE_HEIGHT))
             note("")
         return
     from rich.live import Live
@@ -91,12 +94,14 @@ def _watch(client: Client, interval_secs: float) -> None:
         for sample in _samples(client, interval_secs, rates):
             # After a failed sample, the last counts stay visible below the error.
             shown = _with_counts_of(sample, last)
-            last = shown if shown.stats is not None else last
+            if shown.stats is not None:
+                last = shown
             width, height = screen.size
-            live.update(_drawn(shown, rates, interval_secs, width, height), refresh=True)
+            live.update(_render(shown, rates, interval_secs, width, height), refresh=True)
 
 
 def _with_counts_of(sample: Sample, last: Sample | None) -> Sample:
+    """Returns `sample`, completed with the data of `last` if its own counts could not be read."""
     if sample.stats is not None or last is None:
         return sample
     status = sample.status or last.status
@@ -105,7 +110,7 @@ def _with_counts_of(sample: Sample, last: Sample | None) -> Sample:
     )
 
 
-def _drawn(sample: Sample, rates: Rates, interval_secs: float, width: int, height: int) -> Group:
+def _render(sample: Sample, rates: Rates, interval_secs: float, width: int, height: int) -> Group:
     from rich.console import Group
 
     from taskq.cli.top.frame import FrameContent, frame
@@ -116,12 +121,14 @@ def _drawn(sample: Sample, rates: Rates, interval_secs: float, width: int, heigh
 
 
 def _document(sample: Sample, rates: Rates) -> dict[str, Any]:
-    """The document for `--json`: those of `taskq cluster status` and `taskq stats`, and the
-    rates."""
+    """Returns the JSON output: the cluster's status, its statistics and the rates."""
     assert sample.status is not None
+    stats = None
+    if sample.stats is not None:
+        stats = stats_document(sample.stats, sample.queues, sample.workers)
     return {
         "cluster": document_of(sample.status),
-        "stats": sample.stats and stats_document(sample.stats, sample.queues, sample.workers),
+        "stats": stats,
         "rates": {f"{name}_per_sec": round(rate, 3) for name, rate in rates.now.items()},
         "trouble": sample.trouble,
     }

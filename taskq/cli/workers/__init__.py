@@ -1,1 +1,1 @@
-"""Runs a worker or the relay of an outbox; checks, lists and stops workers."""
+"""Commands that run and manage workers, relay outboxes, and check workflows before a deploy."""

@@ -1,4 +1,9 @@
-"""`taskq check`: replays the waiting workflows of a cluster against the code of an app."""
+"""Implements `taskq check`, which tests whether waiting workflows can continue with new code.
+
+A workflow stores the result of each step. When it resumes, it is *replayed*: its function runs
+again from the start, and finished steps return their stored results. This command replays every
+waiting workflow locally, and reports those that no longer match the code.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +26,7 @@ from taskq.app.application import App
 from taskq.cli import exits
 from taskq.cli.apps import load_app, url_of
 from taskq.cli.command import Command, cluster_options, connected
-from taskq.cli.tasks.counting import Examined
+from taskq.cli.tasks.counting import SearchProgress
 from taskq.cli.terminal.output import print_json, print_text
 from taskq.cli.terminal.progress import status_line
 from taskq.cli.terminal.quantity import count_text, counted
@@ -42,12 +47,12 @@ from taskq.results import Cause, TaskState, WaitCode
 from taskq.worker.executors.workload import Workload
 from taskq.workflows.checking import Finding, Problem, check
 
-# In the order in which a workflow passes them, so that one which wakes meanwhile is found.
+# A resuming workflow moves to a later state in this list, so searching in this order finds it.
 _STATES = ("suspended", "retrying", "ready")
-# So many workflows are read side by side. Each may have 32 MiB of steps.
+# The number of workflows that are read concurrently. Each may have 32 MiB of steps.
 _READ_COUNT = 16
 _EXAMPLE_COUNT = 3
-# After so many replays of one workflow have stalled in a row, its other tasks are not tried.
+# After this many consecutive replays of a function have stalled, its other tasks are skipped.
 _STALL_COUNT_MAX = 3
 _HEADINGS = {
     Problem.DIES: "would die",
@@ -57,7 +62,7 @@ _HEADINGS = {
     Problem.UNKNOWN: "would not be run",
     Problem.UNCHECKED: "could not be checked",
 }
-# Findings are equal if they differ only in ids and numbers.
+# Matches UUIDs and numbers, which are ignored when findings are grouped.
 _NUMBER = re.compile(r"[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}|\d+")
 
 
@@ -67,16 +72,17 @@ _NUMBER = re.compile(r"[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}|\d+")
 def check_command(target: str, url: str | None, request_timeout: float, as_json: bool) -> None:
     """Check waiting workflows against your code before a deploy.
 
-    It replays each workflow that has begun and is suspended, retrying or ready. No step runs, and
-    nothing is written to the cluster; code outside steps does run.
+    The command replays each workflow that has started and is suspended, retrying or ready. No step
+    runs, and nothing is written to the cluster. Code outside steps does run.
 
-    It ends with 1 if a workflow would die, repeat work, contradict an answer that it has given or
-    run a new step after later ones, or if the app no longer has it or one of its undos.
+    The exit code is 1 if a workflow would die, repeat work, contradict an earlier answer, or run a
+    new step out of order. It is also 1 if the app no longer defines the workflow or one of its
+    undos (compensation tasks).
     """
-    with redirect_stdout(sys.stderr):  # what the app prints is no part of the answer
+    with redirect_stdout(sys.stderr):  # Keep the app's own output out of the report.
         app = load_app(target)
         url = url_of(app, url)
-        with connected(url, request_timeout) as client, _reading_from(url):
+        with connected(url, request_timeout) as client, _overriding_app_url(url):
             report = _check_all(app, target, client)
     if as_json:
         print_json(report.document())
@@ -88,15 +94,17 @@ def check_command(target: str, url: str | None, request_timeout: float, as_json:
 
 
 @contextmanager
-def _reading_from(url: str | None) -> Iterator[None]:
-    """Lets the app's own client ask the cluster that is checked, as for the status of a child."""
-    before = os.environ.pop(APP_URL_VARIABLE, None)
-    os.environ.update({APP_URL_VARIABLE: url} if url else {})
+def _overriding_app_url(url: str | None) -> Iterator[None]:
+    """Points the app's own client at the checked cluster, because workflow code may query it."""
+    previous_url = os.environ.pop(APP_URL_VARIABLE, None)
+    if url:
+        os.environ[APP_URL_VARIABLE] = url
     try:
         yield
     finally:
         os.environ.pop(APP_URL_VARIABLE, None)
-        os.environ.update({APP_URL_VARIABLE: before} if before else {})
+        if previous_url:
+            os.environ[APP_URL_VARIABLE] = previous_url
 
 
 def _check_all(app: App, target: str, client: Client) -> _Report:
@@ -105,68 +113,73 @@ def _check_all(app: App, target: str, client: Client) -> _Report:
     except WorkerError as error:
         raise click.UsageError(str(error)) from None
     report = _Report()
-    with status_line() as tell:
-        found = _candidates(client, Examined("Searching", tell))
+    with status_line() as show_status:
+        task_ids = _candidates(client, SearchProgress("Searching", show_status))
         with Replayer(workload) as replayer:
             checker = _Checker(workload, {app.worker_graph().queue, *workload.queues}, replayer)
-            for number, workflow in enumerate(_read_all(client, found)):
-                tell(f"Checking: {count_text(number)} of {counted(len(found), 'task')}")
+            for number, workflow in enumerate(_read_all(client, task_ids)):
+                show_status(f"Checking: {count_text(number)} of {counted(len(task_ids), 'task')}")
                 if workflow is not None and checker.is_workflow(workflow):
                     report.add(workflow.task, checker.check(workflow))
     return report
 
 
-# --- reading --------------------------------------------------------------------------------------
-
-
 class _Workflow(NamedTuple):
-    """A task with its whole payload, and one page with all its steps."""
+    """A task with its complete payload, and all its steps merged into one page."""
 
     task: TaskStatus
     page: StepPage
 
 
-def _candidates(client: Client, progress: Examined) -> list[UUID]:
-    """The waiting tasks that have run before. A search does not tell which of them have steps."""
+def _candidates(client: Client, progress: SearchProgress) -> list[UUID]:
+    """Returns the ids of waiting tasks that have already run. Some may not be workflows."""
     searches = (client.search(state=state, args=False, progress=progress) for state in _STATES)
     tasks = (task for search in searches for task in search)
     return list(dict.fromkeys(task.id for task in tasks if task.suspended or task.started_at))
 
 
 def _read_all(client: Client, task_ids: list[UUID]) -> Iterator[_Workflow | None]:
-    async def of_all(some: list[UUID], core: AsyncClient) -> list[_Workflow | None]:
-        return await asyncio.gather(*(_read(core, one.bytes) for one in some))
+    async def read_batch(batch: list[UUID], core: AsyncClient) -> list[_Workflow | None]:
+        return await asyncio.gather(*(_read(core, task_id.bytes) for task_id in batch))
 
-    left = iter(task_ids)
+    remaining = iter(task_ids)
     core = thread_core(client)
-    while some := list(islice(left, _READ_COUNT)):
-        yield from finish(on_loop(core, partial(of_all, some), core.channel.timeout))
+    while batch := list(islice(remaining, _READ_COUNT)):
+        # Run the coroutine on the client's event loop, and wait for its result.
+        yield from finish(on_loop(core, partial(read_batch, batch), core.channel.timeout))
 
 
 async def _read(client: AsyncClient, task_id: bytes) -> _Workflow | None:
-    """None if the task has no steps, or has ended. It may run meanwhile, and even restart."""
-    question = ReadSteps(task_id, value_size_max=WHOLE_VALUES)
+    """Reads a workflow with all its steps. Returns None if the task has no steps or has ended.
+
+    If the workflow restarts while its pages are being read, it is read again.
+    """
+    request = ReadSteps(task_id, value_size_max=WHOLE_VALUES)
     try:
         while (await client.call(DescribeTask(task_id))).has_steps:
-            pages: list[StepPage] = [await read_page(client.call, question)]
+            pages: list[StepPage] = [await read_page(client.call, request)]
             details = await client.call(DescribeTask(task_id, FRAME_SIZE_MAX // 2))
             while pages[-1].after is not None and not pages[-1].hidden:
-                pages.append(await read_page(client.call, question._replace(after=pages[-1].after)))
+                pages.append(await read_page(client.call, request._replace(after=pages[-1].after)))
             last = await client.call(ReadSteps(task_id, after=pages[-1].last, limit=1))
-            task, first = task_details(details), pages[0]
+            task = task_details(details)
+            first = pages[0]
             if task.finished or task.state is TaskState.DEAD:
                 return None
-            if (first.origin, first.generation) == (last.origin, last.generation):
-                return _Workflow(
-                    task, _joined(pages, details.causes[0] if task.suspended else None)
-                )
+            has_restarted = (first.origin, first.generation) != (last.origin, last.generation)
+            if not has_restarted:
+                wait = details.causes[0] if task.suspended else None
+                return _Workflow(task, _merge_pages(pages, wait))
     except NotFound:
         pass
     return None
 
 
-def _joined(pages: list[StepPage], wait: Cause | None) -> StepPage:
-    """The steps as the next run would load them, if the task had stayed as at the first page."""
+def _merge_pages(pages: list[StepPage], wait: Cause | None) -> StepPage:
+    """Merges pages of steps into one page, omitting steps created after the first page was read.
+
+    `wait` describes what the workflow is waiting for, if it is suspended.
+    """
     first = pages[0]
     steps = [step for page in pages for step in page.steps if step.made <= first.last]
     page = first._replace(steps=steps, after=None)
@@ -175,57 +188,59 @@ def _joined(pages: list[StepPage], wait: Cause | None) -> StepPage:
     return page._replace(waited_for=wait.note, waited_wall_ms=wait.since_wall_ms)
 
 
-# --- checking -------------------------------------------------------------------------------------
-
-
 class _Checker:
-    """Checks the workflows of the app that serves these queues."""
+    """Checks workflows against an app's code. `queues` are the queues that the app serves."""
 
     def __init__(self, workload: Workload, queues: set[str], replayer: Replayer) -> None:
-        self._workload, self._queues, self._replayer = workload, queues, replayer
+        self._workload = workload
+        self._queues = queues
+        self._replayer = replayer
+        # The number of consecutive stalled replays, by workflow name.
         self._stalls: Counter[str] = Counter()
 
     def is_workflow(self, workflow: _Workflow) -> bool:
-        """False for an ordinary task that has only got signals."""
+        """Returns False for an ordinary task whose only steps are signals that were sent to it."""
         task, page = workflow
         has_begun = task.suspended or any(step.kind != StepKind.SIGNAL for step in page.steps)
         is_plain = self._workload.find(task.name) and not self._workload.is_workflow(task.name)
         return has_begun or not is_plain
 
     def check(self, workflow: _Workflow) -> Finding | None:
+        """Replays a workflow, and returns the problem that was found, or None."""
         try:
             return self._finding(*workflow)
         except Unchecked as error:
-            self._stalls[workflow.task.name] += isinstance(error, Stalled)
+            if isinstance(error, Stalled):
+                self._stalls[workflow.task.name] += 1
             return Finding(Problem.UNCHECKED, str(error))
 
     def _finding(self, task: TaskStatus, page: StepPage) -> Finding | None:
-        workload, payload = self._workload, task.payload or b""
-        found = workload.find(task.name) if workload.is_workflow(task.name) else None
-        if task.queue not in self._queues and (found is None or task.name == GRAPH_NAME):
+        workload = self._workload
+        payload = task.payload or b""
+        function = workload.find(task.name) if workload.is_workflow(task.name) else None
+        if task.queue not in self._queues and (function is None or task.name == GRAPH_NAME):
             raise Unchecked(f"The app does not name its queue, {task.queue}.")
-        if found is None:
+        if function is None:
             return Finding(Problem.UNKNOWN, "The app has no workflow of this name.")
         if task.payload_hidden or page.hidden:
             raise Unchecked("Its arguments and results are hidden (hide_args).")
         if len(payload) < task.size:
             raise Unchecked("Its arguments are too large to be read.")
-        if sealed.is_encrypted(task.headers) and (key := lacked_key(workload.encryption, payload)):
-            return Finding(Problem.DIES, f"It {lacks(workload.encryption, key)}.")
+        if sealed.is_encrypted(task.headers):
+            missing_key = lacked_key(workload.encryption, payload)
+            if missing_key:
+                return Finding(Problem.DIES, f"It {lacks(workload.encryption, missing_key)}.")
         if self._stalls[task.name] >= _STALL_COUNT_MAX:
             raise Unchecked("It was not tried, because others of this name wait outside a step.")
-        play = partial(self._replayer.play, found, task)
+        play = partial(self._replayer.play, function, task)
         finding = check(page, play, is_suspended=task.suspended)
         self._stalls[task.name] = 0
         return finding
 
 
-# --- the answer -----------------------------------------------------------------------------------
-
-
 @dataclass
 class _Group:
-    """Equal findings. The text is that of the first."""
+    """Findings that differ only in ids and numbers. `text` comes from the first finding."""
 
     problem: Problem
     workflow: str
@@ -235,12 +250,16 @@ class _Group:
 
 
 class _Report:
+    """Collects the findings, and formats them as text or JSON."""
+
     def __init__(self) -> None:
         self._groups: dict[tuple[Problem, str, str], _Group] = {}
+        # The number of workflows by problem. The key None counts the workflows without a problem.
         self._counts: Counter[Problem | None] = Counter()
 
     def add(self, task: TaskStatus, finding: Finding | None) -> None:
-        self._counts[finding and finding.problem] += 1
+        problem = None if finding is None else finding.problem
+        self._counts[problem] += 1
         if finding is not None:
             key = finding.problem, task.name, _NUMBER.sub("", finding.text)
             group = self._groups.setdefault(key, _Group(finding.problem, task.name, finding.text))
@@ -253,8 +272,9 @@ class _Report:
         return self._counts.total() - self._counts[None] - self._counts[Problem.UNCHECKED]
 
     def _in_order(self) -> list[_Group]:
-        problems, groups = list(Problem), self._groups.values()
-        return sorted(groups, key=lambda one: (problems.index(one.problem), -one.count))
+        problems = list(Problem)
+        groups = self._groups.values()
+        return sorted(groups, key=lambda group: (problems.index(group.problem), -group.count))
 
     def document(self) -> dict[str, object]:
         return {
@@ -269,15 +289,18 @@ class _Report:
             more = group.count - len(group.examples)
             yield f"{group.workflow}: {counted(group.count, 'workflow')} {_HEADINGS[group.problem]}"
             yield f"  {group.text}"
-            yield f"  {', '.join(map(str, group.examples))}" + (
-                f" and {more:,} more" if more else ""
-            )
+            examples = ", ".join(map(str, group.examples))
+            if more:
+                examples += f" and {more:,} more"
+            yield f"  {examples}"
             yield ""
         if not self._counts:
             yield "No workflow is waiting."
             return
         parts = [f"{self._counts[None]:,} can go on"]
-        parts += [f"{self.problem_count:,} cannot"] if self.problem_count else []
+        if self.problem_count:
+            parts.append(f"{self.problem_count:,} cannot")
         unchecked = self._counts[Problem.UNCHECKED]
-        parts += [f"{unchecked:,} could not be checked"] if unchecked else []
+        if unchecked:
+            parts.append(f"{unchecked:,} could not be checked")
         yield f"{counted(self._counts.total(), 'waiting workflow')}: {', '.join(parts)}."

@@ -1,4 +1,9 @@
-"""`taskq outbox`: relays the rows of an outbox, and deals with those that are stuck."""
+"""Implements the `taskq outbox` commands.
+
+An outbox is a table in an application's database. The application inserts a row for each submit or
+signal, as part of its own transaction. A relay sends the committed rows to the cluster and then
+deletes them. Rows that the cluster refuses stay in the table until they are retried or dropped.
+"""
 
 from __future__ import annotations
 
@@ -28,6 +33,9 @@ from taskq.outbox.entries import describe
 from taskq.outbox.table import BATCH_COUNT, DIALECTS, RowState, Table, schema
 
 _DATABASE_HELP = "Database URL: postgresql://USER@HOST/NAME, sqlite:///PATH or django:ALIAS."
+# `retry --all` and `drop --all` print their progress after this many rows.
+_PROGRESS_ROW_COUNT = 50 * BATCH_COUNT
+# The states of a row by name, with "refused" first.
 _STATES = {state.name.lower(): state for state in reversed(RowState)}
 _database_option = click.option(
     "--database",
@@ -47,6 +55,7 @@ def outbox_command() -> None:
 
 @contextmanager
 def _as_failure(name: str) -> Iterator[None]:
+    """Converts an error of the database driver to a Failure that mentions the database `name`."""
     try:
         yield
     except (TaskqError, click.ClickException, BrokenPipeError):
@@ -67,13 +76,26 @@ def _opened(url: str) -> Iterator[Database]:
 
 
 @outbox_command.command("relay")
-@click.option("--database", "databases", required=True, multiple=True, envvar=DATABASE_VARIABLE,
-              show_envvar=True, type=DATABASES, metavar="URL",
-              help=f"{_DATABASE_HELP} May be repeated.")  # fmt: skip
-@click.option("--once", is_flag=True, help="Send the rows that are there, then exit.")
+@click.option(
+    "--database",
+    "databases",
+    required=True,
+    multiple=True,
+    envvar=DATABASE_VARIABLE,
+    show_envvar=True,
+    type=DATABASES,
+    metavar="URL",
+    help=f"{_DATABASE_HELP} May be repeated.",
+)
+@click.option("--once", is_flag=True, help="Send the existing rows, then exit.")
 @max_age_option("--max-age")
-@click.option("--poll", type=DURATION, default="100ms", show_default=True,
-              help="How often to read PostgreSQL while no rows come.")  # fmt: skip
+@click.option(
+    "--poll",
+    type=DURATION,
+    default="100ms",
+    show_default=True,
+    help="How often to poll PostgreSQL while the outbox is idle.",
+)
 @metrics_option("--metrics")
 @click.option("--json", "as_json", is_flag=True, help="Write the log and the count as JSON.")
 @url_option
@@ -108,8 +130,13 @@ def relay_command(
 @outbox_command.command("list")
 @_database_option
 @click.option("--state", type=click.Choice(list(_STATES)), help="List only rows in this state.")
-@click.option("--limit", type=click.IntRange(0), default=50, show_default=True,
-              help="Maximum number of rows to list.")  # fmt: skip
+@click.option(
+    "--limit",
+    type=click.IntRange(0),
+    default=50,
+    show_default=True,
+    help="Maximum number of rows to list.",
+)
 @json_option
 def list_command(database: str, state: str | None, limit: int, as_json: bool) -> None:
     """Count and list the rows, refused ones first."""
@@ -118,47 +145,61 @@ def list_command(database: str, state: str | None, limit: int, as_json: bool) ->
     rows: list[dict[str, Any]] = []
     with _opened(database) as opened, opened.reading():
         census = opened.table.census()
-        for word in [state] if state else _STATES:
-            after = 0
-            while some := opened.table.batch(
-                _STATES[word], after, min(limit - len(rows), BATCH_COUNT)
-            ):
-                after = some[-1].id
+        state_names = [state] if state else list(_STATES)
+        for state_name in state_names:
+            last_id = 0
+            while True:
+                count = min(limit - len(rows), BATCH_COUNT)
+                batch = opened.table.batch(_STATES[state_name], last_id, count)
+                if not batch:
+                    break
+                last_id = batch[-1].id
                 rows += [
-                    {"id": one.id, "state": word, "age": one.age}
-                    | {"content": describe(one.body), "error": one.error}
-                    for one in some
+                    {
+                        "id": row.id,
+                        "state": state_name,
+                        "age": row.age,
+                        "content": describe(row.body),
+                        "error": row.error,
+                    }
+                    for row in batch
                 ]
-    counts = {word: census[one].rows for word, one in _STATES.items()}
+    counts = {name: census[row_state].rows for name, row_state in _STATES.items()}
     if as_json:
-        oldest = {word: census[one].age for word, one in _STATES.items()}
+        oldest = {name: census[row_state].age for name, row_state in _STATES.items()}
         print_json({"counts": counts, "oldest": oldest, "rows": rows})
         return
     if rows:
-        cells = [list((row | {"age": f"{row['age']:,.0f} s"}).values()) for row in rows]
+        formatted_rows = [row | {"age": f"{row['age']:,.0f} s"} for row in rows]
+        cells = [list(row.values()) for row in formatted_rows]
         show(table("Outbox", list(rows[0]), cells, numbers=("id", "age"), keep=("state",)))
-    print_text(", ".join(f"{count:,} {word}" for word, count in counts.items()) + ".")
+    print_text(", ".join(f"{count:,} {name}" for name, count in counts.items()) + ".")
 
 
-def _change(
-    url: str, ids: tuple[int, ...], every: bool, act: Callable[[Table, list[int]], None]
+def _change_rows(
+    url: str, ids: tuple[int, ...], every: bool, action: Callable[[Table, list[int]], None]
 ) -> int:
-    """Acts on the named rows, or on all refused ones batch by batch. Returns how many."""
-    count = after = 0
+    """Applies `action` to the rows with `ids`, or to all refused rows if `every` is set.
+
+    Returns the number of affected rows.
+    """
+    count = 0
+    last_id = 0
     with _opened(url) as database:
         table = database.table
         while True:
-            with database.turn(wait=True):
-                found = table.ids(RowState.REFUSED, after) if every else table.stuck(ids)
-                if missing := sorted(set(ids) - set(found)):
+            with database.turn(wait=True):  # A transaction that takes turns with the relays.
+                batch = table.ids(RowState.REFUSED, last_id) if every else table.stuck(ids)
+                missing = sorted(set(ids) - set(batch))
+                if missing:
                     raise Failure(f"Row {missing[0]} is neither refused nor waiting.")
-                if found:
-                    act(table, found)
-            count += len(found)
-            if not (every and found):
+                if batch:
+                    action(table, batch)
+            count += len(batch)
+            if not every or not batch:
                 return count
-            after = found[-1]
-            if count % (50 * BATCH_COUNT) == 0:
+            last_id = batch[-1]
+            if count % _PROGRESS_ROW_COUNT == 0:
                 note(f"{count:,} rows so far.")
 
 
@@ -173,9 +214,9 @@ def _check_choice(ids: tuple[int, ...], every: bool) -> None:
 @click.option("--all", "every", is_flag=True, help="Retry all refused rows.")
 @json_option
 def retry_command(ids: tuple[int, ...], database: str, every: bool, as_json: bool) -> None:
-    """Make refused rows new, so that a relay sends them again."""
+    """Reset refused rows, so that a relay sends them again."""
     _check_choice(ids, every)
-    count = _change(database, ids, every, Table.renew)
+    count = _change_rows(database, ids, every, Table.renew)
     print_answer({"retried": count}, f"{counted(count, 'row')} will be sent again.", as_json)
 
 
@@ -192,7 +233,7 @@ def drop_command(
     _check_choice(ids, every)
     if every and not yes:
         confirm("Drop all refused rows?", "drop them", "dropped")
-    count = _change(database, ids, every, Table.delete)
+    count = _change_rows(database, ids, every, Table.delete)
     print_answer({"dropped": count}, f"Dropped {counted(count, 'row')}.", as_json)
 
 

@@ -1,4 +1,8 @@
-"""The relays of outboxes that a command runs beside its own work."""
+"""Sets up and runs the outbox relays of `taskq worker` and `taskq outbox relay`.
+
+An outbox is a table in an application's database that contains tasks to submit. A relay sends its
+rows to the cluster.
+"""
 
 from __future__ import annotations
 
@@ -21,46 +25,50 @@ DATABASE_VARIABLE = "TASKQ_OUTBOX"
 
 
 class _Databases(click.types.StringParamType):
-    """URLs. Spaces separate them in the variable, but a path may have some too."""
+    """A click parameter type for database URLs."""
 
     def split_envvar_value(self, rv: str) -> Sequence[str]:
-        return [one for one in re.split(r"\s+(?=[\w+]+:)", rv.strip()) if one]
+        """Splits at whitespace, but only before a URL scheme, because a path may contain spaces."""
+        return [url for url in re.split(r"\s+(?=[\w+]+:)", rv.strip()) if url]
 
 
 DATABASES = _Databases()
 
 
 def max_age_option(name: str) -> Callable[[Function], Function]:
-    """The option for a relay's `max_age`."""
+    """Returns a click option called `name` that sets a relay's `max_age`."""
     text = (
-        "Mark older submits in the outbox as refused, unless the cluster has them."
-        " Default: only those over a day old that may have run already."
+        "Mark submits older than this as refused, unless the cluster already has them. By default,"
+        " this applies only to submits that are over a day old and may already have run."
     )
     return click.option(name, type=DURATION, help=text)
 
 
 def metrics_option(name: str) -> Callable[[Function], Function]:
-    """The option for the address of the metrics."""
+    """Returns a click option called `name` that sets the address of the metrics server."""
     text = "Serve the outbox's metrics for Prometheus here. Default host: 127.0.0.1."
     return click.option(name, metavar="[HOST:]PORT", help=text)
 
 
 def make_relays(databases: Sequence[str], url: str | None, **options: Any) -> list[Relay]:
-    """A relay for each database. An option that is None has its default. Raises UsageError."""
+    """Returns a relay for each distinct database.
+
+    Options that are None keep their defaults. Raises click.UsageError for an invalid URL or option.
+    """
     if not databases:
         return []
     from taskq.outbox import Relay
 
-    given = {name: value for name, value in options.items() if value is not None}
+    explicit_options = {name: value for name, value in options.items() if value is not None}
     try:
-        return [Relay(database, url, **given) for database in dict.fromkeys(databases)]
+        return [Relay(database, url, **explicit_options) for database in dict.fromkeys(databases)]
     except ValueError as error:
         raise click.UsageError(f"{error}.") from None
 
 
 @contextmanager
 def running(relays: Sequence[Relay], metrics: str | None) -> Iterator[None]:
-    """Runs each relay in a thread, and serves their metrics if there is an address."""
+    """Runs each relay in a thread during the `with` block. `metrics` is an optional address."""
     with ExitStack() as stack:
         if metrics is not None:
             stack.enter_context(_serving_metrics(relays, metrics))
@@ -75,7 +83,7 @@ def running(relays: Sequence[Relay], metrics: str | None) -> Iterator[None]:
 
 @contextmanager
 def _serving_metrics(relays: Sequence[Relay], address: str) -> Iterator[None]:
-    """Serves the metrics until the block ends, or a reload leaves the port to the next worker."""
+    """Serves the relays' metrics until the block ends, or until a reload replaces this worker."""
     from taskq.outbox.metrics import served
 
     host, _, port = address.rpartition(":")
@@ -85,11 +93,11 @@ def _serving_metrics(relays: Sequence[Relay], address: str) -> Iterator[None]:
     with ExitStack() as stack:
         serving = served(relays, host, int(port), reuse_port=supervision.is_reloadable())
         try:
-            bound = stack.enter_context(serving)
+            bound_port = stack.enter_context(serving)
         except OSError as error:
             raise Failure(f"Cannot serve the metrics at {address}: {error.strerror}.") from None
-        logging.getLogger("taskq.outbox").info("Metrics: http://%s:%d/metrics", host, bound)
-        supervision.note_shared_port(bound)
-        # In a thread, because closing waits for the server's next poll.
+        logging.getLogger("taskq.outbox").info("Metrics: http://%s:%d/metrics", host, bound_port)
+        supervision.note_shared_port(bound_port)
+        # Close the server in a thread, because closing blocks until the server's next poll.
         supervision.call_at_retirement(lambda: threading.Thread(target=stack.close).start())
         yield

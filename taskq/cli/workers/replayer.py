@@ -1,5 +1,9 @@
-"""Runs the code of an app for `taskq check`: as a worker would, but without writes to a cluster,
-and without waiting for code that does not return."""
+"""Replays workflows for `taskq check`.
+
+A replay runs a workflow's function from the start, while its steps return their stored results. The
+function runs as it would in a worker, with two differences. Requests that would change the cluster
+are blocked, and a replay that hangs is abandoned.
+"""
 
 from __future__ import annotations
 
@@ -29,34 +33,38 @@ from taskq.worker.executors.shared_loop import SharedLoop
 from taskq.worker.executors.workload import Runnable, Workload
 from taskq.workflows.checking import CheckedCall, Replay
 
-# A replay is given up if its code comes to no further step for so long.
+# A replay is abandoned if it does not reach another step within this time.
 STALL_SECS = 5.0
-_LOOK_SECS = 0.1
+_POLL_SECS = 0.1
 
-# The commands that the running replay was refused. It is also set in one that was given up.
+# The names of the commands that were blocked during the current replay, or None outside a replay.
+# The variable stays set in an abandoned replay, whose code may still be running.
 _refused: ContextVar[list[str] | None] = ContextVar("taskq_refused", default=None)
 
 
 class Unchecked(Exception):
-    """A workflow cannot be checked. The text says why."""
+    """Raised if a workflow cannot be checked. The message gives the reason."""
 
 
 class Stalled(Unchecked):
-    """Its code waits outside a step."""
+    """Raised if a workflow's code blocks outside a step."""
 
 
 class Replayer:
-    """While it is entered, no client of this process changes anything in a cluster."""
+    """A context manager that replays workflows, and makes all clients in this process read-only."""
 
     def __init__(self, workload: Workload) -> None:
         self._workload = workload
-        self._shared = SharedLoop()
-        self._is_entered = self._has_given_up = False
+        self._shared_loop = SharedLoop()
+        self._is_entered = False
+        self._has_abandoned_replay = False
 
     def __enter__(self) -> Self:
-        self._is_entered, Channel.guard = True, self._guard
+        self._is_entered = True
+        Channel.guard = self._guard
         try:
-            self._workload.start(lambda: self._shared.loop())  # noqa: PLW0108 - it may be replaced
+            # The lambda is needed because the loop is replaced after an abandoned replay.
+            self._workload.start(lambda: self._shared_loop.loop())  # noqa: PLW0108
         except WorkerError as error:
             warn(f"The check goes on without the process hooks. {error}")
         return self
@@ -64,41 +72,54 @@ class Replayer:
     def __exit__(self, *_: object) -> None:
         try:
             self._workload.stop()
-            self._shared.close()
+            self._shared_loop.close()
         finally:
             self._is_entered = False
-            if not self._has_given_up:
+            # An abandoned replay may still be running, and must remain unable to write.
+            if not self._has_abandoned_replay:
                 Channel.guard = None
 
-    def _guard(self, command: Any) -> Any:
-        """See `Channel.guard`. A workflow may cancel a child in each run, so that seems to work."""
-        row, refused = MESSAGE_OF[type(command)], _refused.get()
-        if row.sort is Sort.READ or not (self._is_entered or refused is not None):
+    def _guard(self, command: Any) -> CancelReply | None:
+        """Intercepts each request before a client sends it.
+
+        Returns None to allow the request, or a reply to use instead of sending it. Raises
+        TaskqError to block the request.
+        """
+        is_read_only = MESSAGE_OF[type(command)].sort is Sort.READ
+        refused = _refused.get()
+        is_guarded = self._is_entered or refused is not None
+        if is_read_only or not is_guarded:
             return None
         if isinstance(command, CancelTask):
-            return CancelReply(TaskState.CANCELLED, False)
+            # A workflow may cancel a child again on every replay, so pretend that this succeeded.
+            return CancelReply(TaskState.CANCELLED, requested=False)
         if refused is not None:
             refused.append(type(command).__name__)
         raise TaskqError(f"taskq check refuses to send {type(command).__name__}")
 
-    def play(self, found: Runnable, task: TaskStatus, host: Replay) -> Ended:
-        """Calls the function of a workflow. Raises Unchecked."""
+    def play(self, function: Runnable, task: TaskStatus, replay: Replay) -> Ended:
+        """Runs a workflow's function against the stored steps in `replay`, and returns the outcome.
+
+        Raises Unchecked if the function hangs or tries to change the cluster.
+        """
         headers = {**task.headers, RESUMED_HEADER: ""}
         context = TaskContext(
-            task.id.bytes, 0, task.queue, task.name, task.attempt + 1, headers, host=host
+            task.id.bytes, 0, task.queue, task.name, task.attempt + 1, headers, host=replay
         )
         context.retries_left = max(task.max_retries - task.retries, 0)
-        variables, refused = self._workload.clean.new(), list[str]()
+        variables = self._workload.clean.new()  # A fresh `contextvars.Context`.
+        refused: list[str] = []
         variables.run(enter, context)
         variables.run(_refused.set, refused)
-        start = self._on_loop if found.is_async else _in_thread
+        start = self._start_on_loop if function.is_async else _start_in_thread
         ended, stop = variables.run(
-            start, found._replace(kind=CheckedCall), task.payload or b"", context
+            start, function._replace(kind=CheckedCall), task.payload or b"", context
         )
         try:
-            _await(ended, host)
-        except BaseException:  # also Ctrl-C
-            self._has_given_up = last_words.has_stuck_threads = True
+            _wait_unless_stalled(ended, replay)
+        except BaseException:  # This includes Ctrl-C.
+            self._has_abandoned_replay = True
+            last_words.has_stuck_threads = True
             context.cancel(STOPPING_REASON)
             stop()
             raise
@@ -106,38 +127,44 @@ class Replayer:
             raise Unchecked(f"It sends the command {refused[0]} outside a step.")
         return ended.result()
 
-    def _on_loop(self, found: Runnable, payload: bytes, context: TaskContext) -> _Started:
-        running = found.run_async(payload, context.headers, lambda: context.stop_reason)
-        ended = asyncio.run_coroutine_threadsafe(running, self._shared.loop())
+    def _start_on_loop(self, function: Runnable, payload: bytes, context: TaskContext) -> _Started:
+        running = function.run_async(payload, context.headers, lambda: context.stop_reason)
+        ended = asyncio.run_coroutine_threadsafe(running, self._shared_loop.loop())
 
         def stop() -> None:
             ended.cancel()
-            self._shared = SharedLoop()  # the code may block its loop
+            self._shared_loop = SharedLoop()  # The abandoned code may be blocking the old loop.
 
         return ended, stop
 
 
-# How a run has ended, and what stops it.
+# A running replay: the future for its outcome, and a function that stops it.
 _Started = tuple[Future[Ended], Callable[[], None]]
 
 
-def _in_thread(found: Runnable, payload: bytes, context: TaskContext) -> _Started:
+def _start_in_thread(function: Runnable, payload: bytes, context: TaskContext) -> _Started:
     ended: Future[Ended] = Future()
     interruption: Future[ThreadInterruption] = Future()
 
     def work() -> None:
-        with suppress(RunStopped):  # it may come after the function has ended
+        with suppress(RunStopped):  # The interruption may arrive after the function has returned.
             interruption.set_result(ThreadInterruption())
-            ended.set_result(found.run(payload, context.headers, None))
+            ended.set_result(function.run(payload, context.headers, None))
 
-    threading.Thread(None, copy_context().run, "taskq-check", (work,), daemon=True).start()
+    thread = threading.Thread(
+        target=copy_context().run, args=(work,), name="taskq-check", daemon=True
+    )
+    thread.start()
     return ended, lambda: interruption.result().stop(STOPPING_REASON)
 
 
-def _await(ended: Future[Ended], host: Replay) -> None:
-    progress, moved = 0, time.monotonic()
-    while not wait([ended], _LOOK_SECS).done:
-        if host.progress != progress:
-            progress, moved = host.progress, time.monotonic()
-        elif time.monotonic() - moved > STALL_SECS:
+def _wait_unless_stalled(ended: Future[Ended], replay: Replay) -> None:
+    """Waits for a replay to end. Raises Stalled if it makes no progress for `STALL_SECS`."""
+    progress = 0
+    progressed_at = time.monotonic()
+    while not wait([ended], _POLL_SECS).done:
+        if replay.progress != progress:
+            progress = replay.progress
+            progressed_at = time.monotonic()
+        elif time.monotonic() - progressed_at > STALL_SECS:
             raise Stalled(f"Its code waits outside a step for more than {STALL_SECS:g} s.")

@@ -1,4 +1,8 @@
-"""`taskq worker`: runs the tasks of an app, or a function for each task of a queue."""
+"""Implements `taskq worker`, which configures a `Worker` from its options and runs it.
+
+The command can also relay outboxes, which are database tables of tasks to submit. If `taskq up` has
+started the worker, the `supervision` module reports to that parent process.
+"""
 
 from __future__ import annotations
 
@@ -36,47 +40,54 @@ from taskq.worker.logs.stream import make_streams_sturdy, sturdy_stream
 from taskq.worker.worker import Worker
 
 _PREFIX = "TASKQ_WORKER__"
-# The key in `ctx.meta` of the arguments as they were typed.
+# The key under which `ctx.meta` stores the original arguments, for `--reload`.
 _ARGUMENTS = "taskq.worker.arguments"
 
-
+# The number of bytes in each unit of size.
 _UNITS = {"": 1, "b": 1}
 _UNITS |= {f"{letter}b": 1000**power for power, letter in enumerate("kmgt", 1)}
 _UNITS |= {f"{letter}ib": 1024**power for power, letter in enumerate("kmgt", 1)}
 
 
 class _WorkerCommand(Command):
-    """A command whose options can be set by variables such as TASKQ_WORKER__CONCURRENCY. As for a
-    node, their names may be in lower case, and Docker may leave quotes around the values. It warns
-    of a variable that no option has."""
+    """A command that normalizes environment variables such as TASKQ_WORKER__CONCURRENCY.
+
+    Like a node, it accepts lower-case names, and removes the quotes that Docker may leave around
+    values. It warns about variables that match no option.
+    """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Reads the environment, then the command line."""
         ctx.meta[_ARGUMENTS] = list(args)
         known: list[Any] = [param.envvar for param in self.params if param.envvar]
-        for written, value in tuple(os.environ.items()):
-            name = plain(written).upper().replace("-", "_")
+        for variable, value in tuple(os.environ.items()):
+            name = plain(variable).upper().replace("-", "_")
             if not name.startswith(_PREFIX):
                 continue
             os.environ[name] = plain(value)
             if name not in known:
-                near = difflib.get_close_matches(name, known, 1)
-                hint = f"; did you mean {near[0]}?" if near else "."
-                note(f"Warning: the variable {written} is not a worker setting{hint}")
+                similar = difflib.get_close_matches(name, known, 1)
+                hint = f"; did you mean {similar[0]}?" if similar else "."
+                note(f"Warning: the variable {variable} is not a worker setting{hint}")
         return super().parse_args(ctx, args)
 
 
 class _Size(click.ParamType):  # type: ignore[type-arg]  # generic from click 8.3 on
-    """A size: 500MB, 1.5GiB, or a number of bytes."""
+    """A click parameter type for a size such as 500MB, 1.5GiB, or a number of bytes."""
 
     name = "size"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        """Bytes. Fails with what is allowed."""
+        """Returns the size in bytes. Raises click.BadParameter if it is invalid or zero."""
         if isinstance(value, int):
             return value
-        found = re.fullmatch(r"(\d+(?:\.\d+)?)\s*([a-z]*)", value.strip().lower())
-        if found is None or found[2] not in _UNITS or not (size := _bytes(found)):
+        size = 0
+        match = re.fullmatch(r"(\d+(?:\.\d+)?)\s*([a-z]*)", value.strip().lower())
+        if match:
+            number, unit = match.groups()
+            if unit in _UNITS:
+                size = int(float(number) * _UNITS[unit])
+        if not size:
             self.fail(
                 f"{value!r} is not a valid size; write 500MB, 2GiB or a number of bytes.",
                 param,
@@ -85,12 +96,8 @@ class _Size(click.ParamType):  # type: ignore[type-arg]  # generic from click 8.
         return size
 
 
-def _bytes(found: re.Match[str]) -> int:
-    return int(float(found[1]) * _UNITS[found[2]])
-
-
-def _checked_form(ctx: click.Context, _: click.Parameter, target: str) -> str:
-    """Refuses at once what no reload or restart of the worker could mend."""
+def _check_target_syntax(ctx: click.Context, _: click.Parameter, target: str) -> str:
+    """Rejects a malformed MODULE:APP early, because no reload or restart could fix it."""
     try:
         return str(parse_target(target))
     except WorkerError as error:
@@ -98,54 +105,121 @@ def _checked_form(ctx: click.Context, _: click.Parameter, target: str) -> str:
 
 
 @click.command("worker", cls=_WorkerCommand)
-@click.argument("tasks", metavar="MODULE:APP", callback=_checked_form)
-@click.option("--queue", "queues", multiple=True, metavar="NAME[=WEIGHT]",
-              help="Queue to take tasks from. May be repeated; earlier queues have priority,"
-                  " unless weights share the slots. Default: the app's queues.")  # fmt: skip
-@click.option("--concurrency", type=click.IntRange(1), default=4, show_default=True,
-              envvar="TASKQ_WORKER__CONCURRENCY", show_envvar=True,
-              help="Maximum concurrent tasks.")  # fmt: skip
-@click.option("--prefetch", type=click.IntRange(0),
-              help="Tasks to prefetch. Default: adapts to their run time.")  # fmt: skip
-@click.option("--executor", type=click.Choice(EXECUTORS), default="auto", show_default=True,
-              help="auto: a process for each running task, or one event loop if all functions are"
-              " async.")  # fmt: skip
-@click.option("--preload", is_flag=True,
-              help="Import the app once, and fork the processes on demand.")  # fmt: skip
+@click.argument("tasks", metavar="MODULE:APP", callback=_check_target_syntax)
+@click.option(
+    "--queue",
+    "queues",
+    multiple=True,
+    metavar="NAME[=WEIGHT]",
+    help="Queue to take tasks from. May be repeated. Earlier queues have priority,"
+    " unless you give weights. Default: the app's queues.",
+)
+@click.option(
+    "--concurrency",
+    type=click.IntRange(1),
+    default=4,
+    show_default=True,
+    envvar="TASKQ_WORKER__CONCURRENCY",
+    show_envvar=True,
+    help="Maximum concurrent tasks.",
+)
+@click.option(
+    "--prefetch",
+    type=click.IntRange(0),
+    help="Tasks to prefetch. Default: adapts to their run time.",
+)
+@click.option(
+    "--executor",
+    type=click.Choice(EXECUTORS),
+    default="auto",
+    show_default=True,
+    help="auto: a process for each running task, or one event loop if all functions are async.",
+)
+@click.option(
+    "--preload", is_flag=True, help="Import the app once, and fork the processes on demand."
+)
 @click.option("--name", help="Name shown in lists. Default: host and process id.")
 @click.option(
     "--lease", type=DURATION, help="Lease duration of claimed tasks. Default: the queue's setting."
 )
-@click.option("--heartbeat-interval", type=DURATION, default="15s", show_default=True,
-              envvar="TASKQ_WORKER__HEARTBEAT_INTERVAL_SECS", show_envvar=True,
-              help="Time between heartbeats.")  # fmt: skip
-@click.option("--graceful-shutdown-timeout", type=DURATION, default="60s", show_default=True,
-              envvar="TASKQ_WORKER__GRACEFUL_SHUTDOWN_TIMEOUT_SECS", show_envvar=True,
-              help="How long running tasks may take to finish after a stop signal.")  # fmt: skip
-@click.option("--max-inactivity", type=DURATION, default="60s", show_default=True,
-              envvar="TASKQ_WORKER__MAX_INACTIVITY_SECS", show_envvar=True,
-              help="Stop all tasks and exit after this long without the cluster.")  # fmt: skip
-@click.option("--cancel-grace", type=DURATION, default="5s", show_default=True,
-              help="How long a cancelled task may take to stop before it is killed.")  # fmt: skip
-@click.option("--max-tasks-per-child", type=click.IntRange(1), metavar="N",
-              envvar="TASKQ_WORKER__MAX_TASKS_PER_CHILD", show_envvar=True,
-              help="Replace a process after N tasks, to contain memory leaks.")  # fmt: skip
-@click.option("--max-memory-per-child", type=_Size(), metavar="SIZE",
-              envvar="TASKQ_WORKER__MAX_MEMORY_PER_CHILD", show_envvar=True,
-              help="Replace a process that exceeds this after a task, e.g. 500MB.")  # fmt: skip
-@click.option("--health", metavar="[HOST:]PORT", envvar="TASKQ_WORKER__HEALTH", show_envvar=True,
-              help="Answer /livez and /readyz here. Default host: 127.0.0.1.")  # fmt: skip
-@click.option("--outbox", type=DATABASES, multiple=True, metavar="URL", envvar=DATABASE_VARIABLE,
-              show_envvar=True,
-              help="Also relay the outbox in this database. May be repeated.")  # fmt: skip
+@click.option(
+    "--heartbeat-interval",
+    type=DURATION,
+    default="15s",
+    show_default=True,
+    envvar="TASKQ_WORKER__HEARTBEAT_INTERVAL_SECS",
+    show_envvar=True,
+    help="Time between heartbeats.",
+)
+@click.option(
+    "--graceful-shutdown-timeout",
+    type=DURATION,
+    default="60s",
+    show_default=True,
+    envvar="TASKQ_WORKER__GRACEFUL_SHUTDOWN_TIMEOUT_SECS",
+    show_envvar=True,
+    help="How long running tasks may take to finish after a stop signal.",
+)
+@click.option(
+    "--max-inactivity",
+    type=DURATION,
+    default="60s",
+    show_default=True,
+    envvar="TASKQ_WORKER__MAX_INACTIVITY_SECS",
+    show_envvar=True,
+    help="Stop all tasks and exit after this long without the cluster.",
+)
+@click.option(
+    "--cancel-grace",
+    type=DURATION,
+    default="5s",
+    show_default=True,
+    help="How long a cancelled task may take to stop before it is killed.",
+)
+@click.option(
+    "--max-tasks-per-child",
+    type=click.IntRange(1),
+    metavar="N",
+    envvar="TASKQ_WORKER__MAX_TASKS_PER_CHILD",
+    show_envvar=True,
+    help="Replace a process after N tasks, to contain memory leaks.",
+)
+@click.option(
+    "--max-memory-per-child",
+    type=_Size(),
+    metavar="SIZE",
+    envvar="TASKQ_WORKER__MAX_MEMORY_PER_CHILD",
+    show_envvar=True,
+    help="Replace a process that exceeds this after a task, e.g. 500MB.",
+)
+@click.option(
+    "--health",
+    metavar="[HOST:]PORT",
+    envvar="TASKQ_WORKER__HEALTH",
+    show_envvar=True,
+    help="Answer /livez and /readyz here. Default host: 127.0.0.1.",
+)
+@click.option(
+    "--outbox",
+    type=DATABASES,
+    multiple=True,
+    metavar="URL",
+    envvar=DATABASE_VARIABLE,
+    show_envvar=True,
+    help="Also relay the outbox in this database. May be repeated.",
+)
 @max_age_option("--outbox-max-age")
 @metrics_option("--outbox-metrics")
-@click.option("--reload", is_flag=True,
-              help="Restart when a source file changes. For development.")  # fmt: skip
-@click.option("--log-level", type=click.Choice(["debug", "info", "warning", "error"]),
-              default="info", show_default=True)  # fmt: skip
-@click.option("--json", "as_json", is_flag=True,
-              help="Write the log and the final counts as lines of JSON.")  # fmt: skip
+@click.option("--reload", is_flag=True, help="Restart when a source file changes. For development.")
+@click.option(
+    "--log-level",
+    type=click.Choice(["debug", "info", "warning", "error"]),
+    default="info",
+    show_default=True,
+)
+@click.option(
+    "--json", "as_json", is_flag=True, help="Write the log and the final counts as lines of JSON."
+)
 @url_option
 @click.pass_context
 @supervision.reporting_failure()
@@ -166,22 +240,23 @@ def worker_command(
     """Run the tasks of an app, or one function for each task of a queue.
 
     The function gets the task's arguments, and its return value is the result. If it raises an
-    exception, the task has failed and is retried. A task may run twice (at least once).
+    exception, the task fails and is retried. Delivery is at least once, so a task may run twice.
 
-    The first Ctrl-C (or SIGTERM) waits for running tasks. The second gives them back at once.
+    The first Ctrl-C (or SIGTERM) waits for running tasks. A second returns them to their queues.
 
     \b
     taskq worker shop:app --concurrency 8
     taskq worker tasks:send_mail --queue mails
     """
     if reload:
-        arguments = [word for word in ctx.meta[_ARGUMENTS] if word != "--reload"]
+        arguments = [argument for argument in ctx.meta[_ARGUMENTS] if argument != "--reload"]
         raise click.exceptions.Exit(run_reloading(tasks, arguments, as_json=as_json))
-    # The URL of the command line comes before the app's own, and the app's before the variable.
+    # Ignore TASKQ_URL here, because the app's own URL takes precedence over that variable.
     url = url if on_command_line("url") else None
-    # It is removed from the environment, so that tasks do not inherit it.
+    # Remove the relay's API key from the environment, so that tasks do not inherit it.
     relay_key = os.environ.pop(RELAY_KEY_VARIABLE, None)
     _prepare(url)
+    # After a reload, the old worker waits for its tasks without a limit, unless a timeout was set.
     timeout_source = ctx.get_parameter_source("graceful_shutdown_timeout")
     supervision.limits_retirement = timeout_source is not ParameterSource.DEFAULT
     try:
@@ -190,11 +265,11 @@ def worker_command(
         raise click.UsageError(str(error)) from None
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint=f"--url / {URL_VARIABLE}") from None
-    supervision.end_rehearsal()
+    supervision.end_rehearsal()  # This exits if `taskq up` only wanted to test the import.
     relays = make_relays(outbox, _with_key(worker.url, relay_key), max_age=outbox_max_age)
-    # After the app's modules were loaded: they may have configured logging.
-    asked = ctx.get_parameter_source("log_level") is not ParameterSource.DEFAULT
-    start_log(as_json, log_level.upper() if asked else None)
+    # Set up logging only now, because the app's modules may have configured it already.
+    has_log_level = ctx.get_parameter_source("log_level") is not ParameterSource.DEFAULT
+    start_log(as_json, log_level.upper() if has_log_level else None)
     _warn_of_two_clusters(url, worker.workload.url)
     with running(relays, outbox_metrics):
         worker.run()
@@ -210,13 +285,16 @@ def worker_command(
 
 
 def _with_weights(queues: tuple[str, ...]) -> tuple[str, ...] | dict[str, Any]:
-    """The queues as `Worker` takes them, which checks the weights. No queue's name has a `=`."""
+    """Returns the queue names, or a dictionary of weights if they have the form NAME=WEIGHT.
+
+    A queue's name never contains "=". `Worker` validates the weights.
+    """
     if not any("=" in queue for queue in queues):
         return queues
     weights: dict[str, Any] = {}
     for queue in queues:
-        name, sign, weight = queue.partition("=")
-        if not (name and sign):
+        name, equals, weight = queue.partition("=")
+        if not (name and equals):
             raise WorkerError(f"--queue {queue}: with weights, write every queue as NAME=WEIGHT.")
         if name in weights:
             raise WorkerError(f"--queue: {name} has two weights.")
@@ -225,33 +303,35 @@ def _with_weights(queues: tuple[str, ...]) -> tuple[str, ...] | dict[str, Any]:
 
 
 def _with_key(url: str | None, key: str | None) -> str | None:
-    """Adds an API key to the URL that `taskq up` has passed, which has none."""
+    """Inserts an API key into a URL from `taskq up`. Such a URL never has a key of its own."""
     if url is None or key is None:
         return url
     return url.replace("://", f"://{key}@", 1)
 
 
 def _prepare(url: str | None) -> None:
-    """What the process needs before the user's modules are loaded."""
+    """Prepares the process for importing the user's modules."""
     make_streams_sturdy()
-    import_from_working_folder()  # this process has imported what it needs of other packages
+    # taskq has imported its dependencies by now, so the user's files cannot shadow them.
+    import_from_working_folder()
     if url is not None:
-        # For tasks that submit tasks, here and in pool processes.
+        # Tasks that submit other tasks read this variable, including in child processes.
         os.environ[URL_VARIABLE] = url
 
 
 def _warn_of_two_clusters(url: str | None, app_url: str | None) -> None:
-    """Tasks submit to the URL that their app names, wherever the worker takes them from."""
+    """Warns if `--url` and the app's own URL, to which its tasks submit, share no address."""
     try:
-        ours, apps = (parse_url(one or "").addresses for one in (url, app_url))
+        worker_addresses = parse_url(url or "").addresses
+        app_addresses = parse_url(app_url or "").addresses
     except ValueError:
-        return  # one is missing, or is reported when it is used
-    if set(ours).isdisjoint(apps):
+        return  # A URL is missing or invalid. An invalid URL is reported when it is used.
+    if set(worker_addresses).isdisjoint(app_addresses):
         logging.getLogger("taskq.worker").warning(
             "This worker takes tasks from %s, but its app submits to %s. If these are different"
             " clusters, set %s instead of --url.",
-            ours[0],
-            apps[0],
+            worker_addresses[0],
+            app_addresses[0],
             APP_URL_VARIABLE,
         )
 
@@ -262,17 +342,17 @@ def start_log(as_json: bool, level: str | None = None) -> None:
 
 
 def log_handler(as_json: bool, stream: TextIO) -> logging.Handler:
-    """Writes records to `stream`, as JSON or as text for people."""
+    """Returns a logging handler that writes to `stream`, as JSON or as plain text."""
     handler = logging.StreamHandler(stream)
     handler.setFormatter(JsonLines() if as_json else TextLines())
     return handler
 
 
 class JsonLines(logging.Formatter):
-    """A log record as {"time", "level", "message"}, with its traceback as "error"."""
+    """Formats log records as JSON with "time", "level", "message", and any traceback as "error"."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """One line."""
+        """Returns the record as one line of JSON."""
         document: dict[str, Any] = {
             "time": datetime.fromtimestamp(record.created, UTC),
             "level": record.levelname.lower(),
@@ -280,6 +360,6 @@ class JsonLines(logging.Formatter):
         }
         if record.exc_info:
             document["error"] = self.formatException(record.exc_info)
-        elif record.exc_text:  # of a pool process
+        elif record.exc_text:  # A record from a child process has its traceback as text.
             document["error"] = record.exc_text
         return json_text(document)

@@ -1,10 +1,10 @@
-"""`taskq workers`: list, stop."""
+"""Implements `taskq workers list` and `taskq workers stop`."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -16,9 +16,13 @@ from taskq.client import Client
 from taskq.client.views import WorkerStatus
 from taskq.text.duration import duration_text
 
-_LOAD = ("CPU", "memory", "seen", "registered")
-# Queues, and names of tasks, in one row.
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+
+_LOAD_COLUMNS = ("CPU", "memory", "seen", "registered")
+# The maximum number of names in an abbreviated list.
 _NAMES_SHOWN = 3
+_ID_PREFIX_LENGTH_MIN = 4
 _POLL_SECS = 0.5
 
 
@@ -41,17 +45,18 @@ def list_workers(client: Client, as_json: bool) -> None:
 
 
 @workers_command.command("stop")
-@click.argument("given", metavar="WORKER...", nargs=-1, required=True)
+@click.argument("names_or_ids", metavar="WORKER...", nargs=-1, required=True)
 @click.option("--wait", is_flag=True, help="Wait until the workers have exited.")
 @pass_client
-def stop_workers(client: Client, given: tuple[str, ...], wait: bool, as_json: bool) -> None:
+def stop_workers(client: Client, names_or_ids: tuple[str, ...], wait: bool, as_json: bool) -> None:
     """Make workers finish their running tasks and exit.
 
     WORKER is a name, an id, or the beginning of an id. A supervisor such as systemd or Kubernetes
     may start the worker again.
     """
     workers = client.workers()
-    chosen = {one.id: one for one in [_named(text, workers) for text in given]}
+    matches = [_find_worker(text, workers) for text in names_or_ids]
+    chosen = {worker.id: worker for worker in matches}
 
     def stop(worker_id: str) -> dict[str, Any]:
         leased = client.stop_worker(worker_id)
@@ -59,45 +64,52 @@ def stop_workers(client: Client, given: tuple[str, ...], wait: bool, as_json: bo
 
     stopping, errors, code = for_each(list(chosen), stop)
     if not as_json:
-        for one in stopping:
-            rest = f"; it still holds {counted(one['leased'], 'task')}" if one["leased"] else ""
-            print_text(f"Worker {one['name'] or one['id']} was asked to stop{rest}.")
+        for worker in stopping:
+            task_note = ""
+            if worker["leased"]:
+                task_note = f"; it still holds {counted(worker['leased'], 'task')}"
+            print_text(f"Worker {worker['name'] or worker['id']} was asked to stop{task_note}.")
     if wait:
-        _wait_for(client, {one["id"] for one in stopping})
+        _wait_for(client, {worker["id"] for worker in stopping})
     if as_json:
         print_json({"workers": stopping, "errors": errors})
     raise click.exceptions.Exit(code)
 
 
-def _named(text: str, workers: Sequence[WorkerStatus]) -> WorkerStatus:
-    """Raises Failure unless the text means exactly one worker."""
+def _find_worker(text: str, workers: Sequence[WorkerStatus]) -> WorkerStatus:
+    """Finds a worker by id, name or id prefix. Raises Failure unless exactly one worker matches."""
     digits = text.replace("-", "").lower()
-    found = [one for one in workers if one.id == digits]
-    found = found or [one for one in workers if text and one.name == text]
-    found = found or [one for one in workers if digits[3:] and one.id.startswith(digits)]
-    if not found:
+    matches = [worker for worker in workers if worker.id == digits]
+    if not matches and text:
+        matches = [worker for worker in workers if worker.name == text]
+    if not matches and len(digits) >= _ID_PREFIX_LENGTH_MIN:
+        matches = [worker for worker in workers if worker.id.startswith(digits)]
+    if not matches:
         raise Failure(f"There is no worker {text!r}. `taskq workers` lists them.")
-    if len(found) > 1:
-        ids = _some([one.id for one in found], 0)
-        raise Failure(f"{text!r} matches {len(found)} workers. Specify an id: {ids}.")
-    return found[0]
+    if len(matches) > 1:
+        ids = _abbreviated_list([worker.id for worker in matches], len(matches))
+        raise Failure(f"{text!r} matches {len(matches)} workers. Specify an id: {ids}.")
+    return matches[0]
 
 
 def _wait_for(client: Client, worker_ids: set[str]) -> None:
-    with status_line() as tell:
-        while left := [one for one in client.workers() if one.id in worker_ids]:
-            tasks = counted(sum(one.leased for one in left), "task")
-            tell(f"Waiting for {counted(len(left), 'worker')} with {tasks}")
+    with status_line() as show_status:
+        while True:
+            remaining = [worker for worker in client.workers() if worker.id in worker_ids]
+            if not remaining:
+                return
+            tasks = counted(sum(worker.leased for worker in remaining), "task")
+            show_status(f"Waiting for {counted(len(remaining), 'worker')} with {tasks}")
             time.sleep(_POLL_SECS)
 
 
 def busiest_first(workers: Iterable[WorkerStatus]) -> list[WorkerStatus]:
-    """Workers by the number of tasks that they hold, the highest first, then by name."""
-    return sorted(workers, key=lambda one: (-one.leased, one.name, one.id))
+    """Sorts workers by their number of tasks in descending order, and then by name."""
+    return sorted(workers, key=lambda worker: (-worker.leased, worker.name, worker.id))
 
 
-def worker_rows(workers: Iterable[WorkerStatus]) -> Any:
-    """A table of workers."""
+def worker_rows(workers: Iterable[WorkerStatus]) -> RenderableType:
+    """Returns a table with one row per worker."""
     from taskq.cli.terminal.table import table
 
     rows = [
@@ -107,9 +119,9 @@ def worker_rows(workers: Iterable[WorkerStatus]) -> Any:
             worker.release,
             worker.concurrency,
             worker.leased,
-            _some(worker.queues, worker.queue_count),
-            _running(worker),
-            # Unknown before the first heartbeat.
+            _abbreviated_list(worker.queues, worker.queue_count),
+            _running_tasks_text(worker),
+            # CPU and memory use are unknown until the worker's first heartbeat.
             f"{worker.cpu:.0f} %" if worker.memory_size else "",
             size_text(worker.memory_size) if worker.memory_size else "",
             f"{duration_text(round(worker.seen, 1))} ago",
@@ -117,21 +129,21 @@ def worker_rows(workers: Iterable[WorkerStatus]) -> Any:
         )
         for worker in workers
     ]
-    columns = ("worker", "id", "release", "slots", "running", "queues", "tasks", *_LOAD)
-    numbers = ("slots", "running", *_LOAD)
+    columns = ("worker", "id", "release", "slots", "running", "queues", "tasks", *_LOAD_COLUMNS)
+    numbers = ("slots", "running", *_LOAD_COLUMNS)
     spare = ("registered", "id", "memory", "CPU", "slots", "seen", "release")
     return table("Workers", columns, rows, numbers=numbers, keep=("id",), spare=spare)
 
 
-def _running(worker: WorkerStatus) -> str:
-    """The names of its first tasks, and how many others it holds."""
+def _running_tasks_text(worker: WorkerStatus) -> str:
+    """Lists the names of the tasks in a worker's status, and counts the worker's other tasks."""
     names = ", ".join(sorted({task.name or task.queue for task in worker.tasks}))
     more = worker.leased - len(worker.tasks)
     return f"{names} and {more} more" if names and more > 0 else names
 
 
-def _some(names: Sequence[str], count: int) -> str:
-    """The first names, and how many others there are. `count`: of all, if that is known."""
+def _abbreviated_list(names: Sequence[str], count: int) -> str:
+    """Joins the first few names and counts the rest. `count` is the total, or 0 if unknown."""
     shown = names[:_NAMES_SHOWN]
     more = max(count, len(names)) - len(shown)
     return ", ".join(shown) + (f" and {more} more" if more else "")

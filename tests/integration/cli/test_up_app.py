@@ -227,9 +227,9 @@ def test_tasks_are_not_put_into_a_release(releases, link, folder, has_pwd, words
 def test_paths_follow_a_deploy(releases, link, has_pwd, tmp_path):
     releases(link, "site", has_pwd=has_pwd)
     folder = WorkingFolder()
-    assert folder.lasting(Path("kept/data")) == tmp_path / "shared/data"
+    assert folder.checked_data_folder(Path("kept/data")) == tmp_path / "shared/data"
     if link == "home":
-        assert folder.lasting(Path("data")) == tmp_path / "releases/1/site/data"
+        assert folder.checked_data_folder(Path("data")) == tmp_path / "releases/1/site/data"
     (tmp_path / link).unlink()
     (tmp_path / link).symlink_to("releases/2")
     assert folder.path.resolve() == tmp_path / "releases/2/site"
@@ -261,7 +261,7 @@ def test_a_release_is_recognised_from_outside(releases, tmp_path, monkeypatch, c
 def test_sighup_is_a_deploy_again_a_while_after_a_logout(monkeypatch):
     terminal = [True]
     monkeypatch.setattr("cluster.early_signals.has_terminal", lambda: bool(terminal))
-    is_hang_up = up_module._closed_terminal()
+    is_hang_up = up_module._hang_up_detector()
     assert not is_hang_up()
     terminal.clear()
     assert is_hang_up()

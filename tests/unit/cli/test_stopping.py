@@ -58,6 +58,6 @@ def test_a_hang_up_stops_only_what_heeds_it(monkeypatch: pytest.MonkeyPatch) -> 
         for is_hang_up in (True, False):
             with StopSignals(is_hang_up.__bool__) as stops:
                 signal.raise_signal(signal.SIGHUP)
-            assert stops.is_reload_asked is not is_hang_up
+            assert stops.is_reload_requested is not is_hang_up
     finally:
         signal.signal(signal.SIGHUP, before)

@@ -228,9 +228,9 @@ def test_an_unclear_selection_changes_nothing(command: str, client: Client, task
 
 def test_ctrl_c_says_how_far_it_got(client: Client, taskq: Any, monkeypatch: Any) -> None:
     submit_many(client)
-    reach = progress.Work.reach
+    reach = progress.Work.update
     monkeypatch.setattr(
-        progress.Work, "reach", lambda *given: (signal.raise_signal(signal.SIGINT), reach(*given))
+        progress.Work, "update", lambda *given: (signal.raise_signal(signal.SIGINT), reach(*given))
     )
     outcome = taskq("run-now", "--all", "--yes")
     assert (outcome.exit_code, client.count(state="ready").count) == (130, ACT_COUNT_MAX)
@@ -241,7 +241,7 @@ def test_ctrl_c_says_how_far_it_got(client: Client, taskq: Any, monkeypatch: Any
 def test_an_error_says_how_far_it_got(capsys: Any) -> None:
     def fail() -> None:
         with progress.working("deleted", 9) as work:
-            work.reach(4)
+            work.update(4)
             raise ConnectionFailed("gone")
 
     with pytest.raises(ConnectionFailed):

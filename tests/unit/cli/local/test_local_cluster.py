@@ -100,28 +100,28 @@ def test_the_secret_is_in_no_command_line() -> None:
 
 
 def test_a_node_that_ends_is_started_again_on_its_port(cluster: Any, clock: Clock) -> None:
-    assert cluster.look() == []
+    assert cluster.poll() == []
     first = cluster.nodes[1].process
     first.status = 70
     clock.now += 1
-    (told,) = cluster.look()
+    (told,) = cluster.poll()
     assert told.startswith("node2 exited (status 70). Its log: ")
     assert told.endswith("out of luck")
-    assert cluster.look() == []
+    assert cluster.poll() == []
     clock.now += 0.3
-    assert cluster.look() == ["Restarting node2."]
+    assert cluster.poll() == ["Restarting node2."]
     assert cluster.nodes[1].process is not first
     assert (cluster.nodes[1].process.port, cluster.nodes[1].process.member) == (7002, first.member)
-    assert cluster.look() == []
+    assert cluster.poll() == []
 
 
 def test_a_node_that_was_killed_is_no_mishap(cluster: Any, clock: Clock) -> None:
     cluster.kill("node3")
-    assert cluster.look() == ["node3 was killed."]
+    assert cluster.poll() == ["node3 was killed."]
     clock.now += 0.3
-    assert cluster.look() == ["Restarting node3."]
+    assert cluster.poll() == ["Restarting node3."]
     cluster.nodes[2].process.status = -11
-    assert cluster.look()[0].startswith("node3 exited (signal 11).")
+    assert cluster.poll()[0].startswith("node3 exited (signal 11).")
 
 
 def lives(cluster: Any, clock: Clock, secs: float, count: int) -> list[str]:
@@ -130,9 +130,9 @@ def lives(cluster: Any, clock: Clock, secs: float, count: int) -> list[str]:
     for _ in range(count):
         clock.now += secs
         cluster.nodes[0].process.status = 1
-        told = cluster.look()
+        told = cluster.poll()
         clock.now += 10
-        cluster.look()
+        cluster.poll()
     return told
 
 
@@ -140,7 +140,7 @@ def test_a_node_that_never_lives_long_is_given_up(cluster: Any, clock: Clock) ->
     (told,) = lives(cluster, clock, 1.0, SHORT_LIVES_MAX)
     assert f"exited (status 1) {SHORT_LIVES_MAX} times and will not be restarted" in told
     clock.now += 1000
-    assert cluster.look() == []
+    assert cluster.poll() == []
     assert not cluster.given_up
     for node in cluster.nodes:
         node.short_lives = SHORT_LIVES_MAX
@@ -150,11 +150,11 @@ def test_a_node_that_never_lives_long_is_given_up(cluster: Any, clock: Clock) ->
 def test_pauses_grow_and_a_long_life_forgets_them(cluster: Any, clock: Clock) -> None:
     lives(cluster, clock, 1.0, 3)
     cluster.nodes[0].process.status = 1
-    cluster.look()
+    cluster.poll()
     clock.now += 4.9
-    assert cluster.look() == []
+    assert cluster.poll() == []
     clock.now += 0.2
-    assert cluster.look() == ["Restarting node1."]
+    assert cluster.poll() == ["Restarting node1."]
     lives(cluster, clock, LIVED_SECS + 1, 2 * SHORT_LIVES_MAX)
     assert not cluster.nodes[0].given_up
 
@@ -277,6 +277,6 @@ def test_an_even_number_of_nodes_is_refused(taskq: Any) -> None:
 def test_a_start_that_fails_is_repeated() -> None:
     starts = [mock.Mock(status=1, log=None), OSError("no memory"), second := mock.Mock(status=None)]
     child = supervised.Supervised("worker", mock.Mock(side_effect=starts))
-    child.look(0)
-    assert child.look(1) == ["Cannot restart worker yet: no memory"]
-    assert (child.look(2), child.look(6), child.process) == ([], ["Restarting worker."], second)
+    child.poll(0)
+    assert child.poll(1) == ["Cannot restart worker yet: no memory"]
+    assert (child.poll(2), child.poll(6), child.process) == ([], ["Restarting worker."], second)

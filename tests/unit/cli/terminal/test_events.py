@@ -15,7 +15,7 @@ from taskq.cli.workers.worker import JsonLines
 def test_events_are_sentences_for_people(capsys: pytest.CaptureFixture[str]) -> None:
     events = Events(as_json=False)
     events.answer("ready", "Here it is.", url="taskq://x")
-    events.aside("leader", "n1 leads now.", leader="n1")
+    events.log("leader", "n1 leads now.", leader="n1")
     told = capsys.readouterr()
     assert (told.out, told.err) == ("Here it is.\n", "n1 leads now.\n")
 
@@ -23,7 +23,7 @@ def test_events_are_sentences_for_people(capsys: pytest.CaptureFixture[str]) -> 
 def test_events_are_lines_for_programs(capsys: pytest.CaptureFixture[str]) -> None:
     events = Events(as_json=True)
     events.answer("ready", "Here\nit is.", url="taskq://x")
-    events.aside("node", "n1 ended. Its log ends with:\n    a\n    b", node="n1")
+    events.log("node", "n1 ended. Its log ends with:\n    a\n    b", node="n1")
     told = capsys.readouterr()
     assert [json.loads(line) for line in told.out.splitlines()] == [
         {"event": "ready", "url": "taskq://x"},
