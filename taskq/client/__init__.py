@@ -1,4 +1,8 @@
-"""How programs reach a cluster: one asyncio core and a thin blocking face; starts nothing."""
+"""The clients with which programs talk to a cluster.
+
+`AsyncClient` is for asyncio code, and `Client` is its blocking wrapper. Importing this package
+starts no thread and opens no connection.
+"""
 
 from taskq.client.asynchronous import AsyncClient
 from taskq.client.blocking import Client

@@ -1,4 +1,12 @@
-"""`AsyncClient`: every request of the protocol as a method. `Client` wraps these methods."""
+"""`AsyncClient`, the client for asyncio code.
+
+It has a method for each request of the protocol. The blocking `Client` wraps these methods, so they
+may also run without an event loop. Code that needs asyncio must therefore go through `on_loop`,
+which runs it on the loop that owns the connection (see `taskq/client/core.py`).
+
+A cap is a limit on the number of tasks that may wait in a queue. Each submit runs inside `sending`,
+which reports the commands and their answers to telemetry.
+"""
 
 from __future__ import annotations
 
@@ -14,8 +22,8 @@ from uuid import UUID
 
 from taskq.client.calls.batch import batch_answers, submit_all
 from taskq.client.calls.moment import Duration, duration_ms, field_ms, seconds_of, wall_ms
-from taskq.client.core import Core, blocks, deadline_of, on_loop
-from taskq.client.features import actions as verbs
+from taskq.client.core import Core, blocks, on_loop, timeout_seconds
+from taskq.client.features import actions as action_methods
 from taskq.client.features.actions import AsyncActions
 from taskq.client.features.flow import AsyncBlocks, AsyncLanes, AsyncLimits
 from taskq.client.features.maps import AsyncMaps
@@ -28,10 +36,10 @@ from taskq.client.network.channel import Channel
 from taskq.client.network.tls import FilePath, given_tls
 from taskq.client.result import wait_for_result
 from taskq.client.runtime.current_run import (
+    capacity_wait_seconds,
     current_run,
-    pause_for_room,
+    pause_for_capacity,
     refuse_in_workflow,
-    room_seconds,
 )
 from taskq.client.submission import (
     SubmitArguments,
@@ -46,7 +54,7 @@ from taskq.client.submitting.keywords import takes
 from taskq.client.submitting.submitter import (
     exceed_caps,
     send_submits,
-    send_until_room,
+    send_with_wait,
     send_within_caps,
 )
 from taskq.client.submitting.terms import with_upgrade_hint
@@ -97,17 +105,22 @@ from taskq.primitives.tracebacks import hides_variables
 from taskq.results import FailureGroup, Stats, TaskState
 from taskq.telemetry.points import sending
 
+# The default timeout of a request, including its retries.
 TIMEOUT_SECONDS = 30.0
-# Bytes of a payload that a task's status shows.
+# The status of a task includes at most this many bytes of its payload.
 PAYLOAD_SIZE_MAX = 4 * KIB
-# Failures that are looked at unless the caller says otherwise: some seconds.
+# The number of failed tasks that `failures` examines by default. That takes a few seconds.
 FAILURE_COUNT = 100_000
 
 
 class AsyncClient(Core):
     """Talks to a cluster from asyncio code. A client belongs to one event loop at a time.
 
-    Arguments and errors are those of `Client`.
+    It takes the same arguments as `Client`, and raises the same errors. For example:
+
+        async with AsyncClient() as client:
+            handle = await client.submit("emails", b"ann@example.com")
+            result = await handle.result(timeout=60)
     """
 
     @hides_variables
@@ -135,7 +148,7 @@ class AsyncClient(Core):
         await self.close()
 
     async def close(self) -> None:
-        """Ends open calls and the connection. A second close does nothing."""
+        """Closes the connection, and fails the calls in progress. It is safe to call this twice."""
         await self.channel.close()
 
     @property
@@ -150,7 +163,7 @@ class AsyncClient(Core):
 
     @property
     def limits(self) -> AsyncLimits:
-        """Rates and concurrency that hold over all workers."""
+        """The rate and concurrency limits that apply across all workers."""
         return AsyncLimits(self)
 
     @property
@@ -160,7 +173,7 @@ class AsyncClient(Core):
 
     @property
     def blocks(self) -> AsyncBlocks:
-        """Kinds of task that do not start."""
+        """The rules that stop the tasks of a given name or lane from starting."""
         return AsyncBlocks(self)
 
     @property
@@ -195,14 +208,18 @@ class AsyncClient(Core):
         timeout: Duration | None = None,
         retry_full: bool = False,
     ) -> AsyncTaskHandle:
-        """Submits a task that a `TaskSpec` describes; see `submit`."""
+        """Submits the task that a `TaskSpec` describes, and returns its handle.
+
+        - `task`: a `TaskSpec`, or a mapping with its fields.
+        - `timeout`, `retry_full`: as in `submit`.
+        """
         return await self._submit(as_spec(task).command(), timeout, retry_full)
 
     async def _submit(
         self, command: Submit, timeout: Duration | None, retry_full: bool
     ) -> AsyncTaskHandle:
         refuse_in_workflow("Client.submit")
-        seconds = deadline_of(self, timeout)
+        seconds = timeout_seconds(self, timeout)
         with sending([command], self.channel.name) as sent:
             try:
                 reply = await self._send_submit(as_request(sent.commands[0]), seconds, retry_full)
@@ -211,10 +228,15 @@ class AsyncClient(Core):
         return AsyncTaskHandle(self, *task_in(reply))
 
     async def _send_submit(self, request: Any, seconds: float, retry_full: bool) -> Any:
-        """A thread first sends it by itself, which is quicker, unless it is in a run that
-        `send_until_room` has to name or to tell of a wait."""
+        """Sends the request for a single submit, and returns the reply.
+
+        A blocking caller first sends the request from its own thread, because that is faster.
+        Inside a running task, some submits need `send_with_wait` on the event loop instead. That
+        function tells the cluster which task is submitting, and tells the worker about any wait.
+        """
         in_run = current_run.get(None) is not None
-        if seconds and blocks(self) and not (in_run and (retry_full or type(request) is Enqueue)):
+        needs_loop = in_run and (retry_full or type(request) is Enqueue)
+        if seconds and blocks(self) and not needs_loop:
             try:
                 return self.channel.request(request, seconds, retry_full=bool(retry_full))
             except QueueFull:
@@ -223,7 +245,7 @@ class AsyncClient(Core):
         return await self._send_on_loop(request, seconds, retry_full)
 
     async def _send_on_loop(self, request: Any, seconds: float, retry_full: bool) -> Any:
-        send = partial(send_until_room, command=request, seconds=seconds, retry_full=retry_full)
+        send = partial(send_with_wait, command=request, seconds=seconds, retry_full=retry_full)
         return await on_loop(self, send, seconds or self.channel.timeout)
 
     async def submit_atomic(
@@ -233,7 +255,13 @@ class AsyncClient(Core):
         timeout: Duration | None = None,
         retry_full: bool = False,
     ) -> list[AsyncTaskHandle]:
-        """Submits all of up to 1,000 tasks, or none: then it raises as `submit` does."""
+        """Submits several tasks atomically: either all of them are stored, or none is.
+
+        - `tasks`: up to 1,000 `TaskSpec` objects, or mappings with their fields.
+        - `timeout`, `retry_full`: as in `submit`.
+
+        Returns the handles in the order of `tasks`. Raises the same errors as `submit`.
+        """
         refuse_in_workflow("Client.submit_atomic")
         specs = [as_spec(task) for task in tasks]
         if len(specs) > BATCH_COUNT_MAX:
@@ -243,7 +271,7 @@ class AsyncClient(Core):
             return []
         with sending(commands, self.channel.name) as sent:
             batch = Enqueue(sent.commands, atomic=True)
-            reply = await self._send_on_loop(batch, deadline_of(self, timeout), retry_full)
+            reply = await self._send_on_loop(batch, timeout_seconds(self, timeout), retry_full)
             answers = batch_answers(batch, reply)
         return [AsyncTaskHandle(self, *answer) for answer in answers]
 
@@ -254,40 +282,50 @@ class AsyncClient(Core):
         timeout: Duration | None = None,
         retry_full: bool = False,
     ) -> list[AsyncTaskHandle | TaskqError]:
-        """Submits many tasks in few requests. Returns, for each task in order, its handle or the
-        error that kept it out.
+        """Submits many tasks in batches. Each task succeeds or fails independently.
 
-        `timeout` is for all tasks together. With `retry_full`, tasks that found no room are sent
-        again within it. `timeout=0` sends them once, as in `submit`.
+        - `tasks`: `TaskSpec` objects, or mappings with their fields.
+        - `timeout`: the time limit for all tasks together. With 0, they are sent once, as in
+          `submit`.
+        - `retry_full`: if a queue is full, send its tasks again until `timeout` has passed.
+
+        Returns a list in the order of `tasks`. Each item is a handle, or the error for that task.
         """
-        seconds = deadline_of(self, timeout)
+        seconds = timeout_seconds(self, timeout)
         refuse_in_workflow("Client.submit_many")
         commands = [as_command(task) for task in tasks]
 
-        async def send_all(own: Core) -> list[Any]:
+        async def send_all(core: Core) -> list[Any]:
             if not seconds:
-                send = partial(send_within_caps, own)
-                return await submit_all(sent.commands, send, own.channel.timeout)
+                send = partial(send_within_caps, core)
+                return await submit_all(sent.commands, send, core.channel.timeout)
             deadline = time.monotonic() + seconds
-            send = partial(send_submits, own)
-            room = room_seconds(seconds, retry_full)
+            send = partial(send_submits, core)
+            wait_seconds = capacity_wait_seconds(seconds, retry_full)
             answers = await submit_all(
-                sent.commands, send, seconds, room_seconds=room, sleep=pause_for_room
+                sent.commands,
+                send,
+                seconds,
+                retry_seconds=wait_seconds,
+                sleep=pause_for_capacity,
             )
-            return await exceed_caps(own, sent.commands, answers, deadline)
+            return await exceed_caps(core, sent.commands, answers, deadline)
 
         with sending(commands, self.channel.name) as sent:
             answers = sent(await on_loop(self, send_all, seconds or self.channel.timeout))
-        return [
-            AsyncTaskHandle(self, *answer)
-            if isinstance(answer, tuple)
-            else with_upgrade_hint(answer)
-            for answer in answers
-        ]
+        outcomes: list[AsyncTaskHandle | TaskqError] = []
+        for answer in answers:
+            if isinstance(answer, tuple):  # Replies are tuples, and errors are not.
+                outcomes.append(AsyncTaskHandle(self, *answer))
+            else:
+                outcomes.append(with_upgrade_hint(answer))
+        return outcomes
 
     def task(self, task_id: TaskIdLike) -> AsyncTaskHandle:
-        """The handle of a task that was submitted before, perhaps by another program. Sends no
-        request."""
+        """Returns a handle for the existing task `task_id`, without sending a request.
+
+        The task may have been submitted by another program.
+        """
         return AsyncTaskHandle(self, task_id_bytes(task_id))
 
     # --- one task ----------------------------------------------------------------------------
@@ -295,8 +333,14 @@ class AsyncClient(Core):
     async def status(
         self, task_id: TaskIdLike, *, args: bool = True, timeout: Duration | None = None
     ) -> TaskStatus:
-        """The state and history of a task, without its result. `args=False` leaves out its
-        arguments. Raises NotFound."""
+        """Returns the state and history of a task, without its result.
+
+        - `task_id`: the task's id.
+        - `args`: whether to include the task's arguments.
+        - `timeout`: overrides the client's timeout.
+
+        Raises NotFound if there is no such task.
+        """
         task = task_id_bytes(task_id)
         size_max = PAYLOAD_SIZE_MAX if args else 0
         try:
@@ -304,71 +348,89 @@ class AsyncClient(Core):
         except InvalidRequest as error:
             if error.code != ErrorCode.UNKNOWN_MESSAGE:
                 raise
-        # A node of an older version answered. It does not know why the task waits.
-        return task_status(await self.call(QueryStatus(task, 0, False), timeout))
+        # Older nodes lack `DescribeTask`. The fallback does not say why the task is waiting.
+        view = await self.call(QueryStatus(task, wait_ms=0, with_result=False), timeout)
+        return task_status(view)
 
     async def statuses(
         self, task_ids: Iterable[TaskIdLike], *, args: bool = True, timeout: Duration | None = None
     ) -> list[TaskStatus | None]:
-        """The `status` of each task in order, or None if it does not exist. `timeout` is for each
-        hundred tasks."""
+        """Returns the `status` of several tasks in order, with None for a task that does not exist.
 
-        async def of_one(own: AsyncClient, task_id: bytes) -> TaskStatus | None:
+        - `task_ids`: the ids of the tasks.
+        - `args`: whether to include their arguments.
+        - `timeout`: the time limit for each batch of 100 tasks.
+        """
+
+        async def status_or_none(core: AsyncClient, task_id: bytes) -> TaskStatus | None:
             try:
-                return await own.status(task_id, args=args, timeout=timeout)
+                return await core.status(task_id, args=args, timeout=timeout)
             except NotFound:
                 return None
 
-        async def of_all(own: AsyncClient) -> list[TaskStatus | None]:
-            found: list[TaskStatus | None] = []
+        async def fetch_all(core: AsyncClient) -> list[TaskStatus | None]:
+            statuses: list[TaskStatus | None] = []
             for start in range(0, len(ids), EXPLAIN_COUNT_MAX):
-                some = ids[start : start + EXPLAIN_COUNT_MAX]
-                found += await asyncio.gather(*(of_one(own, one) for one in some))
-            return found
+                batch = ids[start : start + EXPLAIN_COUNT_MAX]
+                requests = [status_or_none(core, task_id) for task_id in batch]
+                statuses += await asyncio.gather(*requests)
+            return statuses
 
         ids = [task_id_bytes(task_id) for task_id in task_ids]
-        return await on_loop(self, of_all, deadline_of(self, timeout))
+        return await on_loop(self, fetch_all, timeout_seconds(self, timeout))
 
     async def explain(
         self, task_ids: Iterable[TaskIdLike], *, timeout: Duration | None = None
     ) -> list[WaitReason | None]:
-        """Why tasks wait: an answer for each, in order, or None if the task has ended or does not
-        exist. `timeout` is for each hundred tasks."""
+        """Returns the reason why each task is waiting, in order.
+
+        - `task_ids`: the ids of the tasks.
+        - `timeout`: the time limit for each batch of 100 tasks.
+
+        The reason is None for a task that has ended or does not exist.
+        """
         ids = [task_id_bytes(task_id) for task_id in task_ids]
         return await self._explain(ExplainTasks, ids, timeout)
 
     async def explain_queues(
         self, names: Iterable[str], *, timeout: Duration | None = None
     ) -> list[WaitReason | None]:
-        """Why the next task of each queue waits: an answer for each queue, or None if no task
-        waits. `since` of an answer is when that task was submitted. `timeout` is for each hundred
-        queues."""
+        """Returns the reason why the next task of each queue is waiting, in order.
+
+        - `names`: the names of the queues.
+        - `timeout`: the time limit for each batch of 100 queues.
+
+        The reason is None for a queue without waiting tasks. Otherwise its `since` is the time at
+        which the next task was submitted.
+        """
         return await self._explain(ExplainQueues, list(names), timeout)
 
     async def _explain(
         self,
-        kind: type[ExplainTasks | ExplainQueues],
-        asked: list[Any],
+        query_type: type[ExplainTasks | ExplainQueues],
+        ids_or_names: list[Any],
         timeout: Duration | None,
     ) -> list[WaitReason | None]:
         reasons: list[WaitReason | None] = []
-        for start in range(0, len(asked), EXPLAIN_COUNT_MAX):
-            some = kind(asked[start : start + EXPLAIN_COUNT_MAX])
-            reply = await self.call(some, timeout)
+        for start in range(0, len(ids_or_names), EXPLAIN_COUNT_MAX):
+            query = query_type(ids_or_names[start : start + EXPLAIN_COUNT_MAX])
+            reply = await self.call(query, timeout)
             reasons += [wait_reason(cause, reply.wall_ms) for cause in reply.causes]
         return reasons
 
     async def result(self, task_id: TaskIdLike, *, timeout: Duration | None = None) -> bytes | None:
         """Waits until a task has ended, and returns its result.
 
-        Without `timeout` it waits as long as the task takes. `timeout=0` asks once; that request
-        has the deadline of any other call. Raises TaskFailed with the error text of the worker,
-        TaskCancelled, TaskExpired, TimeoutError, or NotFound. Inside a task it raises NoRetry if
-        the wait can never end.
+        - `task_id`: the task's id.
+        - `timeout`: how long to wait. By default there is no limit. With 0, the client checks once,
+          in a request that has the client's usual timeout.
+
+        Raises TaskFailed with the worker's error text, TaskCancelled, TaskExpired, TimeoutError, or
+        NotFound. Inside a task, it raises NoRetry if the wait can never end.
         """
         return await wait_for_result(self, task_id_bytes(task_id), timeout)
 
-    cancel = verbs.cancel
+    cancel = action_methods.cancel
 
     # --- lists and counts --------------------------------------------------------------------
 
@@ -385,27 +447,40 @@ class AsyncClient(Core):
         limit: int | None = None,
         newest: bool = False,
     ) -> AsyncIterator[TaskStatus]:
-        """Tasks in the order of their ids, at most `limit`; with `newest` the greatest id first.
-        `queue`, `state` and `name` leave out all other tasks. `state="suspended"` selects the
-        workflows that wait; their state is SCHEDULED.
+        """Yields tasks in the order of their ids.
 
-        The ids that taskq makes are UUIDv7, which begin with the time on the submitter's clock. So
-        their order is that of the submits. A `task_id` of another kind is sorted by its value,
-        whenever it was submitted: nearly every uuid4 is greater than all UUIDv7."""
-        number = None if state is None else state_filter(state)
-        wanted = ListTasks(queue, number, name=name, newest=newest)
-        async for page in self.pages(wanted, limit):
+        - `queue`: only tasks in this queue.
+        - `state`: only tasks in this state. "suspended" selects waiting workflows, whose state is
+          SCHEDULED.
+        - `name`: only tasks with this name.
+        - `limit`: the maximum number of tasks.
+        - `newest`: begin with the greatest id.
+
+        taskq generates UUIDv7 ids, which begin with the time on the submitter's clock. They
+        therefore sort in the order of submission. Any other `task_id` sorts by its value,
+        regardless of when it was submitted. Nearly every uuid4 sorts after all UUIDv7 ids.
+        """
+        state_number = None if state is None else state_filter(state)
+        query = ListTasks(queue, state_number, name=name, newest=newest)
+        async for page in self.pages(query, limit):
             for view in page:
                 yield task_status(view)
 
     async def find(self, prefix: str, *, timeout: Duration | None = None) -> UUID:
-        """The task whose id begins with `prefix`: at least 4 hex digits, hyphens or not. Raises
-        NotFound if there is none, ValueError if there are several or it is no such text."""
+        """Returns the full id of the task whose id begins with a prefix.
+
+        - `prefix`: at least 4 hex digits. Hyphens are ignored.
+        - `timeout`: overrides the client's timeout.
+
+        Raises NotFound if no task matches, and ValueError if several match or the prefix is
+        invalid.
+        """
         digits = prefix.strip().replace("-", "").lower()
         if re.fullmatch("[0-9a-f]{4,32}", digits) is None:
             raise ValueError(f"{prefix!r} is not a valid id prefix: it must be 4 to 32 hex digits")
-        first, last = (bytes.fromhex(digits.ljust(32, rest)) for rest in "0f")
-        found = await self.call(FindTasks(first, last), timeout)
+        lowest_id = bytes.fromhex(digits.ljust(32, "0"))
+        highest_id = bytes.fromhex(digits.ljust(32, "f"))
+        found = await self.call(FindTasks(lowest_id, highest_id), timeout)
         if len(found.task_ids) == 1 and not found.more:
             return UUID(bytes=found.task_ids[0])
         if not found.task_ids and not found.more:
@@ -417,7 +492,11 @@ class AsyncClient(Core):
     async def dead(
         self, *, queue: str | None = None, limit: int | None = None
     ) -> AsyncIterator[TaskStatus]:
-        """Dead tasks. The task that died first comes first."""
+        """Yields the tasks that have failed permanently, beginning with the earliest failure.
+
+        - `queue`: only tasks in this queue.
+        - `limit`: the maximum number of tasks.
+        """
         async for page in self.pages(ListDead(queue), limit):
             for view in page:
                 yield task_status(view)
@@ -429,8 +508,12 @@ class AsyncClient(Core):
         since: datetime | None = None,
         limit: int = FAILURE_COUNT,
     ) -> Failures:
-        """What failed, in groups of tasks that failed alike: dead tasks, and those that will be
-        tried again. Looks at about `limit` of them, the latest."""
+        """Returns the dead and retrying tasks, grouped by how they failed.
+
+        - `queue`: only tasks in this queue.
+        - `since`: only failures from this date on.
+        - `limit`: roughly how many tasks to examine, beginning with the latest.
+        """
         since_wall_ms = 0 if since is None else wall_ms(since, "since")
         command = ListFailures(queue, since_wall_ms)
         groups: list[FailureGroup] = []
@@ -440,24 +523,24 @@ class AsyncClient(Core):
             groups += page.groups
             seen += page.seen
             if page.after is None or seen >= limit:
-                return Failures(added_up(groups), page.after is None, seen)
+                return Failures(added_up(groups), complete=page.after is None, seen=seen)
             command = command._replace(after=page.after)
 
     async def queues(self) -> list[QueueStatus]:
-        """All queues, by name."""
-        return [queue_status(v) async for page in self.pages(ListQueues()) for v in page]
+        """Returns all queues, sorted by name."""
+        return [queue_status(view) async for page in self.pages(ListQueues()) for view in page]
 
     async def workers(self) -> list[WorkerStatus]:
-        """All workers, by id."""
-        return [worker_status(v) async for page in self.pages(ListWorkers()) for v in page]
+        """Returns all workers, sorted by id."""
+        return [worker_status(view) async for page in self.pages(ListWorkers()) for view in page]
 
     async def stats(self, *, timeout: Duration | None = None) -> Stats:
-        """Counts over the whole cluster."""
+        """Returns statistics for the whole cluster."""
         reply: Stats = await self.call(GetStats(), timeout)
         return reply
 
     async def ping(self, *, timeout: Duration | None = None) -> float:
-        """Asks a node for an answer, and returns how many seconds it took."""
+        """Pings a node, and returns the round-trip time in seconds."""
         started = time.perf_counter()
         await self.call(Ping(), timeout)
         return time.perf_counter() - started
@@ -474,18 +557,29 @@ class AsyncClient(Core):
         lane_max_waiting: int | None = None,
         timeout: Duration | None = None,
     ) -> None:
-        """Creates a queue, or changes its caps.
+        """Creates a queue, or changes the caps of an existing queue.
 
-        `ageing`: an older task comes before a newer one of higher priority if it is older by this
-        much for each step of priority between them; 0 switches that off. `lease`: the lease of the
-        queue's tasks; without it the broker's. Raises RequestRefused (`ALREADY_EXISTS`) if the
-        queue exists with another ageing or lease.
+        - `name`: the queue's name.
+        - `ageing`: lets older tasks overtake newer tasks of higher priority. Waiting for this long
+          is worth one step of priority. 0 turns ageing off.
+        - `lease`: the length of a lease on the queue's tasks. By default the broker's setting
+          applies.
+        - `max_waiting`: a cap on the number of tasks that wait in the queue.
+        - `lane_max_waiting`: a cap on the number of tasks that wait in each lane (tenant) of the
+          queue.
+        - `timeout`: overrides the client's timeout.
 
-        `max_waiting`: the most tasks that may wait in the queue; `lane_max_waiting`: in each of its
-        lanes. A further submit raises QueueFull. 0 removes a cap, and None leaves it as it is.
+        A submit that would exceed a cap raises QueueFull. Pass 0 to remove a cap, or None to leave
+        it unchanged.
+
+        Raises RequestRefused (`ALREADY_EXISTS`) if the queue exists with a different ageing or
+        lease.
         """
-        times = duration_ms(ageing, "ageing"), field_ms(lease, "lease", PutQueue)
-        await self.call(plainest(PutQueue(name, *times, max_waiting, lane_max_waiting)), timeout)
+        ageing_ms = duration_ms(ageing, "ageing")
+        lease_ms = field_ms(lease, "lease", PutQueue)
+        command = PutQueue(name, ageing_ms, lease_ms, max_waiting, lane_max_waiting)
+        # Without caps, `plainest` uses an older command that every cluster supports.
+        await self.call(plainest(command), timeout)
 
     async def pause_queue(self, name: str, *, timeout: Duration | None = None) -> None:
         """Pauses a queue: workers get none of its tasks. Running tasks continue."""
@@ -495,22 +589,22 @@ class AsyncClient(Core):
         """Resumes a paused queue: workers get its tasks again."""
         await self.call(ResumeQueue(name), timeout)
 
-    purge_queue = verbs.purge_queue
+    purge_queue = action_methods.purge_queue
 
     async def delete_queue(self, name: str, *, timeout: Duration | None = None) -> None:
         """Deletes an empty queue. A later submit creates it again.
 
-        Raises RequestRefused (`WRONG_STATE`) if tasks wait or run in the queue or dead tasks are
-        left, and NotFound if there is no such queue.
+        Raises RequestRefused (`WRONG_STATE`) if the queue still has waiting, running or dead
+        tasks, and NotFound if there is no such queue.
         """
         await self.call(DeleteQueue(name), timeout)
 
-    redrive = verbs.redrive
-    delete_dead = verbs.delete_dead
+    redrive = action_methods.redrive
+    delete_dead = action_methods.delete_dead
 
     # --- workers -----------------------------------------------------------------------------
 
-    stop_worker = verbs.stop_worker
+    stop_worker = action_methods.stop_worker
 
     def worker(
         self,
@@ -520,8 +614,11 @@ class AsyncClient(Core):
         heartbeat_interval: Duration = 15.0,
         on_cancel: Callable[[CancelNotice], None] | None = None,
     ) -> AsyncWorkerSession:
-        """A worker session with a new random worker id, for programs that claim tasks by
-        themselves. Sends no request."""
+        """Creates a session for a program that claims tasks itself. This sends no request.
+
+        The arguments are the same as for `Client.worker`, except that `on_cancel` runs on this
+        client's event loop.
+        """
         session = AsyncWorkerSession(
             self,
             name=name,

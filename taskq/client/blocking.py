@@ -1,7 +1,10 @@
-"""`Client`: the methods of `AsyncClient`, for programs without an event loop.
+"""`Client`, the client for programs without an event loop.
 
-`taskq/client/core.py` says how a coroutine becomes a blocking method. A client can be used from
-several threads, and in a forked child, which makes a connection of its own.
+`Client` wraps an `AsyncClient`, which is called its core. The functions `blocking`, `converting`
+and `iterating` from `taskq/client/core.py` turn the core's coroutines into blocking methods.
+
+A client can be shared between threads. It also works in a forked child, which opens its own
+connection.
 """
 
 from __future__ import annotations
@@ -19,7 +22,6 @@ from taskq.client.core import (
     after_pipeline,
     blocking,
     converting,
-    deadline_of,
     described_as,
     finish,
     for_caller,
@@ -27,6 +29,7 @@ from taskq.client.core import (
     on_loop,
     thread_core,
     through_call,
+    timeout_seconds,
 )
 from taskq.client.features.actions import Actions
 from taskq.client.features.flow import Blocks, Lanes, Limits
@@ -57,35 +60,45 @@ P = ParamSpec("P")
 Value = TypeVar("Value")
 
 
-def _handle(client: Client, handle: AsyncTaskHandle) -> TaskHandle:
+def _blocking_handle(client: Client, handle: AsyncTaskHandle) -> TaskHandle:
     return TaskHandle(client, handle._source)
 
 
-def _handles(
+def _blocking_handles_or_errors(
     client: Client, outcomes: list[AsyncTaskHandle | TaskqError]
 ) -> list[TaskHandle | TaskqError]:
     return [
-        outcome if isinstance(outcome, TaskqError) else _handle(client, outcome)
+        outcome if isinstance(outcome, TaskqError) else _blocking_handle(client, outcome)
         for outcome in outcomes
     ]
 
 
-def _all_handles(client: Client, handles: list[AsyncTaskHandle]) -> list[TaskHandle]:
-    return [_handle(client, handle) for handle in handles]
+def _blocking_handles(client: Client, handles: list[AsyncTaskHandle]) -> list[TaskHandle]:
+    return [_blocking_handle(client, handle) for handle in handles]
 
 
 class Client:
     """Talks to a cluster. It connects at the first call.
 
-    - `url`: `taskq://KEY@host1:6379,host2:6379`, or `taskqs://` for TLS. Without it `TASKQ_URL`
-      counts, and without that `taskq://127.0.0.1:6379`.
-    - `timeout`: the deadline of each call, repeats included.
-    - `name`: shown in the nodes' logs.
-    - `ca_file`: the authority that signed the nodes' certificates. Without it the authorities
-      that the system trusts count.
-    - `cert_file`, `key_file`: the client's own certificate, if the nodes ask for one. The url may
-      name the three files, and so may `TASKQ_CA_FILE`, `TASKQ_CERT_FILE` and `TASKQ_KEY_FILE`.
-    - `ssl_context`: instead of the three files.
+    For example:
+
+        with Client() as client:
+            handle = client.submit("emails", b"ann@example.com")
+            result = handle.result(timeout=60)
+
+    The arguments are:
+
+    - `url`: `taskq://KEY@host1:6379,host2:6379`, or `taskqs://` for TLS. The default is the
+      variable `TASKQ_URL` if it is set, and otherwise `taskq://127.0.0.1:6379`.
+    - `timeout`: the time limit for each call, including retries.
+    - `name`: the client's name in the nodes' logs.
+    - `ca_file`: the certificate of the authority that signed the nodes' certificates. By default
+      the client trusts the system's authorities.
+    - `cert_file`, `key_file`: the client's own certificate and key, if the nodes require them.
+    - `ssl_context`: a TLS context to use instead of those three files.
+
+    The files can also be set in the URL, or in the variables `TASKQ_CA_FILE`, `TASKQ_CERT_FILE` and
+    `TASKQ_KEY_FILE`.
 
     Every method that sends a request may raise:
 
@@ -109,8 +122,15 @@ class Client:
         key_file: FilePath | None = None,
         ssl_context: ssl.SSLContext | None = None,
     ) -> None:
-        tls: dict[str, Any] = {"ca_file": ca_file, "cert_file": cert_file, "key_file": key_file}
-        self.core = AsyncClient(url, timeout=timeout, name=name, ssl_context=ssl_context, **tls)
+        self.core = AsyncClient(
+            url,
+            timeout=timeout,
+            name=name,
+            ca_file=ca_file,
+            cert_file=cert_file,
+            key_file=key_file,
+            ssl_context=ssl_context,
+        )
         self._read_ahead = ReadAhead()
 
     def __repr__(self) -> str:
@@ -123,7 +143,7 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Ends open calls and the connection. A second close does nothing."""
+        """Closes the connection, and fails the calls in progress. It is safe to call this twice."""
         finish(after_pipeline(thread_core(self)))
         link = self.core.channel.end()
         if link is None:
@@ -155,30 +175,40 @@ class Client:
         timeout: Duration | None = None,
         retry_full: bool = False,
     ) -> TaskHandle:
-        """Submits a task that a `TaskSpec` describes; see `submit`."""
+        """Submits the task that a `TaskSpec` describes, and returns its handle.
+
+        - `task`: a `TaskSpec`, or a mapping with its fields.
+        - `timeout`, `retry_full`: as in `submit`.
+        """
         return self._submit(as_spec(task).command(), timeout, retry_full)
 
     def _submit(self, command: Submit, timeout: Duration | None, retry_full: bool) -> TaskHandle:
-        if (pipeline := current_pipeline(self.core.channel)) is None:
-            return _handle(self, finish(thread_core(self)._submit(command, timeout, retry_full)))
+        pipeline = current_pipeline(self.core.channel)
+        if pipeline is None:
+            handle = finish(thread_core(self)._submit(command, timeout, retry_full))
+            return _blocking_handle(self, handle)
         refuse_in_workflow("Client.submit")
         seconds = None if timeout is None else seconds_of(timeout, "timeout")
         submit = pipeline.put(command, seconds, bool(retry_full))
         return TaskHandle(self, self._read_ahead.submitted(InPipeline(pipeline, submit)))
 
     def pipeline(self, *, timeout: Duration | None = None, retry_full: bool = False) -> Pipeline:
-        """`with client.pipeline():` makes this thread's submits in the block return at once. They
-        are sent in batches, in order, and all are on disk when the block ends. If any has failed,
-        it raises PipelineFailed.
+        """Returns a context manager in which this thread's submits return immediately.
 
-        `timeout` is the deadline of each batch. With `retry_full`, submits wait for room until no
-        task has found any for that long.
+        Inside `with client.pipeline():`, submits are sent in the background, in batches and in
+        order. All of them are on disk when the block ends. If any has failed, the block raises
+        PipelineFailed.
+
+        - `timeout`: the time limit for each batch.
+        - `retry_full`: wait if a queue is full. The pipeline gives up once no task has been
+          accepted for the length of `timeout`.
         """
-        return Pipeline(self.core, deadline_of(self.core, timeout), retry_full=bool(retry_full))
+        return Pipeline(self.core, timeout_seconds(self.core, timeout), retry_full=bool(retry_full))
 
-    result = _plain_result = blocking(AsyncClient.result)
-    submit_many = converting(AsyncClient.submit_many, _handles)
-    submit_atomic = converting(AsyncClient.submit_atomic, _all_handles)
+    result = blocking(AsyncClient.result)
+    _plain_result = result  # Lets `_has_own_result` detect an override.
+    submit_many = converting(AsyncClient.submit_many, _blocking_handles_or_errors)
+    submit_atomic = converting(AsyncClient.submit_atomic, _blocking_handles)
     tasks = iterating(AsyncClient.tasks)
     dead = iterating(AsyncClient.dead)
     search = iterating(AsyncClient.search, through_call)
@@ -187,7 +217,7 @@ class Client:
     stop_worker = blocking(AsyncClient.stop_worker, through_call)
 
     def call(self, command: Any, timeout: Duration | None = None) -> Any:
-        """Sends any command of the registry and returns its reply."""
+        """Sends any command of the protocol, and returns the reply."""
         return finish(thread_core(self).call(command, timeout))
 
     status = blocking(AsyncClient.status)
@@ -210,13 +240,16 @@ class Client:
     ping = blocking(AsyncClient.ping)
 
     def _has_own_result(self) -> bool:
-        """Whether a subclass or a mock has replaced `result`. Handles must then call that."""
+        """Returns whether a subclass or a mock has overridden `result`.
+
+        If so, handles must call the override instead of fetching results themselves.
+        """
         return getattr(self.result, "__func__", None) is not Client._plain_result
 
     @property
     def schedules(self) -> Schedules[TaskHandle]:
         """The schedules of the cluster: tasks that it submits periodically."""
-        return Schedules(self.core.schedules, lambda made: _handle(self, made))
+        return Schedules(self.core.schedules, lambda handle: _blocking_handle(self, handle))
 
     @property
     def maps(self) -> Maps:
@@ -225,7 +258,7 @@ class Client:
 
     @property
     def limits(self) -> Limits:
-        """Rates and concurrency that hold over all workers."""
+        """The rate and concurrency limits that apply across all workers."""
         return Limits(self.core.limits)
 
     @property
@@ -235,7 +268,7 @@ class Client:
 
     @property
     def blocks(self) -> Blocks:
-        """Kinds of task that do not start."""
+        """The rules that stop the tasks of a given name or lane from starting."""
         return Blocks(self.core.blocks)
 
     @property
@@ -249,8 +282,10 @@ class Client:
         return Actions(self)
 
     def task(self, task_id: TaskIdLike) -> TaskHandle:
-        """The handle of a task that was submitted before, perhaps by another program. Sends no
-        request."""
+        """Returns a handle for the existing task `task_id`, without sending a request.
+
+        The task may have been submitted by another program.
+        """
         return TaskHandle(self, task_id_bytes(task_id))
 
     def worker(
@@ -261,11 +296,13 @@ class Client:
         heartbeat_interval: Duration = 15.0,
         on_cancel: Callable[[CancelNotice], None] | None = None,
     ) -> WorkerSession:
-        """A worker session with a new random worker id, for programs that claim tasks by
-        themselves.
+        """Creates a session with a new random worker id, for a program that claims tasks itself.
 
-        `on_cancel` is called when a task that this worker holds is to stop. It runs in the
-        background thread and must return quickly.
+        - `name`: the worker's name in the list of workers.
+        - `concurrency`: how many tasks the worker runs at once.
+        - `heartbeat_interval`: how often the program will call `heartbeat`.
+        - `on_cancel`: called when one of the worker's tasks is asked to stop. It runs in the
+          background thread, and must return quickly.
         """
 
         async def make(_: AsyncClient) -> AsyncWorkerSession:
@@ -276,37 +313,43 @@ class Client:
                 on_cancel=on_cancel,
             )
 
-        return WorkerSession(finish(on_loop(thread_core(self), make, self.core.channel.timeout)))
+        session = finish(on_loop(thread_core(self), make, self.core.channel.timeout))
+        return WorkerSession(session)
 
 
 def awaited(client: Client) -> AsyncClient:
-    """The core of a blocking client, for coroutines on any event loop."""
+    """Returns an `AsyncClient` that shares the client's connection and works on any event loop."""
     return for_caller(client.core, Caller.OTHER_LOOP)
 
 
-def _of_session(
+def _blocking_session_method(
     method: Callable[Concatenate[AsyncWorkerSession, P], Coroutine[Any, Any, Value]],
     default_timeout: float | None = None,
 ) -> Callable[Concatenate[Any, P], Value]:
-    """The blocking form of a session's method. A session's state belongs to the event loop, so the
-    whole method runs there."""
-    place = list(inspect.signature(method).parameters).index("timeout") - 1
+    """Turns a method of `AsyncWorkerSession` into a blocking method.
 
-    def waits(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Value:
-        given: dict[str, Any] = kwargs
-        timeout: Any = args[place] if place < len(args) else given.get("timeout")
-        core = for_caller(self.core._client, Caller.THREAD)
-        seconds = deadline_of(core, default_timeout if timeout is None else timeout)
-        seconds += seconds_of(given.get("wait") or 0, "wait")
+    A session's state belongs to the event loop, so the whole method runs there.
+    """
+    # The index of `timeout` in `args`, which does not include `self`.
+    timeout_index = list(inspect.signature(method).parameters).index("timeout") - 1
+
+    def wrapper(self: WorkerSession, /, *args: P.args, **kwargs: P.kwargs) -> Value:
+        keywords: dict[str, Any] = kwargs
+        timeout: Any = args[timeout_index] if timeout_index < len(args) else keywords.get("timeout")
+        if timeout is None:
+            timeout = default_timeout
+        core: Any = for_caller(self.core._client, Caller.THREAD)
+        seconds = timeout_seconds(core, timeout)
+        seconds += seconds_of(keywords.get("wait") or 0, "wait")
         return finish(on_loop(core, lambda _: method(self.core, *args, **kwargs), seconds))
 
-    return described_as(method, waits)
+    return described_as(method, wrapper)
 
 
 class WorkerSession:
-    """Claims tasks and reports how they ended, for a worker of your own. Made by `Client.worker`.
+    """Lets a custom worker claim tasks and report their outcomes. `Client.worker` creates it.
 
-    A program that only wants to run functions uses `Worker`.
+    To simply run functions as tasks, use `Worker` instead.
     """
 
     def __init__(self, core: AsyncWorkerSession) -> None:
@@ -314,15 +357,15 @@ class WorkerSession:
 
     @property
     def worker_id(self) -> bytes:
-        """The worker's id: 16 random bytes, new for each session and in a forked child."""
+        """The worker's id, which is 16 random bytes. A forked child gets a new id."""
         return self.core.worker_id
 
-    register = _of_session(AsyncWorkerSession.register)
-    deregister = _of_session(AsyncWorkerSession.deregister)
-    claim = _of_session(AsyncWorkerSession.claim)
-    complete = _of_session(AsyncWorkerSession.complete)
-    complete_many = _of_session(AsyncWorkerSession.complete_many)
-    fail = _of_session(AsyncWorkerSession.fail)
-    release = _of_session(AsyncWorkerSession.release)
-    extend = _of_session(AsyncWorkerSession.extend)
-    heartbeat = _of_session(AsyncWorkerSession.heartbeat, HEARTBEAT_SECONDS)
+    register = _blocking_session_method(AsyncWorkerSession.register)
+    deregister = _blocking_session_method(AsyncWorkerSession.deregister)
+    claim = _blocking_session_method(AsyncWorkerSession.claim)
+    complete = _blocking_session_method(AsyncWorkerSession.complete)
+    complete_many = _blocking_session_method(AsyncWorkerSession.complete_many)
+    fail = _blocking_session_method(AsyncWorkerSession.fail)
+    release = _blocking_session_method(AsyncWorkerSession.release)
+    extend = _blocking_session_method(AsyncWorkerSession.extend)
+    heartbeat = _blocking_session_method(AsyncWorkerSession.heartbeat, HEARTBEAT_SECONDS)

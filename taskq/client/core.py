@@ -1,23 +1,24 @@
-"""The core of all clients, and how callers outside its event loop use it.
+"""The base class of the async client, and the adapters that make its methods blocking.
 
-Every operation is written once, as a coroutine. Its code runs where it was called, so it may call
-the program's callbacks and warn at the program's line. Only its requests need the event loop that
-owns the connection, and `on_loop` takes them there:
+Every client operation is written once, as a coroutine. The coroutine runs in the caller's thread,
+so that it can call the program's callbacks and attribute warnings to the program's line. Only its
+requests must run on the event loop that owns the connection. `on_loop` runs them there, in a way
+that depends on the caller:
 
-    the caller is                   for example         `on_loop`
-    a coroutine on that loop        AsyncClient.status  awaits
-    a coroutine on another loop     Task.submit_async   awaits the shared loop's thread
-    a plain function                Client.status       blocks for the shared loop's thread
+    caller                          example              `on_loop`
+    a coroutine on that loop        AsyncClient.status   awaits the request directly
+    a coroutine on another loop     Task.submit_async    awaits the background thread
+    a plain function                Client.status        blocks on the background thread
 
-For a plain function, `on_loop` blocks instead of suspending, so the coroutine runs to its end in
-one step, without an event loop. `blocking` makes a method that does that.
+In the last case the coroutine never suspends. `finish` can therefore run it to its end without an
+event loop, and `blocking` uses that to build the methods of `Client`.
 
-A core knows its kind of caller. For the last two kinds, `for_caller` makes a shallow copy, whose
-`call` passes the original's `call` to `on_loop`.
+A `Core` records which kind of caller it serves. The original object serves the first kind.
+`for_caller` makes shallow copies for the other two.
 
-There is one rule for such coroutines: await only `call`, `pages`, `on_loop`, and other coroutines
-that keep this rule. Code that needs asyncio itself, such as `send` or `asyncio.gather`, goes into
-the coroutine that `on_loop` takes.
+Client coroutines must follow one rule: await only `call`, `pages`, `on_loop`, and other coroutines
+that follow this rule. Put code that needs asyncio, such as `send` or `asyncio.gather`, into a
+function, and pass that function to `on_loop`.
 """
 
 from __future__ import annotations
@@ -40,12 +41,12 @@ from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
 from taskq.errors import ProtocolError
 
-# Records that a listing asks for at once.
+# The number of records that a listing requests per page.
 PAGE_COUNT = 500
 
 P = ParamSpec("P")
 Value = TypeVar("Value")
-Shown = TypeVar("Shown")
+Converted = TypeVar("Converted")
 Owner = TypeVar("Owner")
 C = TypeVar("C", bound="Core")
 
@@ -53,9 +54,9 @@ C = TypeVar("C", bound="Core")
 class Caller(Enum):
     """Where the code that uses a core runs."""
 
-    OWN_LOOP = auto()
-    OTHER_LOOP = auto()
-    THREAD = auto()
+    OWN_LOOP = auto()  # In a coroutine on the loop that owns the connection.
+    OTHER_LOOP = auto()  # In a coroutine on another loop.
+    THREAD = auto()  # In a plain function, which may block.
 
 
 class Core:
@@ -63,116 +64,134 @@ class Core:
 
     channel: Channel
     _caller = Caller.OWN_LOOP
-    _original: Any = None  # set in the copies that `for_caller` makes
+    _original: Any = None  # In a copy from `for_caller`, the object that was copied.
 
     async def call(self, command: Any, timeout: Duration | None = None) -> Any:
-        """Sends any command of the registry and returns its reply. The other methods use it."""
+        """Sends any command of the protocol, and returns the reply."""
         return await request(self, command, timeout)
 
     def send(
         self, command: Any, timeout: Duration | None = None, **how: Any
     ) -> asyncio.Future[Any]:
-        """Like `call`, but returns the future at once, so that many requests can be under way.
+        """Sends a command, and immediately returns a future for the reply.
 
-        `how`: see `Channel.send`.
+        This allows many requests to be in progress at once. `how` is passed to `Channel.send`.
         """
         seconds = None if timeout is None else seconds_of(timeout, "timeout")
         return self.channel.send(command, seconds, **how)
 
     def pages(self, command: Any, limit: int | None = None) -> AsyncIterator[list[Any]]:
-        """The pages of a listing command as the node sends them, at most `limit` records."""
+        """Iterates over the pages of a listing command, and stops after `limit` records."""
         return _Pages(self, command, math.inf if limit is None else limit)
 
 
 class _Pages(AsyncIterator[list[Any]]):
-    """Not a generator, because an event loop would adopt that; see `iterating`."""
+    """Fetches a listing page by page.
 
-    def __init__(self, core: Core, command: Any, rest: float) -> None:
-        self._core, self._command, self._rest = core, command, rest
+    This is a class because an async generator would be closed when the caller's event loop ends.
+    """
+
+    def __init__(self, core: Core, command: Any, limit: float) -> None:
+        self._core = core
+        self._command = command  # The request for the next page.
+        self._remaining = limit  # How many more records to return. It may be infinite.
 
     async def __anext__(self) -> list[Any]:
-        if self._rest <= 0:
+        if self._remaining <= 0:
             raise StopAsyncIteration
-        count = int(min(self._rest, PAGE_COUNT))
+        count = int(min(self._remaining, PAGE_COUNT))
         records, after = await self._core.call(self._command._replace(limit=count))
-        page: list[Any] = records[: int(min(self._rest, len(records)))]
-        self._rest = 0 if after is None else self._rest - len(records)
-        if self._rest > 0:
+        page: list[Any] = records[: int(min(self._remaining, len(records)))]
+        if after is None:
+            self._remaining = 0
+        else:
+            self._remaining -= len(records)
+        if self._remaining > 0:
             self._command = next_page(self._command, after)
         return page
 
     async def aclose(self) -> None:
-        """Ends the listing, as that of a generator would."""
-        self._rest = 0
+        """Stops the iteration, like the `aclose` of an async generator."""
+        self._remaining = 0
 
 
 class ClientPart:
-    """The operations on one subject, such as `client.maps`."""
+    """The base class for a group of related operations, such as `client.maps`."""
 
     def __init__(self, client: Core) -> None:
         self._client = client
 
 
 def next_page(command: Value, after: Any) -> Value:
-    """The request for the page behind a cursor."""
-    same: Any = command
-    if after == same.after:
+    """Returns a copy of a listing command that continues at the cursor `after`."""
+    listing: Any = command
+    if after == listing.after:
         raise ProtocolError("a listing returned the same cursor twice")
-    return same._replace(after=after)  # type: ignore[no-any-return]
+    return listing._replace(after=after)  # type: ignore[no-any-return]
 
 
 # --- from the caller to the loop ------------------------------------------------------------------
 
 
 def for_caller(core: Owner, caller: Caller) -> Owner:
-    """A `Core` or a `ClientPart` for this caller: the original on its own loop, and elsewhere a
-    copy that shares the channel."""
+    """Adapts a `Core` or a `ClientPart` to a kind of caller.
+
+    `Caller.OWN_LOOP` gets the original core. Other callers get a copy that shares its channel.
+    """
     if isinstance(core, ClientPart):
         return _copy(core, _client=for_caller(core._client, caller))
-    given: Any = core
-    if given._caller is caller:
+    source: Any = core
+    if source._caller is caller:
         return core
-    original: Owner = given._original or core
+    original: Owner = source._original or core
     if caller is Caller.OWN_LOOP:
         return original
 
     async def call(command: Any, timeout: Duration | None = None) -> Any:
-        """A program may have wrapped `call` in code that needs asyncio, so it runs on the loop."""
-        outside = for_caller(given, caller)
-        seconds = deadline_of(outside, timeout)
-        return await on_loop(outside, lambda own: own.call(command, timeout), seconds)
+        """Runs the original `call` on the loop, because a program's override may need asyncio."""
+        adapted = for_caller(source, caller)
+        seconds = timeout_seconds(adapted, timeout)
+        return await on_loop(adapted, lambda loop_core: loop_core.call(command, timeout), seconds)
 
     return _copy(original, _caller=caller, _original=original, call=call)
 
 
 def _copy(value: Value, **changes: Any) -> Value:
-    made = object.__new__(type(value))  # `copy` fails while Python shuts down
-    vars(made).update(vars(value), **changes)
-    return made
+    """Returns a shallow copy of an object, with some attributes replaced."""
+    duplicate = object.__new__(type(value))  # `copy` fails while Python shuts down
+    vars(duplicate).update(vars(value), **changes)
+    return duplicate
 
 
 def blocks(core: Core) -> bool:
-    """Whether the caller is a plain function, whose thread may wait."""
+    """Returns whether the caller is a plain function, whose thread may block."""
     return core._caller is Caller.THREAD
 
 
-def deadline_of(core: Core, timeout: Duration | None) -> float:
-    """The seconds that a request may take. Raises TypeError or ValueError."""
+def timeout_seconds(core: Core, timeout: Duration | None) -> float:
+    """Returns `timeout` in seconds, or the client's default timeout if it is None.
+
+    Raises TypeError or ValueError if it is invalid.
+    """
     return core.channel.timeout if timeout is None else seconds_of(timeout, "timeout")
 
 
 async def request(core: Core, command: Any, timeout: Duration | None = None, **how: Any) -> Any:
-    """`Core.call` with the further arguments of `Channel.send`."""
+    """Sends a command like `Core.call`, and passes the keyword arguments to `Channel.send`."""
     if core._caller is Caller.OWN_LOOP:
         return await core.send(command, timeout, **how)
-    seconds = deadline_of(core, timeout) + how.get("wait", 0.0)
-    return await on_loop(core, lambda own: own.send(command, timeout, **how), seconds)
+    seconds = timeout_seconds(core, timeout) + how.get("wait", 0.0)
+    return await on_loop(core, lambda loop_core: loop_core.send(command, timeout, **how), seconds)
 
 
-async def on_loop(core: C, work: Callable[[C], Awaitable[Value]], deadline: float) -> Value:
-    """Awaits `work(core)` on the loop that owns the connection, after the submits of the caller's
-    pipeline. `deadline` is that of the work's requests. The loop keeps it; the caller needs it only
-    to give up if that loop has stalled."""
+async def on_loop(core: C, work: Callable[[C], Awaitable[Value]], seconds: float) -> Value:
+    """Runs `work(core)` on the loop that owns the connection, and returns its result.
+
+    If the caller has an open pipeline, its pending submits are sent first.
+
+    `seconds` is the timeout of the requests that `work` sends. The loop enforces that
+    timeout. Here it only decides when to give up on a loop that has stalled.
+    """
     if core._caller is Caller.OWN_LOOP:
         return await work(core)
 
@@ -180,15 +199,23 @@ async def on_loop(core: C, work: Callable[[C], Awaitable[Value]], deadline: floa
         return await work(for_caller(core, Caller.OWN_LOOP))
 
     await after_pipeline(core)
-    return await switch(core, run(), StallTimeout(deadline))
+    return await switch(core, run(), StallTimeout(seconds))
 
 
 async def after_pipeline(core: Core, deadline: float | None = None) -> None:
-    """Waits for the submits of the caller's pipeline, which no other request may overtake. Raises
-    TimeoutError at the `deadline`, a time of `time.monotonic`."""
-    pipeline = None if core._caller is Caller.OWN_LOOP else current_pipeline(core.channel)
-    if pipeline is not None and (wait := pipeline.wait_for(pipeline.is_done, deadline)):
-        await switch(core, *wait)
+    """Waits for the pending submits of the caller's pipeline, so that no request overtakes them.
+
+    Raises TimeoutError when `time.monotonic()` reaches `deadline`.
+    """
+    if core._caller is Caller.OWN_LOOP:
+        return
+    pipeline = current_pipeline(core.channel)
+    if pipeline is None:
+        return
+    wait = pipeline.wait_for(pipeline.is_done, deadline)
+    if wait is not None:
+        coroutine, stall = wait
+        await switch(core, coroutine, stall)
 
 
 async def switch(core: Core, coroutine: Coroutine[Any, Any, Value], stall: StallTimeout) -> Value:
@@ -200,11 +227,14 @@ async def switch(core: Core, coroutine: Coroutine[Any, Any, Value], stall: Stall
     return await loop_thread().run_async(coroutine, stall)
 
 
-# --- the blocking face ----------------------------------------------------------------------------
+# --- blocking wrappers ----------------------------------------------------------------------------
 
 
 def finish(awaitable: Awaitable[Value]) -> Value:
-    """The result of a coroutine whose core is for `Caller.THREAD`."""
+    """Runs a coroutine to its end without an event loop, and returns its result.
+
+    The coroutine must never suspend, so it must use a core for `Caller.THREAD`.
+    """
     try:
         awaitable.__await__().send(None)
     except StopIteration as end:
@@ -212,14 +242,18 @@ def finish(awaitable: Awaitable[Value]) -> Value:
     raise AssertionError("a coroutine of the blocking face has used asyncio outside of on_loop")
 
 
-def thread_core(face: Any) -> Any:
-    """The `core` of a blocking object, for a call in this thread."""
-    return for_caller(face.core, Caller.THREAD)
+def thread_core(wrapper: Any) -> Any:
+    """Returns the `core` of a blocking object such as `Client`, adapted to blocking calls."""
+    return for_caller(wrapper.core, Caller.THREAD)
 
 
 def through_call(client: Any) -> Any:
-    """Like `thread_core`, but requests pass `Client.call`, where a subclass can watch them. It is
-    for the methods that were released that way: a subclass may use the others inside `call`."""
+    """Returns a core like `thread_core`, whose requests go through `Client.call`.
+
+    This exists for compatibility. In released versions, some methods send their requests through
+    `Client.call`, and users may have overridden it. Do not add more such methods, because an
+    override that calls one of them would recurse forever.
+    """
 
     async def call(command: Any, timeout: Duration | None = None) -> Any:
         return client.call(command, timeout)
@@ -231,36 +265,40 @@ def blocking(
     method: Callable[Concatenate[Owner, P], Coroutine[Any, Any, Value]],
     core_of: Callable[[Any], Any] = thread_core,
 ) -> Callable[Concatenate[Any, P], Value]:
-    """The blocking form of a coroutine function, as a method of an object with a `core`."""
+    """Turns an async method into a blocking method for a class that has a `core` attribute.
 
-    def waits(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Value:
+    `core_of(self)` returns the object on which the async method is called.
+    """
+
+    def wrapper(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Value:
         return finish(method(core_of(self), *args, **kwargs))
 
-    return described_as(method, waits)
+    return described_as(method, wrapper)
 
 
 def converting(
     method: Callable[Concatenate[Owner, P], Coroutine[Any, Any, Value]],
-    convert: Callable[[Any, Value], Shown],
-) -> Callable[Concatenate[Any, P], Shown]:
-    """Like `blocking`, but the method returns `convert(self, value)`."""
+    convert: Callable[[Any, Value], Converted],
+) -> Callable[Concatenate[Any, P], Converted]:
+    """Works like `blocking`, and passes the result through `convert(self, result)`."""
 
-    def waits(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Shown:
+    def wrapper(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Converted:
         return convert(self, finish(method(thread_core(self), *args, **kwargs)))
 
-    return described_as(method, waits, convert.__annotations__["return"])
+    return described_as(method, wrapper, convert.__annotations__["return"])
 
 
 def iterating(
     method: Callable[Concatenate[Owner, P], AsyncIterator[Value]],
     core_of: Callable[[Any], Any] = thread_core,
 ) -> Callable[Concatenate[Any, P], Iterator[Value]]:
-    """Like `blocking`, for a method that yields values."""
+    """Turns an async generator method into a blocking generator method, like `blocking`."""
 
-    def iterates(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[Value]:
+    def wrapper(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[Value]:
         values = method(core_of(self), *args, **kwargs)
-        # An event loop that runs in this thread adopts an async generator at its first `anext`, and
-        # closes it when the loop ends. A blocking iterator may outlive that loop.
+        # If an event loop runs in this thread, its hooks register an async generator at the first
+        # `anext`, and close it when the loop ends. A blocking iterator may outlive that loop, so
+        # the hooks are turned off for this call.
         hooks = sys.get_asyncgen_hooks()
         try:
             sys.set_asyncgen_hooks(None, None)
@@ -272,20 +310,21 @@ def iterating(
             while True:
                 yield finish(anext(values))
 
-    return described_as(method, iterates, method.__annotations__["return"].removeprefix("Async"))
+    return described_as(method, wrapper, method.__annotations__["return"].removeprefix("Async"))
 
 
 def described_as(method: Any, function: Value, returns: str = "") -> Value:
     """Gives a blocking function the name, docstring, signature and source of `method`."""
-    made: Any = functools.update_wrapper(function, method)  # type: ignore[arg-type]
+    wrapper: Any = functools.update_wrapper(function, method)  # type: ignore[arg-type]
     returns = returns or method.__annotations__["return"]
-    made.__annotations__ = {**method.__annotations__, "return": returns}
-    made.__signature__ = inspect.signature(method).replace(return_annotation=returns)
-    # `get_type_hints` and `getsource` look at what is wrapped, but `mock` would take a wrapped
-    # coroutine function for a sign that the method is async. So a plain function stands in for it.
+    wrapper.__annotations__ = {**method.__annotations__, "return": returns}
+    wrapper.__signature__ = inspect.signature(method).replace(return_annotation=returns)
+    # `get_type_hints` and `getsource` follow `__wrapped__`. If that were the coroutine function,
+    # `mock` would treat the blocking method as async. So it is set to a plain function that has
+    # the globals and source location of `method`.
     source = inspect.unwrap(method).__code__
-    code = made.__code__.replace(
+    code = wrapper.__code__.replace(
         co_filename=source.co_filename, co_firstlineno=source.co_firstlineno
     )
-    made.__wrapped__ = FunctionType(code, method.__globals__, closure=made.__closure__)
+    wrapper.__wrapped__ = FunctionType(code, method.__globals__, closure=wrapper.__closure__)
     return function

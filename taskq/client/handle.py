@@ -1,8 +1,11 @@
-"""The handle of a submitted task, and its source.
+"""The handles that a client returns for submitted tasks.
 
-A handle asks its client. Its source says which task to ask about, and does what must happen first:
-a task may still be in a pipeline, in the outbox, or among the children that a workflow has not sent
-yet. The four public classes differ only in whether they block, and whether they decode.
+A handle consists of a client, which sends its requests, and a `Source`, which supplies the task's
+id. Usually the cluster already has the task. But the task may also still be waiting to be sent by a
+pipeline, a database outbox or a parent workflow. Subclasses of `Source` handle these cases.
+
+`TaskHandle` and `AsyncTaskHandle` return results as bytes. The handles of an app have the same base
+class, and also decode the results.
 """
 
 from __future__ import annotations
@@ -27,7 +30,7 @@ from taskq.client.views import CancelStatus, TaskStatus
 
 
 class BlockingClient(Protocol):
-    """What a handle calls of a `Client`. A subclass or a mock may have replaced the methods."""
+    """The methods of `Client` that a handle uses. A subclass or a mock may override them."""
 
     @property
     def core(self) -> Core: ...
@@ -38,7 +41,11 @@ class BlockingClient(Protocol):
 
 
 class Source:
-    """A task that the cluster has. Subclasses stand for tasks that are on their way there."""
+    """Identifies the task behind a handle.
+
+    This class is for a task that the cluster already has, so its hooks do nothing. Subclasses are
+    for tasks that may not have been sent yet.
+    """
 
     __slots__ = ("_joined", "_task_id")
 
@@ -47,27 +54,28 @@ class Source:
         self._joined = joined
 
     def __hash__(self) -> int:
-        """The hash of the handle, which must stay the same if the id changes."""
-        return hash(self.identity()[0])
+        """Returns the handle's hash. A subclass whose id can change must keep the hash constant."""
+        task_id, _ = self.identity()
+        return hash(task_id)
 
     @property
     def task_id(self) -> bytes:
-        """The id for a request. Raises if there is no task to ask about."""
+        """The id to use in requests. A subclass raises an error if there is no such task."""
         return self._task_id
 
     def identity(self) -> tuple[bytes, bool]:
-        """The `id` and `joined` of the handle."""
+        """Returns the values of the handle's `id` and `joined` properties."""
         return self._task_id, self._joined
 
     def has_identity(self) -> bool:
-        """Whether `identity` returns without waiting."""
+        """Returns whether `identity` can return without waiting."""
         return True
 
     async def prepare(self, core: Core, method: str) -> None:
-        """Called before `status`, `cancel` or `logs`, which do not wait for the task."""
+        """Runs before the handle's `status`, `cancel` or `logs`. `method` is that method's name."""
 
     def asking(self) -> AbstractContextManager[None]:
-        """Stands around an awaited request about the task."""
+        """Returns a context manager that wraps each awaited request about the task."""
         return nullcontext()
 
     async def arrive(self, core: Core, timeout: Duration | None) -> Duration | None:
@@ -79,7 +87,7 @@ class Source:
         return finish(wait_for_result(thread_core(client), self.task_id, timeout))
 
     def ended(self) -> CancelStatus | None:
-        """The answer to a cancel, if the task is known to have ended."""
+        """Returns the result for `cancel` if the task is known to have ended, or else None."""
         return None
 
 
@@ -87,7 +95,7 @@ AnyClient = TypeVar("AnyClient")
 
 
 class BaseHandle(Generic[AnyClient]):
-    """What all handles share. A handle holds nothing that can become outdated."""
+    """The base class of all handles. A handle does not cache the state of its task."""
 
     __slots__ = ("_client", "_source")
 
@@ -97,13 +105,15 @@ class BaseHandle(Generic[AnyClient]):
 
     @property
     def joined(self) -> bool:
-        """Whether the submit made no task, because this earlier one has the same unique key."""
-        return self._source.identity()[1]
+        """Whether the submit returned an existing task that has the same unique key."""
+        _, joined = self._source.identity()
+        return joined
 
     @property
     def id(self) -> UUID:
-        """The task's id. `app.handle(id)` and `client.task(id)` give a handle in any process."""
-        return UUID(bytes=self._source.identity()[0])
+        """The task's id. Pass it to `app.handle` or `client.task` to get a handle elsewhere."""
+        task_id, _ = self._source.identity()
+        return UUID(bytes=task_id)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, type(self)) and self.id == other.id
@@ -117,12 +127,12 @@ class BaseHandle(Generic[AnyClient]):
 
 
 def source_of(handle: object) -> Source | None:
-    """The source of a handle; None for anything else."""
+    """Returns the source of a handle, or None if the object is not a handle."""
     return handle._source if isinstance(handle, BaseHandle) else None
 
 
 def client_of(handle: BaseHandle[AnyClient]) -> AnyClient:
-    """The client that a handle asks."""
+    """Returns the client that sends a handle's requests."""
     return handle._client
 
 
@@ -132,7 +142,7 @@ class AsyncTaskHandle(BaseHandle[Any]):
     __slots__ = ()
 
     async def status(self) -> TaskStatus:
-        """The state and history of the task. Raises NotFound."""
+        """Returns the state and history of the task. Raises NotFound if it does not exist."""
         status: TaskStatus = await self._client.status(self._source.task_id)
         return status
 
@@ -149,12 +159,12 @@ class AsyncTaskHandle(BaseHandle[Any]):
     def stream(
         self, after: After = 0, *, progress: bool = False, timeout: Duration | None = None
     ) -> AsyncOutputStream:
-        """What the task writes, for `async for`; see `Handle.stream`."""
+        """Returns an async iterator over the task's output; see `Handle.stream`."""
         follower = Follower(self._source.task_id, after, progress)
         return AsyncOutputStream(self._client, follower, timeout)
 
     async def logs(self, attempt: int | None = None) -> TaskLog:
-        """See `Handle.logs`."""
+        """Returns the task's stored log; see `Handle.logs`."""
         return await read_log(self._client, self._source.task_id, attempt)
 
     def __await__(self) -> Generator[Any, None, bytes | None]:
@@ -167,15 +177,17 @@ class TaskHandle(BaseHandle[BlockingClient]):
     __slots__ = ()
 
     def status(self) -> TaskStatus:
-        """The state and history of the task. Raises NotFound."""
+        """Returns the state and history of the task. Raises NotFound if it does not exist."""
         return self._client.status(self._source.task_id)
 
     def result(self, timeout: Duration | None = None) -> bytes | None:
         """Waits for the result; see `Client.result`."""
-        client, source = self._client, self._source
+        client = self._client
+        source = self._source
         if type(source) is Source or client._has_own_result():
             return client.result(source.task_id, timeout=timeout)
-        return source.result(client, timeout)  # a pipeline's handles read ahead
+        # The task was submitted in a pipeline, whose sources can prefetch results.
+        return source.result(client, timeout)
 
     def cancel(self, force: bool = False) -> CancelStatus:
         """Cancels the task; see `Client.cancel`."""
@@ -184,10 +196,10 @@ class TaskHandle(BaseHandle[BlockingClient]):
     def stream(
         self, after: After = 0, *, progress: bool = False, timeout: Duration | None = None
     ) -> OutputStream:
-        """What the task writes; see `Handle.stream`."""
+        """Returns an iterator over the task's output; see `Handle.stream`."""
         follower = Follower(self._source.task_id, after, progress)
         return OutputStream(self._client.core, follower, timeout)
 
     def logs(self, attempt: int | None = None) -> TaskLog:
-        """See `Handle.logs`."""
+        """Returns the task's stored log; see `Handle.logs`."""
         return finish(read_log(through_call(self._client), self._source.task_id, attempt))

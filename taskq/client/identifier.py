@@ -1,8 +1,18 @@
-"""Task ids: UUIDv7 (RFC 9562, section 5.7), made by the client before the first attempt.
+"""Generates and parses task ids.
 
-48 bits Unix milliseconds, then a 42-bit counter (method 1 of section 6.2: starts at a random
-number each millisecond and grows by one) around the version and variant bits, then 32 random bits.
-Within a process ids grow; across processes and forks they differ.
+The client generates a task's id before it first sends the task, so that the cluster can recognize a
+retry. An id is a UUIDv7 (RFC 9562, section 5.7) with these fields:
+
+    48 bits   Unix time in milliseconds
+     4 bits   version
+    12 bits   the counter's high bits
+     2 bits   variant
+    30 bits   the counter's low bits
+    32 bits   random
+
+In each millisecond the counter starts at a random value, and then increases by one for each id
+(section 6.2, method 1). The ids of one process therefore increase. The random parts make them
+differ from the ids of other processes.
 """
 
 from __future__ import annotations
@@ -17,19 +27,25 @@ from uuid import UUID
 
 from taskq.messages.signal_keys import key_from
 
-# The counter starts in the lower half of its 42 bits: 2^41 ids fit a millisecond before it ends.
-_START_BITS: Final = 41
+# The counter starts in the lower half of its range, which leaves 2^41 ids for each millisecond.
+_START_MASK: Final = (1 << 41) - 1
 _COUNTER_MAX: Final = (1 << 42) - 1
-# Random bytes are drawn for many ids at once, but anew in each millisecond: a copy of a process may
-# not know that it is one, as in a virtual machine that was cloned.
-_DRAWN_SIZE: Final = 256
+_COUNTER_LOW_BITS: Final = 30
+_COUNTER_LOW_MASK: Final = 0x3FFF_FFFF
+_TIME_MASK: Final = 0xFFFF_FFFF_FFFF
+_VERSION: Final = 0x7000
+_VARIANT: Final = 0x8000_0000
+# Random bytes are fetched into a buffer of this size. The buffer is discarded every millisecond,
+# because a process can be duplicated without noticing, as when a virtual machine is cloned.
+_BUFFER_SIZE: Final = 256
+# Packs an id from 8 bytes of time and counter, 4 more bytes of the counter, and 4 random bytes.
 _pack: Final = Struct(">QI4s").pack
 
 TaskIdLike = UUID | str | bytes
 
 
 class IdSource:
-    """Makes ids. Safe across threads, forks and signal handlers."""
+    """Generates ids. It is safe to use with threads, forks and signal handlers."""
 
     def __init__(
         self,
@@ -41,21 +57,22 @@ class IdSource:
         self.renew()
 
     def renew(self) -> None:
-        """Forgets everything, the lock included: another thread may have held it at the fork."""
+        """Resets all state. The lock is replaced, too, because it may have been held at a fork."""
         self._lock = threading.Lock()
-        self._holder = 0  # the thread that has the lock
-        self._last_ms = 0
+        self._holder = 0  # The id of the thread that holds the lock, or 0.
+        self._last_ms = 0  # The time field of the last id.
         self._counter = 0
-        self._drawn = b""
-        self._used = _DRAWN_SIZE
+        self._buffer = b""  # Random bytes.
+        self._used = _BUFFER_SIZE  # How many bytes of the buffer have been used.
         self._pid = os.getpid()
 
     def next(self) -> bytes:
-        """An id of 16 bytes, greater than every id that this source made before."""
-        if self._pid != os.getpid():  # a fork that ran no hooks
+        """Returns a 16-byte id that is greater than all earlier ids from this source."""
+        if self._pid != os.getpid():  # The process was forked without running Python's fork hooks.
             self.renew()
         thread = threading.get_ident()
-        if self._holder == thread:  # a signal handler or a finaliser has interrupted `_next`
+        if self._holder == thread:
+            # A signal handler or finalizer has interrupted `_next`. Taking the lock would deadlock.
             return IdSource(self._milliseconds, self._entropy).next()
         with self._lock:
             self._holder = thread
@@ -67,21 +84,25 @@ class IdSource:
     def _next(self) -> bytes:
         now_ms = self._milliseconds()
         if now_ms > self._last_ms:
-            self._last_ms, self._used = now_ms, _DRAWN_SIZE
-            self._counter = int.from_bytes(self._random(6), "big") & ((1 << _START_BITS) - 1)
+            self._last_ms = now_ms
+            self._used = _BUFFER_SIZE  # Discards the buffer.
+            self._counter = int.from_bytes(self._random(6), "big") & _START_MASK
         else:  # the same millisecond, or the clock was set back
             self._counter += 1
             if self._counter > _COUNTER_MAX:
                 self._last_ms += 1
                 self._counter = 0
-        high = (self._last_ms & 0xFFFF_FFFF_FFFF) << 16 | 0x7000 | self._counter >> 30
-        return _pack(high, 0x8000_0000 | self._counter & 0x3FFF_FFFF, self._random(4))
+        counter_high = self._counter >> _COUNTER_LOW_BITS
+        counter_low = self._counter & _COUNTER_LOW_MASK
+        first_half = ((self._last_ms & _TIME_MASK) << 16) | _VERSION | counter_high
+        return _pack(first_half, _VARIANT | counter_low, self._random(4))
 
     def _random(self, size: int) -> bytes:
-        if self._used + size > _DRAWN_SIZE:
-            self._drawn, self._used = self._entropy(_DRAWN_SIZE), 0
+        if self._used + size > _BUFFER_SIZE:
+            self._buffer = self._entropy(_BUFFER_SIZE)
+            self._used = 0
         self._used += size
-        return self._drawn[self._used - size : self._used]
+        return self._buffer[self._used - size : self._used]
 
 
 _source = IdSource()
@@ -92,12 +113,12 @@ new_task_id = _source.next
 
 
 def new_signal_key() -> str:
-    """Returns a key for a signal whose sender has given none."""
+    """Returns a random idempotency key, for a signal that is sent without a key."""
     return key_from(os.urandom(16))
 
 
 def task_id_bytes(task_id: object) -> bytes:
-    """The 16 bytes of an id given as `UUID`, text or bytes. Raises TypeError or ValueError."""
+    """Converts a `UUID`, a string or bytes to a 16-byte id. Raises TypeError or ValueError."""
     if isinstance(task_id, UUID):
         return task_id.bytes
     if isinstance(task_id, str):

@@ -1,4 +1,10 @@
-"""What a task tells while it runs, as a reader gets it: its output, its progress and its log."""
+"""Reads the output, progress and log of a task, for the `stream` and `logs` methods of handles.
+
+A running task can write text to its output. The cluster stores each write as a numbered piece, and
+readers fetch the pieces page by page. A cursor marks a position in the output. It has the form
+"ORIGIN-NUMBER". The number counts the entries of the output. The origin lets the cluster refuse an
+outdated cursor, such as a cursor from an earlier task with the same id.
+"""
 
 from __future__ import annotations
 
@@ -23,13 +29,13 @@ from taskq.results import FINAL_STATES, U63, TaskState
 
 
 class Piece(str):
-    """A text that a task has written. It is a `str`, with these attributes:
+    """The text of one write to a task's output. It is a `str` with these attributes:
 
-    - `step`: the step that wrote it, or None outside of a workflow. If a step of that name has
-      written before a `restart`, it has a number, as in "answer #2".
-    - `step_name`: the same without that number.
-    - `number`: its place in the stream, from 1.
-    - `cursor`: give it to `stream(after=...)` to go on after this piece.
+    - `step`: the workflow step that wrote it, or None outside of a workflow. If a step of the same
+      name wrote output before a `restart`, a number is appended, as in "answer #2".
+    - `step_name`: the step's name without that number.
+    - `number`: the position in the stream, counted from 1.
+    - `cursor`: pass this to `stream(after=...)` to continue after this piece.
     """
 
     __slots__ = ("cursor", "number", "step", "step_name")
@@ -42,8 +48,10 @@ class Piece(str):
 
 @dataclass(frozen=True, slots=True)
 class Again:
-    """A step has run again, or with `step` None the task: discard the pieces that it has written so
-    far. `step_name`, `number` and `cursor` are as in a `Piece`."""
+    """Tells the reader that a step has run again, so its earlier pieces should be discarded.
+
+    If `step` is None, the whole task has run again. The other attributes are as in `Piece`.
+    """
 
     step: str | None = None
     step_name: str | None = field(default=None, compare=False, repr=False, kw_only=True)
@@ -53,8 +61,11 @@ class Again:
 
 @dataclass(frozen=True, slots=True)
 class Gap:
-    """Pieces are missing here: the task keeps only its latest output, or they could not be stored.
-    `number` and `cursor` are as in a `Piece`."""
+    """Marks a place in the stream where pieces are missing.
+
+    Either they were dropped in favour of newer output, or they could not be stored. The attributes
+    are as in `Piece`.
+    """
 
     number: int = field(default=0, compare=False, repr=False, kw_only=True)
     cursor: str = field(default="", compare=False, repr=False, kw_only=True)
@@ -62,7 +73,11 @@ class Gap:
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """How far a task has come: `done` of `of`, which is None if the task has not said it."""
+    """The progress that a task has reported.
+
+    - `done`: the amount of work that is done.
+    - `of`: the total amount, or None if the task has not reported a total.
+    """
 
     done: float
     of: float | None = None
@@ -70,7 +85,7 @@ class Progress:
 
 @dataclass(frozen=True, slots=True)
 class LogLine:
-    """What a run has logged in one call. `attempt` is the number of the run."""
+    """The text of one logging call. `attempt` is the number of the run that logged it."""
 
     attempt: int
     text: str
@@ -78,8 +93,12 @@ class LogLine:
 
 @dataclass(frozen=True, slots=True)
 class TaskLog:
-    """The lines that are kept of a task's log, the oldest first. `dropped`: how many older lines of
-    the task are no longer kept. `hidden`: the task hides its arguments, and so its lines."""
+    """The stored log of a task.
+
+    - `lines`: the stored lines, oldest first.
+    - `dropped`: the number of older lines that are no longer stored.
+    - `hidden`: whether the lines are withheld because the task hides its arguments.
+    """
 
     lines: tuple[LogLine, ...]
     dropped: int = 0
@@ -87,28 +106,34 @@ class TaskLog:
 
 
 Item = Piece | Again | Gap | Progress
-# Where a stream goes on: a number, a cursor, or the item that has them. None is the beginning.
+# The position after which a stream starts: a number, a cursor or an item. None is the beginning.
 After = int | str | Again | Gap | None
 
 
-# How long one request waits at the node, unless there are many. After that the stream asks again.
+# How long the node holds a request while there is no new output. The stream then sends another
+# request. A client with many open requests waits longer.
 WAIT_SECONDS = 20.0
-# The time-out of the last request, after that of the stream.
+# The timeout of the final request, which is sent after the stream's own timeout has passed.
 LATE_SECONDS = 2.0
-# Makes the text of a piece or line from its bytes and its task's content type. None: it is lost.
+# Takes the bytes of a piece or log line, and the task's content type. Returns the text, or None if
+# the text cannot be recovered.
 Decode = Callable[[bytes, str], str | None]
 
 _CURSOR = re.compile(r"(?:([0-9]{1,18})-)?([0-9]{1,18})")
-_PIECE, _AGAIN, _GAP = EntryKind.PIECE.value, EntryKind.AGAIN.value, EntryKind.GAP.value
+_PIECE = EntryKind.PIECE.value
+_AGAIN = EntryKind.AGAIN.value
+_GAP = EntryKind.GAP.value
 
-
-# The text of a line that stands for lines which could not be stored, or whose key was given up.
+# Replaces log lines that could not be stored, or whose encryption key is no longer available.
 LOST_TEXT = "(lines were lost here)"
 
 
 class AsyncOutputStream:
-    """What a task writes, for `async for`; see `Handle.stream`. It holds nothing in the cluster, so
-    it need not be closed. After an error it can be iterated further, and goes on where it was."""
+    """An async iterator over a task's output; see `Handle.stream`.
+
+    It holds no resources in the cluster, so it need not be closed. If it raises an error, iterate
+    again to continue at the same position.
+    """
 
     def __init__(
         self,
@@ -117,7 +142,8 @@ class AsyncOutputStream:
         timeout: Duration | None,
         arrival: Callable[[Core], Awaitable[bytes]] | None = None,
     ) -> None:
-        self._core, self._follower = core, follower
+        self._core = core
+        self._follower = follower
         # Waits until the cluster has the task, and returns its id.
         self._arrival = arrival
         self._seconds = math.inf if timeout is None else seconds_of(timeout, "timeout")
@@ -127,25 +153,29 @@ class AsyncOutputStream:
 
     @property
     def cursor(self) -> str:
-        """The place after the last item that it has returned, for `stream(after=...)`."""
+        """The position after the last returned item. Pass it to `stream(after=...)` to continue."""
         return self._cursor
 
     @property
     def state(self) -> TaskState | None:
-        """The state of the task when it was last asked; after the stream, how the task has ended.
-        None before the first item."""
+        """The task's state in the latest reply, or None before the first reply.
+
+        Once the stream has ended, this is the task's final state.
+        """
         return self._follower.state
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Item:
-        core, follower = self._core, self._follower
+        core = self._core
+        follower = self._follower
         while not (self._items or follower.is_over):
-            rest = self._deadline - time.monotonic()
-            if rest <= 0 and follower.is_current:
-                with suppress(TaskqError):  # a slow reader may have missed the task's end
-                    page = await request(core, follower.request(0), LATE_SECONDS)
+            seconds_left = self._deadline - time.monotonic()
+            if seconds_left <= 0 and follower.is_current:
+                # Check once more, because the task may have ended while the reader was busy.
+                with suppress(TaskqError):
+                    page = await request(core, follower.request(wait_ms=0), LATE_SECONDS)
                     self._items += follower.take(page)
                 if follower.state in FINAL_STATES:
                     continue
@@ -154,10 +184,11 @@ class AsyncOutputStream:
                 raise await timed_out(core, task_id.bytes, self._seconds, text)
             if self._arrival is not None:
                 follower.task_id = await self._arrival(core)
-            wait = min(max(rest, 0.0), core.channel.wait_seconds(WAIT_SECONDS, follower.task_id))
-            read = follower.request(math.ceil(wait * 1000))
+            wait_max = core.channel.wait_seconds(WAIT_SECONDS, follower.task_id)
+            wait = min(max(seconds_left, 0.0), wait_max)
+            query = follower.request(math.ceil(wait * 1000))
             with waiting_for(awaited_task(WaitTargetKind.UPDATE, follower.task_id, self._seconds)):
-                page = await request(core, read, wait + core.channel.timeout)
+                page = await request(core, query, wait + core.channel.timeout)
             self._items += follower.take(page)
         if not self._items:
             raise StopAsyncIteration
@@ -168,7 +199,7 @@ class AsyncOutputStream:
 
 
 class OutputStream(AsyncOutputStream):
-    """What a task writes, for `for` or `async for`; see `Handle.stream`."""
+    """An iterator over a task's output that also supports `async for`; see `Handle.stream`."""
 
     def __iter__(self) -> Self:
         return self
@@ -186,17 +217,17 @@ class OutputStream(AsyncOutputStream):
 
 
 def plain_text(data: bytes, _content_type: str) -> str:
-    """The `Decode` of a reader without an app."""
+    """Decodes UTF-8 for a reader without an app. Encrypted data becomes a placeholder."""
     return sealed.shown(data) or data.decode("utf-8", "replace")
 
 
 def step_fields(item: Piece | Again) -> dict[str, str | None]:
-    """The fields that name the step of an item in JSON."""
+    """Returns the JSON fields that name an item's step."""
     return {"step": item.step, "step_name": item.step_name}
 
 
 def place_of(after: After) -> tuple[int, int]:
-    """The origin and the number of a place in a stream. Raises TypeError or ValueError."""
+    """Parses a position in a stream into (origin, number). Raises TypeError or ValueError."""
     if isinstance(after, Piece | Again | Gap):
         after = after.cursor
     if after is None:
@@ -206,20 +237,23 @@ def place_of(after: After) -> tuple[int, int]:
         raise TypeError(f"after: {text}")
     if isinstance(after, int) and 0 <= after <= U63:
         return 0, after
-    found = _CURSOR.fullmatch(str(after))
-    if found is None:
+    match = _CURSOR.fullmatch(str(after))
+    if match is None:
         raise ValueError(f"after: {after!r:.60} is not a valid cursor")
-    return int(found[1] or 0), int(found[2])
+    origin, number = match.groups()
+    return int(origin or 0), int(number)
 
 
 class Follower:
-    """Follows the output of a task from page to page, without I/O. Streams and the gateway use it:
+    """Tracks a reader's position in a task's output, and converts pages to items.
+
+    It does no I/O. Streams and the gateway use it like this:
 
         while not follower.is_over:
             items = follower.take(send(follower.request(wait_ms)))
 
-    With `progress` the items include each new `Progress`; one that is reset comes as `Progress(0)`.
-    `state` is that of the task in the last answer.
+    If `progress` is true, the items include a `Progress` for each change of the task's progress. A
+    reset appears as `Progress(0)`.
     """
 
     def __init__(
@@ -228,36 +262,43 @@ class Follower:
         self.task_id = task_id
         self._origin, self._after = place_of(after)
         self._decode = decode
+        # The version of the last progress seen, or None if the reader does not want progress.
         self._progress_version = 0 if progress else None
+        # Whether the last entry was a gap. Consecutive gaps are merged.
         self._is_in_gap = False
+        # The task's state in the last page.
         self.state: TaskState | None = None
-        # Whether the last answer had all that the task had written.
+        # Whether the last page reached the end of the output written so far.
         self.is_current = False
 
     @property
     def is_over(self) -> bool:
-        """Whether the task has ended, and all its output was taken."""
+        """Whether the task has ended and all of its output has been read."""
         return self.is_current and self.state in FINAL_STATES
 
     @property
     def cursor(self) -> str:
-        """The place after the last answer."""
+        """The position after the last page."""
         return f"{self._origin}-{self._after}"
 
     def request(self, wait_ms: int) -> ReadOutput:
-        """The request for what follows."""
+        """Returns the request for the next page."""
         return ReadOutput(self.task_id, self._after, self._origin, wait_ms, self._progress_version)
 
     def take(self, page: OutputPage) -> list[Item]:
-        """The items of the answer to `request`. If `decode` raises, nothing is taken."""
+        """Returns the items of a page, and advances the position past them.
+
+        If `decode` raises an error, the position is unchanged.
+        """
         items: list[Item] = []
         is_in_gap = self._is_in_gap
         for number, kind, label, data, name in page.entries:
             step = label or None
             step_name = name or step  # nodes before version 0.5.0 send no name
             cursor = f"{page.origin}-{number}"
-            if kind == _PIECE and (text := self._decode(data, page.content_type)) is None:
-                kind = _GAP
+            text = self._decode(data, page.content_type) if kind == _PIECE else None
+            if kind == _PIECE and text is None:
+                kind = _GAP  # The piece cannot be recovered.
             if kind == _PIECE:
                 piece = Piece(text)
                 piece.step = step
@@ -270,17 +311,22 @@ class Follower:
             elif kind == _GAP and not is_in_gap:
                 items.append(Gap(number=number, cursor=cursor))
             is_in_gap = kind == _GAP
-        if not page.more and self._progress_version not in (None, page.progress_version):
+        has_new_progress = self._progress_version not in (None, page.progress_version)
+        if has_new_progress and not page.more:
+            # A reset is reported only to a reader that has seen an earlier version.
             if page.progress is not None or self._progress_version:
                 items.append(Progress(page.progress or 0, page.progress_of))
             self._progress_version = page.progress_version
-        self._origin, self._after, self._is_in_gap = page.origin, page.after, is_in_gap
-        self.state, self.is_current = TaskState(page.state), not page.more
+        self._origin = page.origin
+        self._after = page.after
+        self._is_in_gap = is_in_gap
+        self.state = TaskState(page.state)
+        self.is_current = not page.more
         return items
 
 
 class Calls(Protocol):
-    """A client's core, or the gateway."""
+    """An object that can send commands, such as a client or the gateway."""
 
     async def call(self, command: Any) -> Any: ...
 
@@ -288,7 +334,7 @@ class Calls(Protocol):
 async def read_log(
     core: Calls, task_id: bytes, attempt: int | None, decode: Decode = plain_text
 ) -> TaskLog:
-    """The lines of one attempt, or of all."""
+    """Fetches the log of one attempt of a task, or of all attempts if `attempt` is None."""
     if attempt is not None and (type(attempt) is not int or attempt < 1):
         raise ValueError(f"attempt: must be None or an integer of at least 1, not {attempt!r}")
     command = ReadLog(task_id, attempt)
@@ -298,13 +344,16 @@ async def read_log(
         page: LogPage = await core.call(command)
         if dropped is None:
             dropped = page.dropped
-        elif page.dropped > command.after:  # while it was read: what is left begins later
-            lines, dropped = [], page.dropped
+        elif page.dropped > command.after:
+            # Unread lines were dropped between two pages. Start over, to avoid a hole in the log.
+            lines = []
+            dropped = page.dropped
         for line in page.lines:
             text = decode(line.data, page.content_type) if line.data else None
-            found = LogLine(line.attempt, LOST_TEXT if text is None else text)
-            if text is not None or lines[-1:] != [found]:
-                lines.append(found)
+            log_line = LogLine(line.attempt, LOST_TEXT if text is None else text)
+            repeats_lost_text = text is None and lines[-1:] == [log_line]
+            if not repeats_lost_text:
+                lines.append(log_line)
         if page.after is None:
             return TaskLog(tuple(lines), dropped, page.hidden)
         command = next_page(command, page.after)

@@ -1,9 +1,14 @@
-"""Submits that return at once, and are on disk when their `with` block ends.
+"""Pipelines: `with` blocks in which submits return immediately and are sent in the background.
 
-They are sent in the background, on the clients' event loop. One batch is under way at a time,
-because the cluster keeps no order between requests. What is submitted meanwhile goes into the next
-one. The caller's thread only appends to the sender's `_waiting`; all else happens on the loop, so
-the two share no lock.
+All submits are on disk when the block ends. They are sent in batches on the event loop that the
+blocking clients share. Only one batch is in progress at a time, because the cluster may reorder
+concurrent requests. Submits that arrive in the meantime go into the next batch.
+
+The caller's thread only appends to `PipelineSender._waiting`. Everything else happens on the loop,
+so the two threads need no lock.
+
+A cap limits how many tasks may wait in a queue. A pipeline inside a running task may exceed a cap
+as a last resort; see `taskq/client/submitting/submitter.py`.
 """
 
 from __future__ import annotations
@@ -22,7 +27,7 @@ from uuid import UUID
 
 from taskq.client.calls.batch import RETRY_SECONDS, in_frames, submit_all
 from taskq.client.network.channel import Channel
-from taskq.client.runtime.current_run import pause_for_room, room_seconds
+from taskq.client.runtime.current_run import capacity_wait_seconds, pause_for_capacity
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
 from taskq.client.submitting.submitter import Sending, exceed_caps, send_submits, send_within_caps
@@ -39,47 +44,51 @@ from taskq.limits import BATCH_COUNT_MAX, MIB
 from taskq.messages.flow import NewTask, Submit
 from taskq.telemetry.points import sending, traced
 
-# A submit blocks while so many others, or so many bytes, wait to be sent.
+# A submit blocks while this many submits, or this many bytes, are waiting to be sent.
 WAITING_COUNT_MAX = 10_000
 WAITING_SIZE_MAX = 16 * MIB
-# Each failure is kept until the end of the block. After so many, nothing more is sent.
+# Failures stay in memory until the block ends, so the pipeline stops after this many.
 FAILURE_COUNT_MAX = 10_000
 
-# After these nothing more is sent either: each further batch would wait for its whole time-out.
+# These errors stop the pipeline, because each further batch would wait for its whole timeout.
 _OUTAGES = (ConnectionFailed, OutcomeUnknown, Unavailable)
-# After Ctrl-C in the block, the submits before it are still sent for so long.
+# After Ctrl-C, pending submits are still sent for this long.
 GRACE_SECONDS = 2.0
-# The message of an error names so many submits.
+# The message of `PipelineFailed` lists at most this many submits.
 NAMED_COUNT_MAX = 3
-# These end a block like its last line. They show no traceback that could tell of failures.
+# These exceptions count as a normal end of the block. Python prints no traceback for them, so a
+# note about failed submits would never be seen.
 _QUIET_ENDS = (SystemExit, GeneratorExit)
 
-# The innermost comes first. A copy of the context may outlive them, or move to another thread.
-# Weak: a signal handler's exception can skip `__exit__`, and the block must not stay open for ever.
+# The open pipelines, innermost first. A copied context may also contain pipelines that are closed
+# or belong to another thread. The references are weak because an exception from a signal handler
+# can skip `__exit__`, and the pipeline must not stay open forever.
 _entered: ContextVar[tuple[weakref.ref[Pipeline], ...]] = ContextVar("taskq_pipelines", default=())
 
 
 class FailedSubmit(NamedTuple):
-    """A submit of a pipeline that failed, or whose outcome is unknown."""
+    """A pipelined submit that has failed, or whose outcome is unknown."""
 
-    position: Annotated[int, "which submit of the block it was, from 0"]
-    id: Annotated[UUID, "the id that it had; submit again with this `task_id`"]
+    position: Annotated[int, "the submit's position in the block, counted from 0"]
+    id: Annotated[UUID, "the task's id; pass it as `task_id` when you submit the task again"]
     queue: Annotated[str, "the task's queue"]
     name: Annotated[str, "the task's name"]
     error: Annotated[TaskqError, "what a submit outside of a pipeline would have raised"]
 
 
 class PipelineFailed(TaskqError):
-    """Submits of a pipeline have failed. `failures` has a FailedSubmit for each, in order. The
-    others of its `count` submits are on disk."""
+    """Raised when some submits of a pipeline have failed. The other submits are on disk.
+
+    - `failures`: a FailedSubmit for each failed submit, in order.
+    - `count`: the total number of submits in the pipeline.
+    """
 
     def __init__(self, failures: list[FailedSubmit], count: int) -> None:
         lines = [f"{len(failures)} of {count} submits in the pipeline failed:"]
-        for one in failures[:NAMED_COUNT_MAX]:
-            task = f"{one.name or 'a task'} in the queue {one.queue}"
-            lines.append(
-                f"  submit {one.position} ({task}): {type(one.error).__name__}: {one.error}"
-            )
+        for failure in failures[:NAMED_COUNT_MAX]:
+            task = f"{failure.name or 'a task'} in the queue {failure.queue}"
+            error = failure.error
+            lines.append(f"  submit {failure.position} ({task}): {type(error).__name__}: {error}")
         if len(failures) > NAMED_COUNT_MAX:
             lines.append(f"  and {len(failures) - NAMED_COUNT_MAX} more; see `failures`")
         super().__init__("\n".join(lines))
@@ -91,24 +100,30 @@ class PipelineFailed(TaskqError):
 
 
 class Pipeline:
-    """A `with` block in which submits return at once. Made by `App.pipeline` and
-    `Client.pipeline`."""
+    """A `with` block in which submits return immediately.
+
+    `App.pipeline` and `Client.pipeline` create it.
+    """
 
     def __init__(self, core: Sending, seconds: float, *, retry_full: bool) -> None:
         self._new_sender = partial(PipelineSender, core, seconds, retry_full)
         self._sender = self._new_sender()
-        self._owner: tuple[int, int] | None = None  # process and thread, while it is open
+        # The ids of the process and thread that entered the block, or None outside the block.
+        self._owner: tuple[int, int] | None = None
 
     @property
     def failures(self) -> list[FailedSubmit]:
-        """The submits that have failed so far, in order. Read it if another exception has ended
-        the block."""
+        """The submits that have failed so far, in order.
+
+        This is useful if the block was ended by an exception other than PipelineFailed.
+        """
         return sorted(self._sender.failures)
 
     def __enter__(self) -> Self:
         if self._owner is not None:
             raise RuntimeError("this pipeline is already open; make a new one for each block")
-        if (outer := current_pipeline(self._sender.channel)) is not None:
+        outer = current_pipeline(self._sender.channel)
+        if outer is not None:
             outer.wait(outer.is_done)
         self._sender = self._new_sender()
         self._owner = os.getpid(), threading.get_ident()
@@ -116,116 +131,128 @@ class Pipeline:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        sender, self._owner = self._sender, None
-        _entered.set(tuple(one for one in _entered.get() if one() not in (self, None)))
+        sender = self._sender
+        self._owner = None
+        # Remove this pipeline, and any that have been garbage collected.
+        _entered.set(tuple(ref for ref in _entered.get() if ref() not in (self, None)))
         if sender.pid != os.getpid():
             return  # the parent sends what was submitted before the fork
         if error is None or isinstance(error, (Exception, *_QUIET_ENDS)):
             try:
                 sender.wait(sender.is_done)
             except BaseException as interruption:
-                sender.abandon(0.0)
-                self._note(interruption)
+                sender.abandon(grace_seconds=0.0)
+                self._add_failure_note(interruption)
                 raise
-        else:
+        else:  # The block was interrupted, for example by Ctrl-C.
             sender.abandon(GRACE_SECONDS)
         if not sender.failures:
             return
         if error is None or isinstance(error, _QUIET_ENDS):
             sender.fail()
-        self._note(error)
+        self._add_failure_note(error)
 
-    def _note(self, error: BaseException) -> None:
-        """Another exception ends the block. Its traceback tells of the failures, too."""
+    def _add_failure_note(self, error: BaseException) -> None:
+        """Adds a note about the failed submits to the exception that ends the block."""
         failures = self.failures
-        if failures and not (isinstance(error, PipelineFailed) and error.failures == failures):
+        already_lists_them = isinstance(error, PipelineFailed) and error.failures == failures
+        if failures and not already_lists_them:
             error.add_note(str(PipelineFailed(failures, self._sender.count)))
 
 
 def current_pipeline(channel: Channel) -> PipelineSender | None:
-    """The sender of the innermost pipeline that this thread has open for a client."""
-    for entered in _entered.get():
-        one = entered()
-        if one is None or one._sender.channel is not channel:
+    """Returns the sender of this thread's innermost open pipeline on a channel, if there is one."""
+    for ref in _entered.get():
+        pipeline = ref()
+        if pipeline is None or pipeline._sender.channel is not channel:
             continue
-        if one._owner == (os.getpid(), threading.get_ident()):
-            return one._sender
+        if pipeline._owner == (os.getpid(), threading.get_ident()):
+            return pipeline._sender
     return None
 
 
 class PipelinedSubmit:
-    """A submit whose answer comes later."""
+    """A submit in a pipeline, and its answer once that has arrived."""
 
-    __slots__ = ("answer", "command", "how", "id", "may_join", "position", "size")
+    __slots__ = ("answer", "batch_key", "command", "id", "may_join", "position", "size")
 
     def __init__(self, command: Submit, position: int, seconds: float, retry_full: bool) -> None:
         assert command.id is not None
         terms = command.terms if type(command) is NewTask else {}
-        # Its task's id and whether that is an earlier task, or the error. None until then.
+        # None until the submit is answered. Then either an error, or the pair (task id, joined).
         self.answer: tuple[bytes, bool] | TaskqError | None = None
-        self.command: Any = command  # until it is answered
+        self.command: Any = command  # Set to None once the submit is answered.
         self.id = command.id
+        # A submit with a unique key may join an existing task instead of creating a new task.
         self.may_join = "unique" in terms
-        # Submits share a batch only if this is equal. A node refuses a whole request for a URL that
-        # may not be notified.
-        self.how = seconds, retry_full, terms.get("notify")
+        # Submits can share a batch only if this tuple is equal. It includes the webhook URL,
+        # because a node refuses the whole batch if one URL is not allowed.
+        self.batch_key = (seconds, retry_full, terms.get("notify"))
         self.position = position
         self.size = len(command.payload) + sum(map(len, command.headers.values()))
 
     def is_answered(self) -> bool:
-        """Whether it has its `answer`."""
+        """Returns whether the submit has succeeded or failed."""
         return self.answer is not None
 
 
 class PipelineSender:
-    """Sends the submits of one `with` block, in the context in which it was made. `seconds` and
-    `retry_full` are the block's."""
+    """Sends the submits of one `with` block.
+
+    The sending uses the context variables of the code that created the sender. `seconds` and
+    `retry_full` are the defaults for the block's submits.
+    """
 
     def __init__(self, core: Sending, seconds: float, retry_full: bool) -> None:
         self.channel = core.channel
-        self.count = 0
+        self.count = 0  # The number of submits so far.
         self.failures: list[FailedSubmit] = []
-        self.stop_reason = ""  # why nothing more is sent
+        self.stop_reason = ""  # Why the pipeline has stopped sending. Empty if it has not.
         self.pid = os.getpid()
         self._core = core
         self._seconds = seconds
         self._retry_full = retry_full
         self._stall = StallTimeout(core.channel.timeout, is_deadline=False)
         self._context = copy_context()
-        self._waiting: deque[PipelinedSubmit] = deque()
-        self._batch: list[PipelinedSubmit] = []
-        self._put_size = self._taken_size = 0
-        self._is_awake = False  # the loop will look at `_waiting` by itself
-        self._task: asyncio.Task[None] | None = None
-        self._changed = asyncio.Event()
+        self._waiting: deque[PipelinedSubmit] = deque()  # Submits that have not been sent.
+        self._batch: list[PipelinedSubmit] = []  # Submits that are being sent.
+        self._put_size = 0  # Total bytes that the caller has added to `_waiting`.
+        self._taken_size = 0  # Total bytes that the loop has taken from `_waiting`.
+        self._is_awake = False  # Whether the loop will check `_waiting` without being woken.
+        self._task: asyncio.Task[None] | None = None  # Runs `_send_all`.
+        self._changed = asyncio.Event()  # Wakes the coroutines that wait in `_until`.
 
     # --- for callers ------------------------------------------------------------------------------
 
     def put(self, command: Submit, seconds: float | None, retry_full: bool) -> PipelinedSubmit:
-        """Takes a submit. Blocks while too many wait. Raises PipelineFailed if nothing more is
-        sent."""
+        """Adds a submit to the pipeline. Blocks while too many submits are waiting to be sent.
+
+        Raises PipelineFailed if the pipeline has stopped sending.
+        """
         if self.stop_reason:
             self.wait(self.is_done)
             self.fail()
-        if not self._has_room():
-            self.wait(self._has_room)
+        if not self._has_capacity():
+            self.wait(self._has_capacity)
         seconds = self._seconds if seconds is None else seconds
-        one = PipelinedSubmit(traced(command), self.count, seconds, retry_full or self._retry_full)
+        submit = PipelinedSubmit(
+            traced(command), self.count, seconds, retry_full or self._retry_full
+        )
         self.count += 1
-        self._put_size += one.size
-        self._waiting.append(one)
+        self._put_size += submit.size
+        self._waiting.append(submit)
         if not self._is_awake:
             self._is_awake = True
             loop_thread().call_soon(self._start)
-        return one
+        return submit
 
-    def _has_room(self) -> bool:
+    def _has_capacity(self) -> bool:
         size = self._put_size - self._taken_size
         count = len(self._waiting)
         return not count or (count < WAITING_COUNT_MAX and size < WAITING_SIZE_MAX)
 
     def is_done(self) -> bool:
-        """Whether every submit has its answer."""
+        """Returns whether every submit has been answered."""
         return not self._waiting and self._task is None
 
     def fail(self) -> NoReturn:
@@ -234,15 +261,21 @@ class PipelineSender:
         raise PipelineFailed(failures, self.count) from failures[0].error
 
     def wait(self, done: Callable[[], bool]) -> None:
-        """Blocks until `done()`."""
-        if wait := self.wait_for(done):
-            loop_thread().run(*wait)
+        """Blocks until `done()` returns true."""
+        wait = self.wait_for(done)
+        if wait is not None:
+            coroutine, stall = wait
+            loop_thread().run(coroutine, stall)
 
     def wait_for(
         self, done: Callable[[], bool], deadline: float | None = None
     ) -> tuple[Coroutine[Any, Any, None], StallTimeout] | None:
-        """What to run on the loop to wait until `done()`. It raises TimeoutError at the `deadline`
-        of a wait for a result. None if there is nothing to wait for, as in a forked child."""
+        """Returns a coroutine that waits until `done()` is true, and its `StallTimeout`.
+
+        The caller must run the coroutine on the loop. It raises TimeoutError when
+        `time.monotonic()` reaches `deadline`. Returns None if `done()` is already true, or in a
+        forked child.
+        """
         if done() or self.pid != os.getpid():
             return None
         if deadline is None:
@@ -251,7 +284,7 @@ class PipelineSender:
         return self._within(seconds, done), StallTimeout(seconds, times_out=True)
 
     def abandon(self, grace_seconds: float) -> None:
-        """Goes on sending for at most so long. Then the submits that are left fail."""
+        """Continues sending for at most `grace_seconds`, and then fails the remaining submits."""
         try:
             loop_thread().run(self._abandon(grace_seconds), StallTimeout(grace_seconds))
         except (ConnectionFailed, OutcomeUnknown):
@@ -262,7 +295,7 @@ class PipelineSender:
     # --- on the loop ------------------------------------------------------------------------------
 
     async def _until(self, done: Callable[[], bool]) -> None:
-        self._start()  # `put` may have been interrupted before it could ask for that
+        self._start()  # `put` may have been interrupted before it scheduled `_start`.
         while not done():
             self._changed.clear()
             await self._changed.wait()
@@ -287,7 +320,7 @@ class PipelineSender:
         if self._task is None and self._waiting:
             loop = asyncio.get_running_loop()
             self._task = loop.create_task(self._send_all(), context=self._context)
-            self._task.add_done_callback(self._ended)
+            self._task.add_done_callback(self._on_sending_ended)
 
     async def _send_all(self) -> None:
         while self._waiting and not self.stop_reason:
@@ -297,70 +330,86 @@ class PipelineSender:
             if len(self.failures) >= FAILURE_COUNT_MAX:
                 self.stop_reason = f"{len(self.failures)} earlier submits have failed"
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_sending_ended(self, task: asyncio.Task[None]) -> None:
+        """Cleans up after `_send_all`. If the pipeline has stopped, fails the pending submits."""
         error = None if task.cancelled() else task.exception()
         if task.cancelled() or error is not None:
             self.stop_reason = self.stop_reason or f"sending failed: {error!r}"
             unknown = OutcomeUnknown(f"it may have been submitted: {self.stop_reason}")
-            for one in self._batch:
-                if one.answer is None:
-                    self._settle(one, unknown)
+            for submit in self._batch:
+                if submit.answer is None:
+                    self._settle(submit, unknown)
         if self.stop_reason:
             unsent = ConnectionFailed(f"not sent: {self.stop_reason}")
             while self._waiting:
                 self._settle(self._waiting.popleft(), unsent)
-        self._batch, self._task, self._is_awake = [], None, False
-        self._start()
+        self._batch = []
+        self._task = None
+        self._is_awake = False
+        self._start()  # The caller may have added a submit in the meantime.
         self._changed.set()
 
     def _take_batch(self) -> None:
-        """The next submits that fit into one frame."""
-        batch = self._batch = [self._waiting.popleft()]
-        while self._waiting and self._waiting[0].how == batch[0].how:
+        """Moves as many submits from `_waiting` to `_batch` as fit into one request."""
+        batch = [self._waiting.popleft()]
+        self._batch = batch
+        while self._waiting and self._waiting[0].batch_key == batch[0].batch_key:
             if len(batch) == BATCH_COUNT_MAX:
                 break
             batch.append(self._waiting.popleft())
-        count = len(in_frames([one.command for one in batch])[0])
+        # Put back the submits that exceed the size limit of one frame.
+        frames = in_frames([submit.command for submit in batch])
+        count = len(frames[0])
         self._waiting.extendleft(reversed(batch[count:]))
         del batch[count:]
-        self._taken_size += sum(one.size for one in batch)
+        self._taken_size += sum(submit.size for submit in batch)
 
     async def _send_batch(self) -> None:
-        """With `retry_full`, the time-out begins again whenever a task has found room."""
+        """Sends `_batch`, and records an answer for each of its submits.
+
+        With `retry_full`, or inside a task, submits to a full queue are retried. The time limit
+        for these retries starts again whenever a submit gets its final answer.
+        """
         now = asyncio.get_running_loop().time
-        seconds, retry_full, _ = self._batch[0].how
-        # A refusal is unknown if the answer to an earlier attempt was lost.
-        passing = (QueueFull, OutcomeUnknown) if room_seconds(seconds, retry_full) > 0 else ()
-        rest: dict[PipelinedSubmit, Any] = dict.fromkeys(self._batch)  # with the last refusal
-        deadline = now() + room_seconds(seconds, retry_full)
-        left = seconds
+        seconds, retry_full, _ = self._batch[0].batch_key
+        may_wait = capacity_wait_seconds(seconds, retry_full) > 0
+        # A full queue appears as OutcomeUnknown if the reply to an earlier attempt was lost.
+        retried_errors = (QueueFull, OutcomeUnknown) if may_wait else ()
+        # Maps each submit without a final answer to its last error.
+        pending: dict[PipelinedSubmit, Any] = dict.fromkeys(self._batch)
+        deadline = now() + capacity_wait_seconds(seconds, retry_full)
+        request_seconds = seconds
         while True:
-            commands = [one.command for one in rest]
-            answers = await self._request(commands, left)
-            if seconds and not passing:  # the run has no time left to wait
+            commands = [submit.command for submit in pending]
+            answers = await self._request(commands, request_seconds)
+            if seconds and not may_wait:  # A running task with no time to wait may exceed caps.
                 answers = await exceed_caps(self._core, commands, answers, time.monotonic())
-            for (one, before), answer in zip(list(rest.items()), answers, strict=True):
-                is_doubted = isinstance(before, OutcomeUnknown) and isinstance(answer, TaskqError)
-                rest[one] = before if is_doubted else answer
-                if not isinstance(answer, passing):
-                    self._settle(one, rest.pop(one))
-                    deadline = now() + room_seconds(seconds, retry_full)
-            if not rest or self.stop_reason:
+            for (submit, earlier), answer in zip(list(pending.items()), answers, strict=True):
+                # If an earlier attempt may have succeeded, a new error must not hide that.
+                is_unknown = isinstance(earlier, OutcomeUnknown) and isinstance(answer, TaskqError)
+                pending[submit] = earlier if is_unknown else answer
+                if not isinstance(answer, retried_errors):
+                    self._settle(submit, pending.pop(submit))
+                    deadline = now() + capacity_wait_seconds(seconds, retry_full)
+            if not pending or self.stop_reason:
                 break
-            pause = max(RETRY_SECONDS, *(getattr(one, "retry_after", 0.0) for one in answers))
+            suggested_pauses = [getattr(answer, "retry_after", 0.0) for answer in answers]
+            pause = max(RETRY_SECONDS, *suggested_pauses)
             if now() + pause >= deadline:
-                await self._exceed_caps(rest)
+                await self._exceed_caps(pending)
                 break
             self._changed.set()
-            await pause_for_room(pause)
-            if not retry_full:  # `send_submits` has to know when a run's wait is about to end
-                left = min(max(deadline - now(), 0) + 1, seconds)
-        for one, refusal in rest.items():
-            self._settle(one, refusal)
+            await pause_for_capacity(pause)
+            if not retry_full:
+                # `send_submits` recognizes the last attempt by its short timeout.
+                seconds_left = max(deadline - now(), 0)
+                request_seconds = min(seconds_left + 1, seconds)
+        for submit, refusal in pending.items():
+            self._settle(submit, refusal)
             self.stop_reason = self.stop_reason or f"an earlier submit has failed: {refusal}"
 
     async def _exceed_caps(self, refused: dict[PipelinedSubmit, Any]) -> None:
-        """Settles and removes those of the refused submits that may exceed their caps now."""
+        """Resends the submits that may exceed their caps, and removes successes from `refused`."""
         submits = list(refused)
         commands = [submit.command for submit in submits]
         answers = await exceed_caps(self._core, commands, list(refused.values()), time.monotonic())
@@ -370,16 +419,21 @@ class PipelineSender:
                 del refused[submit]
 
     async def _request(self, commands: list[Any], seconds: float) -> list[Any]:
+        """Sends commands with telemetry, and returns the reply or error for each command."""
         with sending(commands, self.channel.name) as sent:
             answers = await self._submit(sent.commands, seconds)
             first = answers[0]
-            if isinstance(first, InvalidRequest) and all(one is first for one in answers):
-                # At feature level 1, a task with terms makes the cluster refuse its whole batch.
-                plain = [n for n, one in enumerate(commands) if type(one) is not NewTask]
-                if len(plain) < len(commands):
-                    again = await self._submit([sent.commands[n] for n in plain], seconds)
-                    for n, answer in zip(plain, again, strict=True):
-                        answers[n] = answer
+            if isinstance(first, InvalidRequest) and all(answer is first for answer in answers):
+                # An old cluster (feature level 1) refuses a whole batch that contains a `NewTask`.
+                # Resend only the plain commands.
+                positions = [
+                    index for index, command in enumerate(commands) if type(command) is not NewTask
+                ]
+                if len(positions) < len(commands):
+                    plain_commands = [sent.commands[index] for index in positions]
+                    new_answers = await self._submit(plain_commands, seconds)
+                    for index, answer in zip(positions, new_answers, strict=True):
+                        answers[index] = answer
             return sent(answers)
 
     async def _submit(self, commands: list[Any], seconds: float) -> list[Any]:
@@ -391,15 +445,20 @@ class PipelineSender:
         except ConnectionFailed as error:  # the client is closed
             return [error] * len(commands)
 
-    def _settle(self, one: PipelinedSubmit, answer: Any) -> None:
-        command, one.command = one.command, None
+    def _settle(self, submit: PipelinedSubmit, answer: Any) -> None:
+        """Records the final answer to a submit. An outage also stops the pipeline."""
+        command = submit.command
+        submit.command = None
         if not isinstance(answer, TaskqError):
-            one.answer = answer[0], one.may_join and answer[1]
+            # The answer is (task id, joined). Without a unique key, `joined` may be missing.
+            joined = submit.may_join and answer[1]
+            submit.answer = (answer[0], joined)
             return
-        one.answer = error = with_upgrade_hint(answer)
-        task_id = UUID(bytes=one.id)
+        error = with_upgrade_hint(answer)
+        submit.answer = error
+        task_id = UUID(bytes=submit.id)
         self.failures.append(
-            FailedSubmit(one.position, task_id, command.queue, command.name, error)
+            FailedSubmit(submit.position, task_id, command.queue, command.name, error)
         )
         if isinstance(error, _OUTAGES) and not self.stop_reason:
             self.stop_reason = f"an earlier submit has failed: {error}"

@@ -1,10 +1,17 @@
-"""The source of a pipeline's handles. It fetches results ahead if they are collected in order.
+"""Prefetches the results of tasks that were submitted in a pipeline.
 
-Each question costs a round trip, and the leader one to another node. Many at once cost little more.
-Only the results of completed tasks are kept, because those never change. A fetch is no larger than
-the row of results that were just collected, so few of its questions are in vain.
+A pipeline is a `with` block whose submits are sent in the background, in batches.
 
-Other handles ask for each result when it is wanted, so that they never miss a deletion (P7).
+Each query for a result costs a round trip to the leader, and another from the leader to a second
+node. Many concurrent queries cost little more than one. So when a program collects results in the
+order of submission, the following results are fetched in advance.
+
+A streak is the number of results that the program has just collected in order. A prefetch requests
+at most that many results, so few queries are wasted. Only the results of completed tasks are
+cached, because they never change.
+
+Handles from outside a pipeline do not prefetch, so they always notice that a task was deleted
+(promise P7 in `docs/promises.md`).
 """
 
 from __future__ import annotations
@@ -15,6 +22,7 @@ import time
 import weakref
 from contextlib import suppress
 from copy import copy
+from typing import NamedTuple
 
 from taskq.client.calls.moment import Duration, seconds_of
 from taskq.client.core import Core, after_pipeline, finish, switch, thread_core
@@ -30,48 +38,62 @@ from taskq.errors import ConnectionFailed, OutcomeUnknown, TaskqError
 from taskq.limits import MIB
 from taskq.results import TaskState, TaskView
 
-# Results are fetched ahead after so many in a row, and at most so many at once.
-ROW_MIN = 4
+# Prefetching begins once the streak has this length.
+STREAK_MIN = 4
+# The maximum number of results in one prefetch.
 COUNT_MAX = 128
-# Bytes of one fetch, if its results are as large as the one before.
+# The maximum bytes in one prefetch, estimated from the size of the previous result.
 SIZE_MAX = 1 * MIB
-# The deadline of a fetch.
+# The timeout of a prefetch.
 FETCH_SECONDS = 0.5
-# How long a result is kept: another process may delete its task meanwhile.
+# A prefetched result expires after this long, because another process may delete its task.
 FRESH_SECONDS = 1.0
 
-# Results whose fetch began before this time are not used.
+# Results that were requested before this time are invalid; see `forget_fetched`.
 _forgotten_at = -math.inf
 
 
-class InPipeline(Source):
-    """A submit in a pipeline."""
+class _Prefetched(NamedTuple):
+    """A result that was fetched before the program asked for it."""
 
-    __slots__ = ("__weakref__", "_sender", "fetched", "following", "row", "submit")
+    requested_at: float  # A value of `time.monotonic()`.
+    result: bytes | None
+
+
+class InPipeline(Source):
+    """Supplies a handle with the id and result of a task that was submitted in a pipeline."""
+
+    __slots__ = ("__weakref__", "_sender", "fetched", "following", "streak", "submit")
 
     def __init__(self, sender: PipelineSender, submit: PipelinedSubmit) -> None:
         self._sender = sender
         self.submit = submit
-        self.following: weakref.ref[InPipeline] | None = None  # the client's next submit
-        self.row = 0  # how many results were collected in order just before this one
-        self.fetched: tuple[float, bytes | None] | None = None  # when, and the result
+        self.following: weakref.ref[InPipeline] | None = None  # The client's next submit.
+        self.streak = 0  # How many results were collected in order just before this one.
+        self.fetched: _Prefetched | None = None
 
     @property
     def task_id(self) -> bytes:
-        """Waits for the answer. Raises the error of a submit that has failed."""
-        return self._answer()[0]
+        """Waits until the submit is answered, and returns the task's id."""
+        task_id, _ = self._answer()
+        return task_id
 
     def _answer(self) -> tuple[bytes, bool]:
+        """Waits for the submit, and returns (task id, joined). Raises its error if it failed."""
         self._sender.wait(self.submit.is_answered)
-        if isinstance(answer := self.submit.answer, tuple):
+        answer = self.submit.answer
+        if isinstance(answer, tuple):
             return answer
         if answer is None:
             raise OutcomeUnknown("the task was submitted in a pipeline of the parent process")
         raise copy(answer)
 
     def identity(self) -> tuple[bytes, bool]:
-        """Waits only for a submit with a unique key. One that has failed keeps the id that it was
-        sent with."""
+        """Returns the task's id, and whether the submit joined an existing task.
+
+        Only a submit with a unique key can join a task, so only that kind has to wait for its
+        answer. A failed submit keeps the id that it was sent with.
+        """
         if self.submit.may_join:
             self._sender.wait(self.submit.is_answered)
             if not isinstance(self.submit.answer, TaskqError):
@@ -82,80 +104,100 @@ class InPipeline(Source):
         return not self.submit.may_join or self.submit.is_answered()
 
     async def arrive(self, core: Core, timeout: Duration | None) -> Duration | None:
+        """Waits until the submit is answered, and returns what is left of `timeout`."""
         seconds = 0.0 if timeout is None else seconds_of(timeout, "timeout")
         deadline = time.monotonic() + seconds if seconds else None
         await after_pipeline(core, deadline)
-        if wait := self._sender.wait_for(self.submit.is_answered, deadline):
-            await switch(core, *wait)
+        wait = self._sender.wait_for(self.submit.is_answered, deadline)
+        if wait is not None:
+            coroutine, stall = wait
+            await switch(core, coroutine, stall)
         return timeout if deadline is None else time_left(deadline)
 
     def result(self, client: BlockingClient, timeout: Duration | None) -> bytes | None:
-        began, left, fetched = time.monotonic(), timeout, None
+        """Returns the task's result, and passes the streak on to the next submit."""
+        began = time.monotonic()
+        remaining = timeout
         if not self.submit.is_answered() or current_pipeline(self._sender.channel) is not None:
-            left = finish(self.arrive(thread_core(client), timeout))
-        if left is None or seconds_of(left, "timeout") > FETCH_SECONDS + ANSWER_SECONDS:
-            fetched = self._fetched_result()
-        if fetched:
-            result = fetched[0]
+            remaining = finish(self.arrive(thread_core(client), timeout))
+        fetched = None
+        # Prefetch only if there would still be time for an ordinary query afterwards.
+        if remaining is None or seconds_of(remaining, "timeout") > FETCH_SECONDS + ANSWER_SECONDS:
+            fetched = self._take_prefetched()
+        if fetched is not None:
+            result = fetched.result
         else:
             result = finish(wait_for_result(thread_core(client), self.task_id, timeout, began))
-        if (following := self.next()) is not None:
-            following.row = min(self.row + 1, COUNT_MAX, SIZE_MAX // (len(result or b"") + 1))
-        self.row = 0
+        following = self.next()
+        if following is not None:
+            count_that_fits = SIZE_MAX // (len(result or b"") + 1)
+            following.streak = min(self.streak + 1, COUNT_MAX, count_that_fits)
+        self.streak = 0
         return result
 
     def next(self) -> InPipeline | None:
-        """The next submit, if the program still has its handle."""
+        """Returns the next submit, if the program still has its handle."""
         return None if self.following is None else self.following()
 
-    def _fetched_result(self) -> tuple[bytes | None] | None:
-        """The result, if it was fetched ahead or can be now. It is returned only once."""
-        if self.fetched is None and self.row >= ROW_MIN:
-            with suppress(ConnectionFailed, OutcomeUnknown):  # the loop has stalled
+    def _take_prefetched(self) -> _Prefetched | None:
+        """Removes and returns the cached result, if it is still valid.
+
+        If nothing is cached and the streak is long enough, this runs a prefetch first.
+        """
+        if self.fetched is None and self.streak >= STREAK_MIN:
+            with suppress(ConnectionFailed, OutcomeUnknown):  # The loop has stalled.
                 loop_thread().run(_fetch(self, self._sender.channel), StallTimeout(FETCH_SECONDS))
             if self.fetched is None:
-                self.row = 0
-        fetched, self.fetched = self.fetched, None
+                self.streak = 0
+        fetched = self.fetched
+        self.fetched = None
         if fetched is None:
             return None
-        if time.monotonic() - fetched[0] > FRESH_SECONDS or fetched[0] <= _forgotten_at:
-            self.row = 0
+        has_expired = time.monotonic() - fetched.requested_at > FRESH_SECONDS
+        if has_expired or fetched.requested_at <= _forgotten_at:
+            self.streak = 0
             return None
-        return (fetched[1],)
+        return fetched
 
 
 class ReadAhead:
-    """Links a client's pipelined submits in their order. Threads may share it: their submits then
-    make no rows."""
+    """Links each pipelined submit of a client to the next.
+
+    Threads may share this object. Their submits are then interleaved, so no streaks form.
+    """
 
     def __init__(self) -> None:
         self._last: weakref.ref[InPipeline] | None = None
 
     def submitted(self, source: InPipeline) -> InPipeline:
-        """Notes the latest submit, and returns it."""
-        before = None if self._last is None else self._last()
+        """Links a new submit to the previous submit, and returns `source`."""
+        previous = None if self._last is None else self._last()
         self._last = weakref.ref(source)
-        if before is not None:
-            before.following = self._last
+        if previous is not None:
+            previous.following = self._last
         return source
 
 
 def forget_fetched() -> None:
-    """This process may have deleted tasks: its clients use no result that they have fetched."""
+    """Invalidates all prefetched results. Call it when this process may have deleted tasks."""
     global _forgotten_at  # noqa: PLW0603
     _forgotten_at = time.monotonic()
 
 
 async def _fetch(first: InPipeline, channel: Channel) -> None:
-    asked: list[InPipeline] = []
+    """Queries up to `first.streak` consecutive tasks, and caches the results that are ready."""
+    sources: list[InPipeline] = []
     futures: list[asyncio.Future[TaskView]] = []
     source: InPipeline | None = first
     began = time.monotonic()
-    while source is not None and isinstance(source.submit.answer, tuple) and len(asked) < first.row:
-        asked.append(source)
-        futures.append(channel.send(QueryStatus(source.submit.answer[0]), FETCH_SECONDS))
+    while source is not None and len(sources) < first.streak:
+        if not isinstance(source.submit.answer, tuple):
+            break  # The submit has failed, or has not been answered.
+        task_id, _ = source.submit.answer
+        sources.append(source)
+        futures.append(channel.send(QueryStatus(task_id), FETCH_SECONDS))
         source = source.next()
     views = await asyncio.gather(*futures, return_exceptions=True)
-    for one, view in zip(asked, views, strict=True):
+    for source, view in zip(sources, views, strict=True):
         if type(view) is TaskView and view.state == TaskState.COMPLETED:
-            one.fetched = began, view.result
+            source.fetched = _Prefetched(began, view.result)

@@ -1,7 +1,10 @@
-"""Waits for the result of a task.
+"""Waits for the result of a task, for `Client.result` and for handles.
 
-A question for a result waits at the node until the task has ended, and is renewed now and then.
-Inside the run of another task, the wait also looks whether it can ever end.
+The client uses long polling. The node holds each query until the task ends or the query's wait is
+over, and the client then sends another query.
+
+The caller may itself be a running task, which is called a run. In that case `RunWait` also checks
+for deadlocks.
 """
 
 from __future__ import annotations
@@ -32,65 +35,73 @@ from taskq.limits import BATCH_COUNT_MAX
 from taskq.messages.flow import NoteWait
 from taskq.results import FINAL_STATES, TaskState, TaskView
 
-# How long one question for a result waits at the node, unless there are many. Then it is renewed.
+# The length of one long poll. A client with many open polls uses a longer time.
 RESULT_WAIT_SECONDS = 20.0
-# How often a wait inside a task's run looks whether it can ever end.
-STUCK_LOOK_SECONDS = 1.0
-# How long a blocking caller's own thread waits for a result. After that the event loop does.
+# How often a waiting run checks for a deadlock.
+DEADLOCK_CHECK_SECONDS = 1.0
+# A blocking caller first polls from its own thread for this long. Then the event loop takes over.
 _DIRECT_WAIT_MS = int(ANSWER_SECONDS * 1000 / 2)
 
 
 async def wait_for_result(
     core: Core, task: bytes, timeout: Duration | None, began: float | None = None
 ) -> bytes | None:
-    """`Client.result` for the 16 bytes of an id. `timeout` counts from `began`, a time of
-    `time.monotonic`; by default from now."""
+    """Waits for the task with the id `task`, and returns its result; see `Client.result`.
+
+    `timeout` is counted from `began`, which is a value of `time.monotonic()`. The default is now.
+    """
     seconds = math.inf if timeout is None else seconds_of(timeout, "timeout")
     deadline = (began or time.monotonic()) + seconds
     stall = stall_of_wait(core, seconds)
-    await after_pipeline(core, deadline if 0 < seconds < math.inf else None)
+    has_deadline = 0 < seconds < math.inf
+    await after_pipeline(core, deadline if has_deadline else None)
     if seconds and blocks(core):
         view = core.channel.ask_directly(QueryStatus(task, _DIRECT_WAIT_MS), stall.seconds)
         if type(view) is TaskView and view.state in FINAL_STATES:
             return outcome_of(view)
 
-    async def wait(own: Core) -> bytes | None:
+    async def wait(loop_core: Core) -> bytes | None:
         run = current_run.get(None) if seconds else None
-        with (
-            nullcontext() if run is None else RunWait(own, run, task, seconds) as run_wait,
-            explaining(own, task, seconds, deadline),
-        ):
-            return await _ask_until_end(own, task, seconds, deadline, run_wait)
+        deadlock_check = nullcontext() if run is None else RunWait(loop_core, run, task, seconds)
+        with deadlock_check as run_wait, explaining(loop_core, task, seconds, deadline):
+            return await _poll_until_end(loop_core, task, seconds, deadline, run_wait)
 
     return await switch(core, wait(for_caller(core, Caller.OWN_LOOP)), stall)
 
 
 def stall_of_wait(core: Core, seconds: float) -> StallTimeout:
-    """When a caller that waits this long for a task gives up on a stalled event loop."""
+    """Returns when to give up on a stalled event loop, during a wait of `seconds` for a task."""
     if seconds == math.inf:
         return StallTimeout(core.channel.timeout, is_deadline=False)
     return StallTimeout(seconds or core.channel.timeout, times_out=True)
 
 
-async def _ask_until_end(
+async def _poll_until_end(
     core: Core, task: bytes, timeout: float, deadline: float, run: RunWait | None
 ) -> bytes | None:
-    """The caller's `timeout` ends at the `deadline`, a time of `time.monotonic`."""
-    loop, channel = asyncio.get_running_loop(), core.channel
-    deadline += loop.time() - time.monotonic()  # a loop may have a clock of its own
-    may_wait = not channel.is_full  # a result that is stored needs no place to wait
+    """Polls until the task has ended, and returns its result.
+
+    `deadline` is the value of `time.monotonic()` at which the caller's `timeout` expires.
+    """
+    loop = asyncio.get_running_loop()
+    channel = core.channel
+    deadline += loop.time() - time.monotonic()  # Convert to the loop's clock, which may differ.
+    # If the channel has no capacity for another long poll, begin with a query that does not wait.
+    # A result that is already stored then arrives without delay.
+    may_wait = not channel.is_full
     while True:
-        rest = max(0.0, deadline - loop.time())
-        least = RESULT_WAIT_SECONDS if run is None else STUCK_LOOK_SECONDS
-        wait = min(rest, channel.wait_seconds(least, task)) if may_wait else 0.0
+        seconds_left = max(0.0, deadline - loop.time())
+        poll_seconds = RESULT_WAIT_SECONDS if run is None else DEADLOCK_CHECK_SECONDS
+        wait = min(seconds_left, channel.wait_seconds(poll_seconds, task)) if may_wait else 0.0
         may_wait = True
         seconds = wait + channel.timeout
         if timeout:
-            seconds = min(rest, seconds)
+            seconds = min(seconds_left, seconds)
         try:
             view = await core.send(QueryStatus(task, int(wait * 1000)), seconds)
         except ConnectionFailed:
-            if seconds == rest and channel.connected:
+            if seconds == seconds_left and channel.connected:
+                # The connection is fine. The request only ran into the caller's timeout.
                 raise _still_running(task, timeout) from None
             raise
         if view.state in FINAL_STATES:
@@ -100,11 +111,14 @@ async def _ask_until_end(
         if loop.time() >= deadline:
             raise _still_running(task, timeout)
         if run is not None:
-            await run.look(view, min(deadline - loop.time(), channel.timeout))
+            await run.check(view, min(deadline - loop.time(), channel.timeout))
 
 
 def time_left(deadline: float) -> float:
-    """The time-out for the rest of a wait. Never 0, which would have the client's deadline."""
+    """Returns the seconds until `deadline`, for use as a timeout.
+
+    The result is never 0, because `timeout=0` would give the request the client's default timeout.
+    """
     return round(max(deadline - time.monotonic(), 0.001), 3)
 
 
@@ -113,12 +127,17 @@ def _still_running(task: bytes, timeout: float) -> TimeoutError:
 
 
 class RunWait:
-    """The wait of a run for another task, as a context manager.
+    """Detects deadlocks while a running task waits for another task.
 
-    That task may lack a free slot, and the worker may be unable to make an extra one. Or it lacks
-    room in a lane or limit, or a unique key, that waiting runs have. From feature level 3 on the
-    cluster finds that out, once it has been told of the waits. Call `look` now and then while the
-    task has not ended. `seconds` is the time-out of the wait.
+    The awaited task can be stuck in two ways:
+
+    - Every worker slot is occupied, and the worker cannot add an extra slot.
+    - Waiting runs hold something that the task needs, such as a unique key or capacity in a
+      concurrency limit. The cluster detects this once it is told about the waits. That requires
+      feature level 3.
+
+    Use this class as a context manager around the wait, and call `check` periodically. `seconds` is
+    the timeout of the wait.
     """
 
     def __init__(self, client: Core, run: WaitingRun, task_id: bytes, seconds: float) -> None:
@@ -127,11 +146,11 @@ class RunWait:
         self._task_id = task_id
         self._seconds = seconds
         self._awaited = awaited_task(WaitTargetKind.OUTCOME, task_id, seconds)
-        self._note: NoteWait | None = None  # once it was sent
-        self._is_noted = False
-        self._is_refused = False
-        self._was_warned = False
-        self.has_ended = False  # the task has
+        self._note: NoteWait | None = None  # The request that told the cluster about this wait.
+        self._is_noted = False  # Whether the cluster has accepted that request.
+        self._is_refused = False  # Whether the cluster is too old to support that request.
+        self._was_warned = False  # Whether the lack of a slot has been reported.
+        self.has_ended = False  # The caller sets this when the awaited task has ended.
 
     def __enter__(self) -> RunWait:
         self._run.wait_begins(awaited=self._awaited)
@@ -141,12 +160,16 @@ class RunWait:
         self._run.wait_ends(awaited=self._awaited)
         if self._note is not None and not self.has_ended:
             try:
-                self._client.send(self._note._replace(waits=False)).add_done_callback(_ignore)
+                withdrawal = self._client.send(self._note._replace(waits=False))
+                withdrawal.add_done_callback(_ignore_error)
             except TaskqError:
-                pass  # the client is closed; the note ends with the run
+                pass  # The client is closed. The cluster forgets the wait when the run ends.
 
     def follow(self, task_id: bytes) -> None:
-        """The run now depends on this task, because its signal has moved there."""
+        """Switches to waiting for another task.
+
+        A run that waits for the answer to a signal needs this if the signal moves to that task.
+        """
         awaited = awaited_task(WaitTargetKind.OUTCOME, task_id, self._seconds)
         if awaited != self._awaited:
             self._run.wait_ends(awaited=self._awaited)
@@ -154,41 +177,44 @@ class RunWait:
             self._run.wait_begins(awaited=awaited)
 
     def raise_if_hopeless(self) -> None:
-        """The part of `look` that needs no request."""
+        """Raises NoRetry if the test broker knows that the wait cannot end. Sends no request."""
         self._run.raise_if_hopeless(self._task_id)
 
-    async def look(self, task: TaskView, seconds: float) -> None:
-        """Raises if the task will never end. Takes at most `seconds`."""
+    async def check(self, task: TaskView, seconds: float) -> None:
+        """Checks for at most `seconds` whether the task is stuck, and raises an error if it is."""
         self.raise_if_hopeless()
         try:
             async with asyncio.timeout(seconds):
-                error = await self._lacks_slot(task) or await self._deadlock()
+                error = await self._check_slots(task) or await self._check_deadlock()
         except (TaskqError, TimeoutError):
-            return  # the wait itself finds out whether the cluster answers
+            return  # If the cluster is unreachable, the caller's next poll reports that.
         if error is not None:
             raise error
 
-    async def _lacks_slot(self, task: TaskView) -> Exception | None:
+    async def _check_slots(self, task: TaskView) -> Exception | None:
+        """Returns the error to raise if no worker will have a slot for the task."""
         if self._was_warned or not self._run.is_stuck or task.state != TaskState.READY:
             return None
         if self._run.gets_extra_slot and task.queue in self._run.served_queues:
             return None
-        workers = [one async for page in self._client.pages(ListWorkers()) for one in page]
+        workers = [worker async for page in self._client.pages(ListWorkers()) for worker in page]
         if not all(worker.leased >= worker.concurrency for worker in workers):
             return None
         self._was_warned = True
         return self._run.stuck_error(self._task_id, alone=len(workers) < 2)
 
-    async def _deadlock(self) -> Exception | None:
+    async def _check_deadlock(self) -> Exception | None:
+        """Tells the cluster about the wait, and returns an error if there is a deadlock."""
         if self._is_refused:
             return None
         if not self._is_noted:
-            tokens = [one.token for one in runs_of(self._run)][:BATCH_COUNT_MAX]
+            tokens = [run.token for run in runs_of(self._run)][:BATCH_COUNT_MAX]
             self._note = NoteWait(self._task_id, tokens)
             try:
                 await self._client.send(self._note)
-            except InvalidRequest:  # below feature level 3
-                self._note, self._is_refused = None, True
+            except InvalidRequest:  # The cluster is below feature level 3.
+                self._note = None
+                self._is_refused = True
                 return None
             self._is_noted = True
         explained = await self._client.send(ExplainTasks([self._task_id]))
@@ -198,7 +224,7 @@ class RunWait:
         return self._run.deadlock_error(self._task_id, reason.text)
 
 
-def _ignore(future: asyncio.Future[Any]) -> None:
-    """If the note cannot be taken back, it ends with the run."""
+def _ignore_error(future: asyncio.Future[Any]) -> None:
+    """Retrieves a future's exception, so that asyncio does not log it."""
     if not future.cancelled():
         future.exception()

@@ -1,4 +1,9 @@
-"""Makes the command that goes on the wire from the arguments of a submit."""
+"""Builds the command that submits a task, and defines `TaskSpec`, which describes such a task.
+
+Basic options, such as the priority, are fields of the `SubmitTask` command. Newer options, such as
+a unique key, are sent as a dictionary of strings called the task's terms. A task with terms is a
+`NewTask`, and is sent inside an `Enqueue` request.
+"""
 
 from __future__ import annotations
 
@@ -23,26 +28,28 @@ from taskq.results import BatchReply, Submitted
 if TYPE_CHECKING:
     import typing_extensions
 
-    # With a default, so that `TaskSpec` or `Handle` alone is a whole annotation.
+    # The default lets users write `TaskSpec` or `Handle` without a type argument.
     Result = typing_extensions.TypeVar("Result", covariant=True, default=Any)  # noqa: PLC0105
 else:
     Result = TypeVar("Result", covariant=True)  # noqa: PLC0105
 
-_row = MESSAGE_OF[SubmitTask]
-# The very objects of the defaults, which need no check. The first four fields are not options.
+_SUBMIT_MESSAGE = MESSAGE_OF[SubmitTask]
+# The defaults of the fields after id, queue, name and payload. Validation skips these objects.
 _DEFAULTS = SubmitTask(None, "")[4:]
-# Option -> its default, its name on the wire, its conversion, and its position if it is not a term.
-_ALIASES = frozenset(name for name, one in OPTIONS.items() if one.alias_of)
-_POSITIONS = {name: at for at, name in enumerate(SubmitTask._fields)}
+_ALIASES = frozenset(name for name, option in OPTIONS.items() if option.alias_of)
+_POSITIONS = {name: position for position, name in enumerate(SubmitTask._fields)}
+# Maps each option to (default, name in the protocol, converter, position in `SubmitTask`).
+# The position is None for an option that is sent as a term.
 _WIRE = {
-    name: (one.default, one.wire, one.convert, _POSITIONS.get(one.wire))
-    for name, one in OPTIONS.items()
+    name: (option.default, option.wire, option.convert, _POSITIONS.get(option.wire))
+    for name, option in OPTIONS.items()
 }
 
 
 @keywords
 class _Content:
-    __slots__ = ("_call_arguments", "_maker")  # no fields; see `call_of` and `maker_of`
+    # These slots are not dataclass fields. `call_of` and `maker_of` read them.
+    __slots__ = ("_call_arguments", "_maker")
 
     queue: str
     payload: bytes = b""
@@ -52,12 +59,17 @@ class _Content:
 # The signature and docstring of `Client.submit`.
 @keywords
 class SubmitArguments(SubmitOptions, _Content):
-    """Puts a task into a queue. When it returns, the task is on disk on a majority of nodes.
+    """Submits a task, and returns its handle once the task is on disk on a majority of nodes.
 
-    `timeout` is the deadline of this request, as in every method of a client; `run_timeout`
-    limits one run of the task. With `retry_full`, the request waits for room within `timeout`
-    before it raises QueueFull; inside a task it does so by default. `timeout=0` never waits for
-    room or exceeds a cap, and has the client's usual deadline. The other keywords are the
+    - `queue`: the name of the queue.
+    - `payload`: the bytes that the worker receives.
+    - `name`: the task's name, which tells the worker what to run.
+    - `timeout`: the time limit for this request. To limit the task itself, use `run_timeout`.
+    - `retry_full`: if the queue is full, retry until `timeout` has passed before raising QueueFull.
+      Inside a task, submits do this by default.
+
+    With `timeout=0`, the submit never waits for a full queue and never exceeds the queue's cap. The
+    request then has the client's usual timeout. The other keywords are the
     [options of a task](reference.md#options-of-a-task).
 
     Raises ValueError or TypeError if an argument is invalid.
@@ -72,11 +84,15 @@ class SubmitArguments(SubmitOptions, _Content):
 @advises(SPEC_HABITS)
 @dataclass(slots=True, kw_only=True)
 class TaskSpec(SubmitOptions, _Content, Generic[Result]):
-    """A task to submit with `submit_many`. Its fields are the arguments of `Client.submit`, except
-    for `timeout` and `retry_full`, which belong to the request. `Task.spec` gives it the type of
-    the task's result."""
+    """Describes a task to submit later, for example with `submit_many`.
 
-    if not TYPE_CHECKING:  # calling the alias would set an attribute
+    Its fields are the arguments of `Client.submit`, except for `timeout` and `retry_full`. For a
+    spec from `Task.spec`, the type parameter is the type of the task's result.
+    """
+
+    if not TYPE_CHECKING:
+        # Use a plain alias for `TaskSpec[int]`. Calling the usual alias from `Generic` would set
+        # an extra attribute on the new spec.
         __class_getitem__ = classmethod(GenericAlias)
 
         def __or__(self, other):
@@ -85,34 +101,45 @@ class TaskSpec(SubmitOptions, _Content, Generic[Result]):
             raise TypeError("tasks cannot be joined with |; write taskq.chain(a.spec(...), b)")
 
     def command(self) -> Submit:
-        """The command, with an id. Raises what `make_command` raises."""
+        """Returns the command that submits this task; see `make_command`."""
         return make_command(self.queue, self.payload, self.name, options_set_in(self))
 
     def __getstate__(self) -> tuple[dict[str, Any] | None, dict[str, Any]]:
-        """Without the task that has made it, which belongs to this process. Version 0.3.0 can load
-        it, unless it uses a later option."""
-        names = (one.name for one in fields(self) if one.name != "until_end" or self.until_end)
-        own = {name: getattr(self, name) for name in names if hasattr(self, name)}
-        return getattr(self, "__dict__", None) or None, own
+        """Returns the state to pickle, as (instance dictionary, field values).
+
+        The app's task that created the spec is left out, because it belongs to this process.
+        """
+        values = {}
+        for spec_field in fields(self):
+            name = spec_field.name
+            if name == "until_end" and not self.until_end:
+                continue  # Version 0.3.0 lacks this option, and can load the spec only without it.
+            if hasattr(self, name):
+                values[name] = getattr(self, name)
+        attributes = getattr(self, "__dict__", None) or None
+        return attributes, values
 
     def __setstate__(self, state: tuple[dict[str, Any] | None, dict[str, Any]]) -> None:
-        """A spec that an older version has pickled lacks the options that came later."""
-        defaults = {name: one.default for name, one in OPTIONS.items()}
-        for name, value in (defaults | (state[0] or {}) | state[1]).items():
+        """Restores a pickled spec. Options that an older version lacked get their defaults."""
+        attributes, values = state
+        restored = {name: option.default for name, option in OPTIONS.items()}
+        restored.update(attributes or {})
+        restored.update(values)
+        for name, value in restored.items():
             setattr(self, name, value)
 
 
+# Celery users may write `spec.delay()`. Give them an error that says what to write instead.
 refuse_call(TaskSpec, "delay", SPEC_ADVICE)
 
 
 def maker_of(spec: TaskSpec[Any]) -> Any:
-    """The task of an app that has made a spec, with its options. None for a spec that was made by
-    hand, or copied."""
+    """Returns the app's task that created a spec, or None for a hand-made or copied spec."""
     return getattr(spec, "_maker", None)
 
 
 def set_maker(spec: TaskSpec[Any], task: Any) -> None:
-    """Notes which task has made a spec."""
+    """Records which of an app's tasks created a spec."""
     spec._maker = task  # type: ignore[attr-defined]
 
 
@@ -122,41 +149,51 @@ def call_of(spec: TaskSpec[Any]) -> tuple[Sequence[Any], Mapping[str, Any]] | No
 
 
 def set_call(spec: TaskSpec[Any], call: tuple[Sequence[Any], Mapping[str, Any]]) -> None:
-    """Notes the arguments from which a spec was made."""
+    """Records the arguments from which a spec was created."""
     spec._call_arguments = call  # type: ignore[attr-defined]
 
 
 def _compile_options_set_in() -> Callable[[TaskSpec], dict[str, Any]]:
-    """A function that returns the options of a spec that are not at their defaults. It has a line
-    for each, because a loop would take as long as all the rest of a submit."""
-    names: dict[str, Any] = {name: one.default for name, one in OPTIONS.items()}
+    """Generates `options_set_in(spec)`, which returns the options that are not at their defaults.
+
+    A loop over the options would double the cost of a submit. The generated function has one line
+    for each option instead:
+
+        if spec.ttl is not None: found['ttl'] = spec.ttl
+    """
+    # In the generated code, a global variable with an option's name holds the option's default.
+    namespace: dict[str, Any] = {name: option.default for name, option in OPTIONS.items()}
     lines = ["def options_set_in(spec):", "found = {}"]
-    for name, default in names.items():
-        known = None if default is None else name
+    for name, default in namespace.items():
+        default_source = None if default is None else name
         value = f"spec.{name}"
-        if name == "delay":  # past `refuse_call`, unless a subclass may have replaced the field
+        if name == "delay":
+            # `_delay` skips the check that `refuse_call` adds. A subclass may override `delay`.
             value = "(spec._delay if type(spec) is TaskSpec else spec.delay)"
-        lines.append(f"if {value} is not {known}: found[{name!r}] = {value}")
-    names["TaskSpec"] = TaskSpec
-    exec("\n  ".join([*lines, "return found"]), names)  # noqa: S102
-    return names["options_set_in"]  # type: ignore[no-any-return]
+        lines.append(f"if {value} is not {default_source}: found[{name!r}] = {value}")
+    namespace["TaskSpec"] = TaskSpec
+    exec("\n  ".join([*lines, "return found"]), namespace)  # noqa: S102
+    return namespace["options_set_in"]  # type: ignore[no-any-return]
 
 
 options_set_in = _compile_options_set_in()
 
 
 def make_command(queue: str, payload: bytes, name: str, options: Mapping[str, Any]) -> Submit:
-    """The command. Its id is made here, so that every repeat names the same task. A task without
-    terms is a `SubmitTask`, which every cluster accepts.
+    """Builds and validates the command that submits a task.
+
+    The task's id is generated here, so that every retry of the request refers to the same task.
+    A task without terms becomes a `SubmitTask`, which clusters of all versions accept.
 
     Raises TypeError or ValueError if a value cannot be converted, and InvalidRequest if the
     protocol does not allow it. The message names the option.
     """
     if not options:
-        plain: SubmitTask | None = _row.make(new_task_id(), queue, name, payload)
+        plain: SubmitTask | None = _SUBMIT_MESSAGE.make(new_task_id(), queue, name, payload)
         if plain is not None:
             return plain
-    payload = payload if type(payload) is bytes else as_bytes(payload, "payload")
+    if type(payload) is not bytes:
+        payload = as_bytes(payload, "payload")
     values = [None, queue, name, payload, *_DEFAULTS]
     terms: dict[str, str] = {}
     if not _ALIASES.isdisjoint(options):
@@ -169,57 +206,70 @@ def make_command(queue: str, payload: bytes, name: str, options: Mapping[str, An
             continue
         if position is not None:
             values[position] = convert(value, option)
-        elif text := str(convert(value, option)):
-            terms[wire] = text
+        else:
+            text = str(convert(value, option))
+            if text:
+                terms[wire] = text
     if options.get("delay") is not None and options.get("run_at") is not None:
         raise ValueError("delay: cannot be combined with run_at or at")
-    values[0] = values[0] or new_task_id()
-    # Checked before it is sent: a node refuses the whole frame if one of its tasks is invalid.
+    if not values[0]:  # The caller has passed no `task_id`.
+        values[0] = new_task_id()
+    # Validate now, because a node refuses a whole batch if one of its tasks is invalid. `make` is
+    # the fast check. If it returns None, `parse` either accepts the values or explains the error.
     try:
-        command: SubmitTask = _row.make(*values) or _row.parse(all_exact(values))
+        checked = _SUBMIT_MESSAGE.make(*values)
+        command: SubmitTask = checked or _SUBMIT_MESSAGE.parse(all_exact(values))
     except ValueError as error:
-        why = _wrong_duration(values) or error
-        raise InvalidRequest(ErrorCode.INVALID_REQUEST.value, f"submit: {why}") from None
+        problem = _wrong_duration(values) or error
+        raise InvalidRequest(ErrorCode.INVALID_REQUEST.value, f"submit: {problem}") from None
     return with_terms(command, terms) if terms else command
 
 
 def _wrong_duration(values: list[Any]) -> str:
-    """What is wrong with a duration among the fields of a `SubmitTask`, or ""."""
+    """Returns an error message if a duration in the fields of a `SubmitTask` is out of range."""
     for option, (_, wire, convert, position) in _WIRE.items():
         if convert is not duration_ms or position is None:
             continue
-        if why := outside_range(values[position], option, SubmitTask, wire):
-            return why
+        problem = outside_range(values[position], option, SubmitTask, wire)
+        if problem:
+            return problem
     return ""
 
 
 def as_bytes(value: object, name: str) -> bytes:
-    """A payload, or a value of a map. Raises TypeError naming the argument `name`."""
+    """Converts a bytes-like value to bytes. Otherwise raises TypeError for the argument `name`."""
     if isinstance(value, (bytes, bytearray, memoryview)):
         return bytes(value)
     raise TypeError(f"{name}: must be bytes, not {type(value).__name__}; encode it first")
 
 
 def as_spec(task: TaskSpec | Mapping[str, Any]) -> TaskSpec:
-    """A spec, or one with these fields."""
+    """Converts a mapping of fields to a `TaskSpec`. A `TaskSpec` is returned unchanged."""
     return task if isinstance(task, TaskSpec) else TaskSpec(**task)
 
 
 def as_request(command: Submit) -> Submit | Enqueue:
-    """The request that submits one task. An atomic `Enqueue` is refused as a whole."""
-    return Enqueue([command], True) if type(command) is NewTask else command
+    """Returns the request that submits a single task.
+
+    The `Enqueue` is atomic, so that a refusal of its task fails the request itself.
+    """
+    return Enqueue([command], atomic=True) if type(command) is NewTask else command
 
 
 def task_in(reply: Submitted | BatchReply) -> tuple[bytes, bool]:
-    """From the reply to that request: the task's id, and whether it is an earlier task."""
+    """Extracts (task id, joined) from the reply to a single submit.
+
+    `joined` is true if the id belongs to an existing task with the same unique key.
+    """
     if isinstance(reply, Submitted):
         return reply.task_id, False
-    ((_, (task_id, joined)),) = reply.answers
+    (answer,) = reply.answers
+    _ok, (task_id, joined) = answer
     return task_id, joined
 
 
 def as_command(spec: TaskSpec | Mapping[str, Any]) -> Submit | InvalidRequest:
-    """The command of a spec, or, as a value, the error."""
+    """Returns the command for a spec. For an invalid spec, it returns the error instead."""
     try:
         return as_spec(spec).command()
     except InvalidRequest as error:

@@ -1,4 +1,7 @@
-"""The error of a wait for a task that has timed out. It says why the task has not ended."""
+"""Adds an explanation to the TimeoutError of a wait for a task.
+
+The client asks the cluster why the task has not ended, and appends the answer to the message.
+"""
 
 from __future__ import annotations
 
@@ -13,43 +16,53 @@ from taskq.commands import DescribeTask
 from taskq.errors import TaskqError
 from taskq.text.waiting_text import waiting_text
 
-# The time-out of the question. A shorter wait is a poll, and costs no question.
+# The timeout of the query for the explanation. Waits that are shorter than this get no explanation.
 ASK_SECONDS = 0.25
 
 
 async def timed_out(core: Core, task_id: bytes, seconds: float, text: str) -> TimeoutError:
-    """The error after a wait of `seconds`, which the node itself has ended."""
-    return TimeoutError(text + (await _why(core, task_id) if seconds >= ASK_SECONDS else ""))
+    """Returns the TimeoutError for a wait of `seconds` that has already expired."""
+    if seconds >= ASK_SECONDS:
+        text += await _explanation(core, task_id)
+    return TimeoutError(text)
 
 
 @contextmanager
 def explaining(core: Core, task_id: bytes, seconds: float, deadline: float) -> Iterator[None]:
-    """Adds the cause to a TimeoutError of the block without delaying it: the question is sent
-    shortly before the `deadline`, a time of `time.monotonic`."""
-    if not ASK_SECONDS <= seconds < math.inf:
+    """Adds the explanation to a TimeoutError that the `with` block raises.
+
+    `seconds` is the length of the wait, and `deadline` is its end as a value of `time.monotonic()`.
+    The query is sent shortly before the deadline, so that it does not delay the error.
+    """
+    if seconds < ASK_SECONDS or seconds == math.inf:
         yield
         return
     loop = asyncio.get_running_loop()
-    asked: list[asyncio.Task[str]] = []
+    query: asyncio.Task[str] | None = None
+
+    def start_query() -> None:
+        nonlocal query
+        query = loop.create_task(_explanation(core, task_id))
+
     delay = deadline - time.monotonic() - ASK_SECONDS
-    timer = loop.call_later(delay, lambda: asked.append(loop.create_task(_why(core, task_id))))
+    timer = loop.call_later(delay, start_query)
     try:
         yield
     except TimeoutError as error:
-        if asked and asked[0].done():
-            error.args = (f"{error}{asked[0].result()}",)
+        if query is not None and query.done():
+            error.args = (f"{error}{query.result()}",)
         raise
     finally:
         timer.cancel()
-        if asked:
-            asked[0].cancel()
+        if query is not None:
+            query.cancel()
 
 
-async def _why(core: Core, task_id: bytes) -> str:
-    """The end of the message; empty if the task has ended, or the cluster does not tell at once."""
+async def _explanation(core: Core, task_id: bytes) -> str:
+    """Returns the text to append. It is empty if the task has ended or the query fails."""
     try:
         details = await core.call(DescribeTask(task_id), ASK_SECONDS)
     except TaskqError:
         return ""
-    why = waiting_text(details.causes[0], details.wall_ms)
-    return why and f". {why}"
+    reason = waiting_text(details.causes[0], details.wall_ms)
+    return f". {reason}" if reason else ""

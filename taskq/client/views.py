@@ -1,4 +1,11 @@
-"""What the cluster says, as people read it: names of states, dates in UTC, ids as `UUID`."""
+"""The status objects that a client returns for tasks, queues, workers and failures.
+
+The protocol's records, such as `TaskView`, contain plain numbers and bytes. The functions here
+convert them to dataclasses with enums, UTC datetimes and UUIDs.
+
+A lane is a tenant of a queue. To redrive a task is to run it again after it has failed permanently.
+An undo is a task that compensates for a step of a workflow.
+"""
 
 from __future__ import annotations
 
@@ -33,8 +40,13 @@ Status = TypeVar("Status")
 
 @dataclass(frozen=True, slots=True)
 class TaskAttempt:
-    """One run of a task. `worker` is the id of its worker. `release` is the `version` of that
-    worker's app, or else a hash of its code. It and `worker_name` are empty if they are unknown."""
+    """One run of a task.
+
+    - `worker`: the id of the worker that ran it.
+    - `worker_name`: that worker's name, or empty if it is unknown.
+    - `release`: the `version` of the worker's app, or a hash of its code if it has no version. It
+      is empty if it is unknown.
+    """
 
     number: int
     worker: str
@@ -48,32 +60,34 @@ class TaskAttempt:
 
 @dataclass(frozen=True, slots=True)
 class TaskStatus:
-    """The state and history of a task. A date is None if its moment has not come.
+    """The state and history of a task. A date is None if the event has not happened.
 
-    - `due_at`: when a scheduled or retried task may start.
-    - `reason`: why a task is dead or cancelled.
+    - `due_at`: when a scheduled or retrying task may start.
+    - `reason`: why the task is dead or cancelled.
     - `size`: the payload's size in bytes.
-    - `result`: only if it was asked for.
-    - `waits`: why the task is not done yet. It is None in listings, if the task has ended, and if a
-      node of an older version answered.
-    - `payload`: the beginning of the payload. A task keeps it until it has ended, and a dead task
-      or one with `keep_args` keeps it longer.
-    - `payload_hidden`: the payload is shown only to workers.
-    - `terms`: its unique key, lane, limits and so on, as texts. Empty in listings.
-    - `parent`: the workflow whose child it is. None in listings.
-    - `has_steps`: it has steps or signals (`Client.steps`). False in listings.
-    - `suspended`: it is a workflow that waits for a result. Its state is SCHEDULED.
-    - `progress`: what its run has last reported, or None. A retry resets it when it starts; a
-      workflow keeps it until it restarts or is redriven from a step.
-    - `has_output`, `has_log`: `stream` or `logs` of its handle has something. False in listings.
-    - `unread_signals`: how many signals it had not read when it ended or died. They are among its
-      steps.
-    - `cancel_note`: for people, the shielded work that defers or outlasts the cancellation of a
-      workflow, and how to force it. Empty in listings.
-    - `undos`: the names of the tasks that it has declared as undos, and that are pending or were
-      dropped by force. At most 10, and empty in listings.
-    - `redrive_from`: the step to redrive it from, if a plain redrive would be refused, or would
-      only raise a stored error again. Empty in listings.
+    - `result`: the task's result, if it was requested.
+    - `payload`: the beginning of the payload. The cluster keeps it until the task ends, or longer
+      if the task is dead or has `keep_args`.
+    - `payload_hidden`: whether only workers may see the payload.
+    - `suspended`: whether the task is a waiting workflow. Its state is then SCHEDULED.
+    - `progress`: the last reported progress, or None. It is reset when a retry starts. A workflow
+      keeps its progress until it restarts or is redriven from a step.
+    - `unread_signals`: how many signals were still unread when the task ended. They are listed
+      among its steps.
+
+    In listings, the following fields are always None, false or empty:
+
+    - `waits`: why the task has not ended yet. It is None if the task has ended, or if the node is
+      too old to report a reason.
+    - `terms`: further options as strings, such as the unique key, lane and limits.
+    - `parent`: the id of the workflow that submitted this task as its child.
+    - `has_steps`: whether the task has steps or signals; see `Client.steps`.
+    - `has_output`, `has_log`: whether the task has stored output or log lines.
+    - `cancel_note`: a message about shielded work, which continues although the workflow was
+      cancelled. It also says how to force the cancellation.
+    - `undos`: the names of up to 10 undos that are pending or were dropped by force.
+    - `redrive_from`: the step from which to redrive the workflow. It is set if a plain redrive
+      would be refused, or would only raise a stored error again.
     """
 
     id: UUID
@@ -115,18 +129,20 @@ class TaskStatus:
 
     @property
     def args(self) -> str | None:
-        """The arguments as the call is written, `'Ann', times=2`, at most 1,000 characters; None
-        without a payload."""
+        """The arguments in call syntax, such as `'Ann', times=2`, or None without a payload.
+
+        The text is truncated to 1,000 characters.
+        """
         return arguments_of(self.payload, self.size, self.headers)
 
     @property
     def tags(self) -> tuple[str, ...]:
-        """Its tags. Like `terms`, they are empty in listings; `Client.search` has them."""
+        """The task's tags. They are empty in listings, but `Client.search` includes them."""
         return tuple(read_tags(self.terms.get("tags", "")))
 
     @property
     def finished(self) -> bool:
-        """Whether the task has ended, with a result or without."""
+        """Whether the task has ended, successfully or not."""
         return self.state in FINAL_STATES
 
     @property
@@ -137,10 +153,14 @@ class TaskStatus:
 
 @dataclass(frozen=True, slots=True)
 class QueueStatus:
-    """A queue: its settings in seconds (`ageing` 0: off) and the counts of its tasks.
-    `suspended` workflows are among the `scheduled` ones. `max_waiting` and `lane_max_waiting` are
-    its caps (0: none). `oldest_ready` is how far it is behind: the seconds for which its oldest
-    ready task has been ready, or 0. It is None if a node of an older version answered."""
+    """The settings of a queue, and the number of its tasks in each state.
+
+    - `ageing`, `lease`: the settings from `create_queue`, in seconds. An `ageing` of 0 means off.
+    - `suspended`: the number of waiting workflows. They are also counted in `scheduled`.
+    - `max_waiting`, `lane_max_waiting`: the caps on waiting tasks. 0 means no cap.
+    - `oldest_ready`: for how many seconds the oldest ready task has been ready. It is 0 if no task
+      is ready, and None if the node is too old to report it.
+    """
 
     name: str
     paused: bool
@@ -160,7 +180,7 @@ class QueueStatus:
 
     @property
     def ready(self) -> int:
-        """Tasks that a worker could take now."""
+        """The number of tasks that a worker could claim now."""
         return self.ready_high + self.ready_normal + self.ready_low
 
 
@@ -176,10 +196,20 @@ class RunningTask:
 
 @dataclass(frozen=True, slots=True)
 class WorkerStatus:
-    """A worker. `seen`: seconds since its last contact. `cpu`: in percent. `queues`: the first 10
-    of the `queue_count` queues that it serves, none until the leader has heard it claim. `tasks`:
-    the first 3 of the `leased` ones. Nodes of older versions say neither. `stopping`: it was
-    asked to stop, and gets no more tasks. `release`: as in `TaskAttempt`."""
+    """The status of a worker.
+
+    - `seen`: the seconds since its last contact with the cluster.
+    - `leased`: the number of tasks that it holds.
+    - `cpu`: its processor use, in percent.
+    - `queues`: the first 10 queues that it serves. This is empty until the leader has received a
+      claim from the worker.
+    - `queue_count`: the total number of queues that it serves.
+    - `tasks`: the first 3 tasks that it holds.
+    - `stopping`: whether it was asked to stop. It then gets no more tasks.
+    - `release`: as in `TaskAttempt`.
+
+    Older nodes do not report `queues` or `tasks`.
+    """
 
     id: str
     name: str
@@ -198,38 +228,47 @@ class WorkerStatus:
 
 @dataclass(frozen=True, slots=True)
 class CancelStatus:
-    """The state after a cancel. `requested`: the task still runs, and was asked to stop."""
+    """The result of cancelling a task.
+
+    - `state`: the task's state afterwards.
+    - `requested`: whether the task is still running and has been asked to stop.
+    """
 
     state: TaskState
     requested: bool
 
 
 def arguments_of(payload: bytes | None, size: int, headers: Mapping[str, str]) -> str | None:
-    """The arguments in the beginning of a payload, as the call is written."""
+    """Formats a possibly truncated payload in call syntax. `size` is its full size."""
     return None if payload is None else shown_arguments(payload, size, headers)
 
 
 def state_filter(state: TaskState | str) -> int:
-    """The number by which a filter asks for a state, or for "suspended". Raises ValueError."""
+    """Returns the protocol's filter number for a state or for "suspended". Raises ValueError."""
     for number, word in FILTER_WORDS.items():
-        if state.lower() == word if isinstance(state, str) else state == number:
+        if isinstance(state, str):
+            if state.lower() == word:
+                return number
+        elif state == number:
             return number
     raise ValueError(f"state: must be one of {', '.join(FILTER_WORDS.values())}, not {state!r}")
 
 
 def task_status(view: TaskView) -> TaskStatus:
-    """The public view of a task."""
-    attempts = tuple(TaskAttempt(**converted(one, PYTHON)) for one in view.attempts)
-    found = converted(view, PYTHON)
-    of = found.pop("progress_of")
-    progress = None if view.progress is None else Progress(view.progress, of)
-    found["undos"] = tuple(view.undos)
-    return TaskStatus(**found | {"attempts": attempts, "progress": progress})
+    """Converts the protocol's record of a task to a `TaskStatus`."""
+    attempts = tuple(TaskAttempt(**converted(attempt, PYTHON)) for attempt in view.attempts)
+    values = converted(view, PYTHON)
+    total = values.pop("progress_of")
+    values["progress"] = None if view.progress is None else Progress(view.progress, total)
+    values["undos"] = tuple(view.undos)
+    values["attempts"] = attempts
+    return TaskStatus(**values)
 
 
 def task_details(details: TaskDetails) -> TaskStatus:
-    """The public view of a task, with why it waits and its payload."""
-    (view,), (cause,) = details.tasks, details.causes
+    """Builds a full `TaskStatus`, including the payload and the reason why the task waits."""
+    (view,) = details.tasks
+    (cause,) = details.causes
     return replace(
         task_status(view),
         waits=wait_reason(cause, details.wall_ms),
@@ -244,21 +283,22 @@ def task_details(details: TaskDetails) -> TaskStatus:
 
 
 def queue_status(view: QueueView) -> QueueStatus:
-    """The public view of a queue."""
+    """Converts the protocol's record of a queue to a `QueueStatus`."""
     return QueueStatus(**converted(view, PYTHON))
 
 
 def worker_status(view: WorkerView) -> WorkerStatus:
-    """The public view of a worker."""
-    found = converted(view, PYTHON)
-    found["id"] = found.pop("worker_id").hex
-    found["cpu"] = found.pop("cpu_permille") / 10
-    found["tasks"] = tuple(RunningTask(**converted(one, PYTHON)) for one in view.tasks)
-    return WorkerStatus(**found | {"queues": tuple(view.queues)})
+    """Converts the protocol's record of a worker to a `WorkerStatus`."""
+    values = converted(view, PYTHON)
+    values["id"] = values.pop("worker_id").hex
+    values["cpu"] = values.pop("cpu_permille") / 10
+    values["tasks"] = tuple(RunningTask(**converted(task, PYTHON)) for task in view.tasks)
+    values["queues"] = tuple(view.queues)
+    return WorkerStatus(**values)
 
 
 def outcome_of(view: TaskView) -> bytes | None:
-    """The result of a task that has ended.
+    """Returns the result of a task that has ended.
 
     Raises TaskFailed with the last error text of the worker, TaskCancelled or TaskExpired.
     """
@@ -278,30 +318,39 @@ def outcome_of(view: TaskView) -> bytes | None:
 
 
 def status_of(kind: type[Status], view: Any, /, **converted: Any) -> Status:
-    """A dataclass with the `converted` fields, and the view's own values in all others."""
-    same = {one.name for one in fields(kind)} - converted.keys()  # type: ignore[arg-type]
-    return kind(**{name: getattr(view, name) for name in same}, **converted)
+    """Builds the dataclass `kind` from `converted`, and copies its other fields from `view`."""
+    copied = {member.name for member in fields(kind)} - converted.keys()  # type: ignore[arg-type]
+    return kind(**{name: getattr(view, name) for name in copied}, **converted)
 
 
 @dataclass(frozen=True, slots=True)
 class WaitReason:
-    """Why a task waits, or the next task of a queue.
+    """Explains why a task is waiting. Fields that do not apply are None, 0 or empty.
 
-    `code` is for programs: scheduled, retrying, released, unknown_name, paused, no_worker, queued,
-    running, disk_full, no_leader, blocked, lane_full, lane_rate_used, limit_full, rate_used,
-    limit_closed, key_held, reserved, steps_full, suspended, lane_order; a later version may add
-    some. `held_by` names the block, lane, limit or task that holds it back. `text` says the same as
-    a sentence, `words` in a few words. What does not belong to the code is None, 0 or empty.
-
-    `ahead` tasks are claimed before this one, at least so many if `more_ahead`. `workers` serve the
-    queue, `busy` of them have no room. `unheard`: there are workers that have not said yet which
-    queues they serve. A lane or limit has `used` of its `allowed` runs, or starts in `period_ms`.
-    `note` is that of a block, or of a closed limit. A suspended workflow waits for its `note`, and
-    has `used` open children. `deadlock`: a run waits for this task, which cannot end as long as the
-    runs that hold it up go on waiting. `tasks_ahead` has the ids of up to three tasks with
-    `until_end` that it waits for. `cancel_note` names the shielded work that defers the
-    cancellation of a workflow. `cycle` has the ids of up to eight workflows and tasks that wait for
-    each other, if this task is one of them.
+    - `code`: the reason, for programs. It is one of scheduled, retrying, released, unknown_name,
+      paused, no_worker, queued, running, disk_full, no_leader, blocked, lane_full, lane_rate_used,
+      limit_full, rate_used, limit_closed, key_held, reserved, steps_full, suspended and lane_order.
+      Later versions may add codes.
+    - `text`: the reason as a sentence.
+    - `words`: the reason in a few words.
+    - `ahead`: how many tasks will be claimed before this task. If `more_ahead` is true, there may
+      be more.
+    - `workers`: how many workers serve the queue.
+    - `busy`: how many of those workers have no free slot.
+    - `unheard`: whether some workers have not yet reported which queues they serve.
+    - `held_by`: the block, lane, limit or task that holds this task back.
+    - `allowed`: how many concurrent runs the lane or limit allows. For a rate, it is the number of
+      starts per `period_ms`.
+    - `used`: how much of `allowed` is in use. For a suspended workflow, it is the number of
+      unfinished children.
+    - `note`: the note on the block or closed limit. For a suspended workflow, it says what the
+      workflow is waiting for.
+    - `deadlock`: whether this task is in a deadlock. A running task waits for it, but it cannot
+      end, because the runs that block it are waiting, too.
+    - `tasks_ahead`: the ids of up to three tasks with `until_end` that must end first.
+    - `cancel_note`: names the shielded work that delays a workflow's cancellation.
+    - `cycle`: the ids of up to eight tasks that wait for each other. It is set only if this task
+      is part of that cycle.
     """
 
     code: str
@@ -332,7 +381,10 @@ class WaitReason:
 
 
 def wait_reason(cause: Cause, wall_ms: int) -> WaitReason | None:
-    """The public view of a cause, told at `wall_ms`; None for what waits for nothing."""
+    """Converts a `Cause` to a `WaitReason`, or returns None if the task is not waiting.
+
+    `wall_ms` is the time at which the cluster reported the cause.
+    """
     if not cause.code:
         return None
     return status_of(
@@ -349,16 +401,24 @@ def wait_reason(cause: Cause, wall_ms: int) -> WaitReason | None:
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """Tasks of one name that failed with the same `error` (type of the exception) at the same
-    `place` (file and function). If an error names no place, its `message` decides instead.
-    For `StepFailed`, `place` has the type and place of the step's exception.
+    """A group of tasks that have the same name and failed in the same way.
 
-    - `message`: numbers, ids and addresses in it are `#`. It is `* (PLACE)` if the messages still
-      differ. With `name` and `error` it selects the group in `Client.search`.
-    - `dead` of the tasks failed for good, and `retrying` are tried again.
-    - `first_at`, `last_at`: the range of their last attempts. `began_at` counts earlier ones, too.
-    - `task_id` is the task that failed last, and `example` its error.
-    - `workers`, `releases`: up to 10 of those that ran the last attempts.
+    Tasks are grouped by `error` and `place`. Errors without a place are grouped by `message`
+    instead.
+
+    - `error`: the type of the exception.
+    - `place`: the file and function that raised it. For `StepFailed`, this has the type and place
+      of the step's exception.
+    - `message`: the error message, with numbers, ids and addresses replaced by `#`. If the messages
+      still differ, it is `* (PLACE)`.
+    - `dead`: how many of the tasks have failed permanently.
+    - `retrying`: how many of the tasks will be retried.
+    - `first_at`, `last_at`: the time range of the tasks' last attempts.
+    - `began_at`: like `first_at`, but including earlier attempts.
+    - `task_id`, `example`: the id and error text of the task that failed most recently.
+    - `workers`, `releases`: up to 10 workers and releases that ran the last attempts.
+
+    To list the tasks of a group, pass its `name`, `error` and `message` to `Client.search`.
     """
 
     name: str
@@ -377,14 +437,18 @@ class Failure:
 
     @property
     def count(self) -> int:
-        """How many tasks."""
+        """The number of tasks in the group."""
         return self.dead + self.retrying
 
 
 @dataclass(frozen=True, slots=True)
 class Failures:
-    """What failed, the largest groups first. `complete` false: only the latest `seen` tasks were
-    looked at, so that each count is "at least"."""
+    """The result of `Client.failures`.
+
+    - `groups`: the groups of failed tasks, largest first.
+    - `complete`: whether all failed tasks were examined. If not, the counts are lower bounds.
+    - `seen`: how many tasks were examined, beginning with the latest.
+    """
 
     groups: tuple[Failure, ...]
     complete: bool
@@ -392,11 +456,15 @@ class Failures:
 
 
 def added_up(pages: Iterable[FailureGroup]) -> tuple[Failure, ...]:
-    """The groups of several pages as one list, the largest first."""
-    known = FailureGroups()
+    """Merges the failure groups from several pages, and sorts them with the largest first."""
+
+    def sort_key(group: FailureGroup) -> tuple[int, str, str, str]:
+        return -(group.dead + group.retrying), group.name, group.error, group.message
+
+    merged = FailureGroups()
     for group in pages:
-        known.add(group)
-    ordered = sorted(known.all(), key=lambda one: (-one.dead - one.retrying, one[:3]))
+        merged.add(group)
+    ordered = sorted(merged.all(), key=sort_key)
     return tuple(
         status_of(
             Failure,
@@ -404,7 +472,7 @@ def added_up(pages: Iterable[FailureGroup]) -> tuple[Failure, ...]:
             first_at=datetime_of(group.first_wall_ms),
             last_at=datetime_of(group.last_wall_ms),
             task_id=UUID(bytes=group.task_id),
-            # Nodes of older versions send neither.
+            # Older nodes do not send `example` or `began_wall_ms`.
             example=group.example or f"{group.error}: {group.message}".strip(": "),
             began_at=datetime_of(group.began_wall_ms or group.first_wall_ms),
             workers=tuple(group.workers),
@@ -415,6 +483,7 @@ def added_up(pages: Iterable[FailureGroup]) -> tuple[Failure, ...]:
 
 
 def set_state(status: Any, state: list[Any]) -> None:
-    """A status that an earlier version has pickled lacks the fields that came later."""
-    for at, one in enumerate(dataclasses.fields(status)):
-        object.__setattr__(status, one.name, state[at] if at < len(state) else one.default)
+    """Restores a pickled status. Fields that an older version lacked get their defaults."""
+    for index, member in enumerate(dataclasses.fields(status)):
+        value = state[index] if index < len(state) else member.default
+        object.__setattr__(status, member.name, value)

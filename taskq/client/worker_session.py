@@ -1,10 +1,14 @@
-"""A worker's side of the protocol: numbered claims, outcomes, heartbeats.
+"""The worker's side of the protocol: claiming tasks, reporting outcomes and sending heartbeats.
 
-    new --register/first claim--> known --deregister--> gone
+A claim gives the worker a lease on each returned task. A token identifies the lease, and heartbeats
+extend it.
 
-The session numbers claims and knows which are unanswered, so that the cluster can forget the
-others. If the cluster may have taken the worker for dead, the session registers it again. It starts
-no task and no timer: `taskq/client/leases` decides when to claim and to send a heartbeat.
+The session numbers its claims, so that the cluster can answer a retried claim with the same tasks.
+It also reports the lowest number that is still unanswered, so that the cluster can forget earlier
+claims. If the cluster may have declared the worker dead, the session registers it again.
+
+The session starts no background task or timer. Its caller, usually `taskq/client/leases`, decides
+when to claim and when to send a heartbeat.
 """
 
 from __future__ import annotations
@@ -47,30 +51,33 @@ from taskq.results import (
 )
 from taskq.telemetry.points import receiving, settling
 
-# The deadline of one heartbeat: an unanswered one is repeated within 2 s.
+# The timeout of one heartbeat. If there is no answer by then, the worker sends another.
 HEARTBEAT_SECONDS = 2.0
 # The default of the broker's `max_batch_claim`.
 CLAIM_SIZE_DEFAULT = 10
-# How long a deregistration waits for withdrawn claims, and for the return of their tasks.
+# How long `deregister` waits for cancelled claims to end, and for their tasks to be returned.
 _RETURN_SECONDS = 1.0
 
 
 class CancelNotice(CancelRequested):
-    """What `on_cancel` of a worker session gets: the task `task_id`, which the worker holds with
-    `token`, is asked to stop."""
+    """Tells a session's `on_cancel` callback that a task is asked to stop.
+
+    - `task_id`: the task's id.
+    - `token`: the token of the worker's lease on the task.
+    """
 
     __slots__ = ()
 
 
 class InCluster(Protocol):
-    """Something that knows the cluster it speaks to."""
+    """A channel that knows the id of its cluster."""
 
     @property
     def cluster_id(self) -> str: ...
 
 
 class Requests(Protocol):
-    """What a session needs of a client, such as `AsyncClient`."""
+    """The part of `AsyncClient` that a session uses."""
 
     @property
     def channel(self) -> InCluster: ...
@@ -81,11 +88,10 @@ class Requests(Protocol):
 
 
 class AsyncWorkerSession:
-    """Claims tasks and reports how they ended, for a worker of your own. Made by
-    `AsyncClient.worker`.
+    """Lets a custom worker claim tasks and report their outcomes. `AsyncClient.worker` creates it.
 
-    `on_cancel` is called on the event loop when a task that this worker holds is to stop. The
-    answer to the next heartbeat says the same.
+    `on_cancel` is called on the event loop when one of the worker's tasks is asked to stop. The
+    reply to the next heartbeat also lists that task's token.
     """
 
     def __init__(
@@ -100,27 +106,27 @@ class AsyncWorkerSession:
         self._worker_id = os.urandom(16)
         self._pid = os.getpid()
         self.on_cancel = on_cancel
-        # How many tasks one claim can return, as far as the answers have shown.
+        # The maximum number of tasks per claim. It is updated from the cluster's replies.
         self.claim_size = CLAIM_SIZE_DEFAULT
         self._client = client
         self._name = name
         self._concurrency = concurrency
         self._interval_ms = duration_ms(heartbeat_interval, "heartbeat_interval")
-        # From the answer to `register`: a worker that is silent for this long counts as dead.
+        # The cluster declares a worker dead after this much silence. `register` sets the value.
         self._dead_after_seconds = math.inf
-        self._heard_at = _now()
-        self._cluster_id = ""  # where it registered
-        self._renewing: asyncio.Future[Any] | None = None
-        self._last_number = 0
-        self._unanswered: dict[int, None] = {}  # the lowest first
-        # The answers to those of them whose callers were cancelled.
+        self._last_reply_at = _now()  # The time of the cluster's last reply.
+        self._cluster_id = ""  # The cluster with which the worker has registered.
+        self._renewing: asyncio.Future[Registered] | None = None  # The last request of `_renew`.
+        self._last_number = 0  # The number of the latest claim.
+        self._unanswered: dict[int, None] = {}  # The numbers of unanswered claims, in order.
+        # The pending replies to claims that their callers have cancelled, by claim number.
         self._withdrawn: dict[int, asyncio.Future[Claimed]] = {}
-        self._returning: set[asyncio.Future[Any]] = set()
-        self._has_metered = False  # whether it has ever got such a task
+        self._returning: set[asyncio.Future[Any]] = set()  # Pending `ReturnTasks` requests.
+        self._has_metered = False  # Whether `is_metered` was true for any claimed task.
 
     @property
     def worker_id(self) -> bytes:
-        """The worker's id: 16 random bytes, new for each session and in a forked child."""
+        """The worker's id, which is 16 random bytes. A forked child gets a new id."""
         self._notice_fork()
         return self._worker_id
 
@@ -130,24 +136,34 @@ class AsyncWorkerSession:
         self._worker_id = worker_id
 
     def _notice_fork(self) -> None:
-        """A child is another worker. Under the parent's id its claims would count as repeats of the
-        parent's, and both would get the same tasks."""
+        """Turns the session into a new worker if the process has been forked.
+
+        If the child kept its parent's id, the cluster would treat its claims as retries. Both
+        processes would then get the same tasks.
+        """
         if self._pid != os.getpid():
-            self._pid, self._worker_id = os.getpid(), os.urandom(16)
-            self._renewing, self._unanswered, self._withdrawn = None, {}, {}
+            self._pid = os.getpid()
+            self._worker_id = os.urandom(16)
+            self._renewing = None
+            self._unanswered = {}
+            self._withdrawn = {}
             self._returning = set()
-            self._heard_at = -math.inf, -math.inf  # it registers with its next request
+            # An infinite silence makes the next `_renew` register the worker.
+            self._last_reply_at = (-math.inf, -math.inf)
 
     @property
     def lowest_unanswered(self) -> int:
-        """The lowest claim number whose answer has not come."""
+        """The number of the oldest unanswered claim, or of the next claim if all are answered."""
         return next(iter(self._unanswered), self._last_number + 1)
 
     async def register(self, timeout: Duration | None = None) -> Registered:
-        """Registers the worker. The reply says after how long without contact it counts as dead."""
+        """Registers the worker with the cluster.
+
+        The reply says how long the worker may be silent before it is declared dead.
+        """
         reply: Registered = await self._client.send(self._registration(), timeout)
         self._dead_after_seconds = reply.dead_after_ms / 1000
-        self._heard_at = _now()
+        self._last_reply_at = _now()
         self._cluster_id = self._client.channel.cluster_id
         return reply
 
@@ -155,30 +171,38 @@ class AsyncWorkerSession:
         return RegisterWorker(self.worker_id, self._name, self._concurrency, self._interval_ms)
 
     def _renew(self) -> None:
-        """Registers again after a silence, or in another cluster, before the next request is sent.
-        A claim or heartbeat alone would register an unknown worker without name and interval."""
+        """Registers the worker again after a long silence, or if the cluster has changed.
+
+        A claim or heartbeat would also register an unknown worker, but without its name and
+        interval.
+        """
         self._notice_fork()
-        now, before = _now(), self._heard_at
-        silence = max(now[0] - before[0], now[1] - before[1])
-        under_way = self._renewing is not None and not self._renewing.done()
+        monotonic_now, wall_now = _now()
+        monotonic_heard, wall_heard = self._last_reply_at
+        silence = max(monotonic_now - monotonic_heard, wall_now - wall_heard)
+        is_renewing = self._renewing is not None and not self._renewing.done()
         cluster_id = self._client.channel.cluster_id
-        moved = bool(self._cluster_id) and cluster_id != self._cluster_id
-        if not under_way and (moved or silence >= self._dead_after_seconds):
+        cluster_changed = bool(self._cluster_id) and cluster_id != self._cluster_id
+        if not is_renewing and (cluster_changed or silence >= self._dead_after_seconds):
             self._cluster_id = cluster_id
-            # Not awaited: the worker works without the answer, too.
+            # The reply is not awaited, because the worker can continue without it.
             self._renewing = self._client.send(self._registration())
-            self._renewing.add_done_callback(_look)
+            self._renewing.add_done_callback(_ignore_error)
 
     async def deregister(self, timeout: Duration | None = None) -> int:
-        """Removes the worker. Tasks that it still held go back to their places; returns how
-        many."""
+        """Removes the worker from the cluster, and releases the tasks that it still holds.
+
+        The tasks keep their positions in their queues. Returns the number of released tasks.
+        """
         self._notice_fork()
-        if self._has_metered:  # tasks that the deregistration releases would count as started
+        if self._has_metered:
+            # First return the tasks of cancelled claims. If the deregistration released them, they
+            # would count as started for their lanes and limits.
             with suppress(TimeoutError):
                 async with asyncio.timeout(_RETURN_SECONDS):
-                    while requests := [*self._withdrawn.values(), *self._returning]:
-                        await asyncio.wait(requests)
-        # Repeated later, these would make the worker known again.
+                    while self._withdrawn or self._returning:
+                        await asyncio.wait([*self._withdrawn.values(), *self._returning])
+        # A later retry of these requests would register the worker again.
         for request in (self._renewing, *self._withdrawn.values()):
             if request is not None:
                 request.cancel()
@@ -194,21 +218,26 @@ class AsyncWorkerSession:
         lease: Duration | None = None,
         timeout: Duration | None = None,
     ) -> list[ClaimedTask]:
-        """Claims the next tasks of the queues, in the order in which `queues` names them.
+        """Claims ready tasks, and returns them.
 
-        If none is ready, it waits up to `wait` for the first, at most 300 s; the deadline of the
-        call is `timeout` after that. It returns at most as many tasks as the broker's
-        `max_batch_claim` (default 10), even if `max_tasks` is higher: more tasks may be ready.
+        - `queues`: the queues to claim from, in order of preference.
+        - `max_tasks`: the maximum number of tasks. The broker's `max_batch_claim` (default 10) also
+          applies, so a shorter list does not mean that the queues are empty.
+        - `wait`: how long to wait if no task is ready, at most 300 s.
+        - `lease`: the length of the leases. By default the queue's setting applies.
+        - `timeout`: the time limit for the request, in addition to `wait`.
 
-        Several claims may be under way. After a broken connection a claim is repeated under its
-        number. Tasks that arrive after the call was cancelled or timed out are released. So are
-        those of a cancelled claim whose answer is lost.
+        Several claims may be in progress at once. If the connection breaks, the claim is retried
+        safely. Tasks that arrive after the call was cancelled or timed out are released. The tasks
+        of a cancelled claim are released even if its reply is lost.
         """
         wait_ms = min(duration_ms(wait, "wait"), WAIT_MS_MAX)
         lease_ms = field_ms(lease, "lease", ClaimTask)
         command = ClaimTask(*self._next_claim(), list(queues), max_tasks, wait_ms, lease_ms)
         claimed = await self._send_claim(command, timeout, wait_ms / 1000)
-        if claimed.max_tasks < max_tasks or claimed.max_tasks > self.claim_size:
+        # The reply says how many tasks the broker allowed, which reveals its current limit.
+        was_limited = claimed.max_tasks < max_tasks
+        if was_limited or claimed.max_tasks > self.claim_size:
             self.claim_size = claimed.max_tasks
         return claimed.tasks
 
@@ -220,18 +249,23 @@ class AsyncWorkerSession:
         lease: Duration | None = None,
         timeout: Duration | None = None,
     ) -> list[ClaimedTask]:
-        """Claims one task of the queues out of turn. Returns no task if it cannot start now."""
+        """Claims a specific task, regardless of its position in one of the `queues`.
+
+        Returns a list with that task, or an empty list if the task cannot start now.
+        """
         lease_ms = field_ms(lease, "lease", ClaimById)
         command = ClaimById(*self._next_claim(), list(queues), task_id, lease_ms)
-        return (await self._send_claim(command, timeout, 0.0)).tasks
+        claimed = await self._send_claim(command, timeout, wait_secs=0.0)
+        return claimed.tasks
 
     def _next_claim(self) -> tuple[bytes, int, int]:
-        """The first fields of a claim: the worker, its number, and the lowest unanswered one."""
+        """Returns a claim's first fields: worker id, claim number, lowest unanswered number."""
         return self.worker_id, self._last_number + 1, self.lowest_unanswered
 
     async def _send_claim(
         self, command: ClaimTask | ClaimById, timeout: Duration | None, wait_secs: float
     ) -> Claimed:
+        """Sends a claim, and returns the reply. Withdraws the claim if the caller is cancelled."""
         self._renew()
         number = command.claim_number
         withdrawal: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -244,11 +278,14 @@ class AsyncWorkerSession:
             with receiving(command.queues, self._name) as observed:
                 claimed = await shielded(future)
                 tasks = observed(claimed.tasks)
-            self._heard_at = _now()
+            self._last_reply_at = _now()
             self._has_metered = self._has_metered or any(map(is_metered, tasks))
-            return claimed if tasks is claimed.tasks else claimed._replace(tasks=tasks)
+            if tasks is not claimed.tasks:  # Telemetry has replaced the tasks.
+                return claimed._replace(tasks=tasks)
+            return claimed
         except asyncio.CancelledError:
-            # It may have been granted. Until its answer tells, the cluster must remember it.
+            # The cluster may already have granted the claim. It stays in `_unanswered` until the
+            # reply arrives, so that the cluster remembers it and its tasks can be released.
             withdrawal.set_result(None)
             self._withdrawn[number] = future
             future.add_done_callback(partial(self._withdrawn_ended, number))
@@ -258,43 +295,60 @@ class AsyncWorkerSession:
                 del self._unanswered[number]
 
     def _withdrawn_ended(self, number: int, future: asyncio.Future[Claimed]) -> None:
-        del self._unanswered[number], self._withdrawn[number]
+        """Handles the reply to a cancelled claim by giving its tasks back."""
+        del self._unanswered[number]
+        del self._withdrawn[number]
         if not future.cancelled() and future.exception() is None:
             self._release_late(future.result())
 
     async def complete(
         self, task: ClaimedTask, result: bytes | None = None, timeout: Duration | None = None
     ) -> TaskState:
-        """Reports a run as completed; returns the task's state. Raises StaleToken if the lease was
-        lost."""
-        command = (
-            Ack(task.task_id, task.token)
-            if result is None
-            else TaskResult(task.task_id, task.token, True, result)
-        )
+        """Reports that a task has completed, and returns its new state.
+
+        - `task`: the task, as returned by `claim`.
+        - `result`: the encoded result, if there is one.
+        - `timeout`: overrides the client's timeout.
+
+        Raises StaleToken if the lease was lost.
+        """
+        command: Ack | TaskResult
+        if result is None:
+            command = Ack(task.task_id, task.token)
+        else:
+            command = completed(task, result)
         return await self._settle(task, command, timeout)
 
     async def fail(
         self, task: ClaimedTask, error: str, retry: bool = True, timeout: Duration | None = None
     ) -> TaskState:
-        """Reports a run as failed; returns the task's state. The task is retried or dead. The error
-        text is cut after 64 KiB."""
-        command = TaskResult(task.task_id, task.token, False, None, error[:ERROR_SIZE_MAX], retry)
-        return await self._settle(task, command, timeout)
+        """Reports that a run has failed, and returns the task's new state.
+
+        - `task`: the task, as returned by `claim`.
+        - `error`: the error text, which is truncated to 64 KiB.
+        - `retry`: if false, the task becomes dead even if it has retries left.
+        - `timeout`: overrides the client's timeout.
+        """
+        return await self._settle(task, failed(task, error, retry), timeout)
 
     async def _settle(
         self, task: ClaimedTask, command: Ack | TaskResult, timeout: Duration | None
     ) -> TaskState:
         with settling([task], self._name) as observed:
-            (state,) = observed([state_of((await self._client.send(command, timeout)).state)])
+            reply = await self._client.send(command, timeout)
+            (state,) = observed([state_of(reply.state)])
         return state
 
     async def complete_many(
         self, outcomes: Iterable[TaskResult], timeout: Duration | None = None
     ) -> list[TaskState | TaskqError]:
-        """Reports many outcomes in few requests. Returns, for each, the task's state or the error.
+        """Reports many outcomes in batches.
 
-        `taskq.client.worker_session` has `completed` and `failed`, which make outcomes.
+        - `outcomes`: values from the functions `completed` and `failed` in
+          `taskq.client.worker_session`.
+        - `timeout`: overrides the client's timeout.
+
+        Returns a list with the task's new state, or an error, for each outcome.
         """
         batches = [TaskResults(batch) for batch in outcome_batches(outcomes)]
         futures = [self._client.send(batch, timeout) for batch in batches]
@@ -318,21 +372,31 @@ class AsyncWorkerSession:
         *,
         unknown_task: bool = False,
     ) -> TaskState:
-        """Gives a task back, to its place or after `delay`; returns the task's state. It uses up
-        no retry.
+        """Gives a task back without using up a retry, and returns its new state.
 
-        `unknown_task` says that this worker does not know the task's name. The task then waits for
-        a newer worker: `delay` the first time, longer each time. The tenth such release makes it
-        dead, with the reason `UNKNOWN_TASK`.
+        - `task`: the task, as returned by `claim`.
+        - `delay`: how long the task must wait before it is ready. With 0, it keeps its position in
+          the queue.
+        - `timeout`: overrides the client's timeout.
+        - `unknown_task`: says that this worker does not know the task's name, so the task should
+          wait for a newer worker. The wait begins at `delay`, and grows with each such release. The
+          tenth makes the task dead, with the reason `UNKNOWN_TASK`.
         """
         command = Nack(task.task_id, task.token, duration_ms(delay, "delay"), unknown_task)
-        return TaskState((await self._client.send(command, timeout)).state)
+        reply = await self._client.send(command, timeout)
+        return TaskState(reply.state)
 
     async def extend(
         self, task: ClaimedTask, lease: Duration | None = None, timeout: Duration | None = None
     ) -> Extended:
-        """Extends a lease, counted from now. The reply has its length, and whether the task is to
-        stop."""
+        """Extends the lease on a task.
+
+        - `task`: the task, as returned by `claim`.
+        - `lease`: the new length, counted from now. By default the lease keeps its usual length.
+        - `timeout`: overrides the client's timeout.
+
+        The reply has the granted length, and says whether the task is asked to stop.
+        """
         lease_ms = field_ms(lease, "lease", ExtendLease)
         command = ExtendLease(task.task_id, task.token, lease_ms)
         reply: Extended = await self._client.send(command, timeout)
@@ -345,32 +409,44 @@ class AsyncWorkerSession:
         memory_size: int = 0,
         timeout: Duration | None = None,
     ) -> HeartbeatReply:
-        """Extends the leases of exactly these tokens. The reply names tokens that are no longer
-        valid, and those whose tasks are to stop. The default of `timeout` is 2 s: after that a
-        worker sends the next heartbeat."""
+        """Tells the cluster that the worker is alive, and extends its leases.
+
+        - `tokens`: the tokens of the leases to extend. Other leases are not extended.
+        - `cpu_permille`: the worker's processor use, in thousandths of a core.
+        - `memory_size`: the worker's memory use, in bytes.
+        - `timeout`: the default is 2 s, after which a worker should send another heartbeat.
+
+        The reply lists the tokens that are no longer valid, and the tokens of tasks that are asked
+        to stop.
+        """
         command = Heartbeat(
             self.worker_id, list(tokens), self.lowest_unanswered, cpu_permille, memory_size
         )
         seconds = HEARTBEAT_SECONDS if timeout is None else seconds_of(timeout, "timeout")
         self._renew()
         reply: HeartbeatReply = await self._client.send(command, seconds)
-        self._heard_at = _now()
+        self._last_reply_at = _now()
         return reply
 
     def pushed(self, command: Any) -> None:
-        """Called by the link with each message that a node sends without a request."""
+        """Handles a message that a node has sent without a request. The client calls this."""
         if isinstance(command, CancelRequested) and self.on_cancel is not None:
             self.on_cancel(CancelNotice(*command))
 
     def _release_late(self, reply: Claimed) -> None:
-        """Gives back tasks that nobody has seen. If that is lost, the leases end by themselves."""
+        """Gives back tasks that arrived after the caller stopped waiting for them.
+
+        Tasks with a lane or limits use `ReturnTasks`, so that they do not count as started. If the
+        request is lost, the leases simply expire.
+        """
         if not any(map(is_metered, reply.tasks)):
             self._release_all(reply.tasks)
             return
 
         def answered(future: asyncio.Future[Any]) -> None:
             self._returning.discard(future)
-            if not future.cancelled() and future.exception():  # below feature level 4
+            if not future.cancelled() and future.exception():
+                # Clusters below feature level 4 do not support `ReturnTasks`.
                 self._release_all(reply.tasks)
 
         with suppress(ConnectionFailed):  # the client was closed
@@ -385,30 +461,37 @@ class AsyncWorkerSession:
                 future = self._client.send(Nack(task.task_id, task.token))
             except ConnectionFailed:  # the client was closed
                 return
-            future.add_done_callback(_look)
+            future.add_done_callback(_ignore_error)
 
 
 def is_metered(task: ClaimedTask) -> bool:
-    """Whether a claimed task has a lane or limits."""
+    """Returns whether a task counts against a lane (a tenant of its queue) or a named limit."""
     return LANE_HEADER in task.headers or LIMITS_HEADER in task.headers
 
 
 def _now() -> tuple[float, float]:
-    """Two clocks: the first stops while the machine is suspended, the second may be set."""
+    """Returns the monotonic time and the wall time.
+
+    Both are needed to measure silence. The monotonic clock stops while the machine is suspended,
+    and the wall clock can be set back.
+    """
     return time.monotonic(), time.time()
 
 
 def completed(task: ClaimedTask, result: bytes | None = None) -> TaskResult:
-    """The outcome of a completed run, for `complete_many`."""
-    # The call of a `NamedTuple` takes twice as long.
+    """Returns the outcome of a completed run, for `complete_many`."""
+    # Twice as fast as `TaskResult(task_id, token, ok=True, result=result, error="", retry=True)`.
     return tuple.__new__(TaskResult, (task.task_id, task.token, True, result, "", True))
 
 
 def failed(task: ClaimedTask, error: str, retry: bool = True) -> TaskResult:
-    """The outcome of a failed run, for `complete_many`."""
-    return TaskResult(task.task_id, task.token, False, None, error[:ERROR_SIZE_MAX], retry)
+    """Returns the outcome of a failed run, for `complete_many`."""
+    return TaskResult(
+        task.task_id, task.token, ok=False, result=None, error=error[:ERROR_SIZE_MAX], retry=retry
+    )
 
 
-def _look(future: Any) -> None:
+def _ignore_error(future: asyncio.Future[Any]) -> None:
+    """Retrieves a future's exception, so that asyncio does not log it."""
     if not future.cancelled():
-        future.exception()  # seen: not worth a log line
+        future.exception()

@@ -1,1 +1,1 @@
-"""Requests on their way: attempts, deadlines and batches. No I/O."""
+"""Tracks requests in progress, with their retries, deadlines and batches. It opens no sockets."""

@@ -1,4 +1,12 @@
-"""Batches: many submits or outcomes in few frames, and the answer to each of them."""
+"""Splits many submits or outcomes into batches, and decodes the replies to batches.
+
+An outcome is a worker's report that a task has completed or failed. Each batch is sent as one
+frame, which is one message of the protocol. The first field of a batch command is the list of its
+members.
+
+The reply has one answer per member. An answer is a list `[ok, fields]`. If `ok` is true, `fields`
+holds the member's reply. Otherwise it holds the fields of a `Refusal`.
+"""
 
 from __future__ import annotations
 
@@ -25,39 +33,57 @@ from taskq.primitives.shaped import shaped
 from taskq.registry import MESSAGE_OF
 from taskq.results import BatchReply, Submitted, TaskState
 
-# Pause before a repeat if the refusal names none.
+# The pause before a retry, if the refusal does not suggest one.
 RETRY_SECONDS = 0.05
-# What a task takes in a frame beside its texts and bytes: id, numbers, field headers.
+# The estimated bytes that a submit needs in a frame, apart from its strings and payload.
 _OVERHEAD_SIZE: Final = 120
+# The same estimate for an outcome, and for one item of a dictionary.
+_OUTCOME_OVERHEAD_SIZE: Final = 100
+_ITEM_OVERHEAD_SIZE: Final = 8
+# The most bytes that one character takes in UTF-8.
+_CHARACTER_SIZE_MAX: Final = 4
+# The indexes of the two parts of an answer.
+_OK: Final = 0
+_FIELDS: Final = 1
 _STATES: Final = {state.value: state for state in TaskState}
 
 
-def doubt_batch(command: Any, reply: BatchReply) -> BatchReply:
-    """The reply to a batch of which an earlier attempt may have been carried out."""
+def mark_unknown_outcomes(command: Any, reply: BatchReply) -> BatchReply:
+    """Adjusts the reply to a retried batch whose earlier attempt may have been carried out.
+
+    Each refusal is marked as unknown, unless it proves that the earlier attempt failed, too.
+    """
+    # `doubted` needs the command that was refused. In a batch of submits or outcomes, that is the
+    # member itself. Otherwise it is the batch command.
     members = command[0] if type(command) in (SubmitTasks, TaskResults) else repeat(command)
-    return BatchReply(
-        [
-            answer
-            if answer[0]
-            else [False, list(doubted(Refusal(*answer[1]), unknown=True, command=member))]
-            for answer, member in zip(reply.answers, members, strict=False)
-        ]
-    )
+    answers: list[Any] = []
+    for answer, member in zip(reply.answers, members, strict=False):
+        if answer[_OK]:
+            answers.append(answer)
+        else:
+            refusal = doubted(Refusal(*answer[_FIELDS]), unknown=True, command=member)
+            answers.append([False, list(refusal)])
+    return BatchReply(answers)
 
 
 def batch_answers(command: Any, reply: BatchReply) -> list[Any]:
-    """For each member of a batch, its reply or, as a value, the exception of its refusal.
+    """Returns a list with the reply or the exception for each member of a batch.
 
     Raises ProtocolError if the number of answers is wrong.
     """
-    shape: Any = MESSAGE_OF[type(command)].member
+    reply_type: Any = MESSAGE_OF[type(command)].member
     _check_count(command, reply)
-    count = len(shape._fields)
+    field_count = len(reply_type._fields)
     answers: list[list[Any]] = reply.answers
     return [
-        shaped(shape, count, answer[1]) if answer[0] else as_exception(Refusal(*answer[1]))
+        shaped(reply_type, field_count, answer[_FIELDS]) if answer[_OK] else _error_in(answer)
         for answer in answers
     ]
+
+
+def _error_in(answer: list[Any]) -> Any:
+    """Returns the exception for an answer that is a refusal."""
+    return as_exception(Refusal(*answer[_FIELDS]))
 
 
 async def submit_all(
@@ -65,42 +91,58 @@ async def submit_all(
     send: Callable[..., asyncio.Future[Any]],
     seconds: float,
     *,
-    room_seconds: float = 0.0,
+    retry_seconds: float = 0.0,
     sleep: Callable[[float], Awaitable[None]] = real_sleep_async,
 ) -> list[Submitted | Enqueued | TaskqError]:
-    """For each command, in order, its reply or the error. Those that find no room are sent again
-    for `room_seconds`."""
+    """Submits commands in batches, and returns the reply or error for each, in order.
+
+    - `commands`: the submits. An error in this list is passed through to the result.
+    - `send`: takes a batch and a timeout, and returns a future for the reply.
+    - `seconds`: the timeout for all batches together.
+    - `retry_seconds`: how long to retry after temporary refusals, such as a full queue.
+    - `sleep`: waits between those retries.
+    """
     loop = asyncio.get_running_loop()
-    deadline, room_until = loop.time() + seconds, loop.time() + room_seconds
-    answers: list[Any] = list(commands)  # errors stay, the others are replaced
-    legal: list[Any] = commands
-    rest = [n for n, command in enumerate(commands) if isinstance(command, tuple)]
-    while rest:
-        frames = in_frames([legal[n] for n in rest])
-        again, pause, replies = [], 0.0, []
-        # Requests that are under way together may arrive in any order.
+    deadline = loop.time() + seconds
+    retry_until = loop.time() + retry_seconds
+    answers: list[Any] = list(commands)  # Each submit is later replaced by its answer.
+    submits: list[Any] = commands
+    # The positions of the commands to send. Commands and replies are tuples, and errors are not.
+    pending = [index for index, command in enumerate(commands) if isinstance(command, tuple)]
+    while pending:
+        frames = in_frames([submits[index] for index in pending])
+        # Concurrent requests may arrive in any order. If the order of the tasks matters, the frames
+        # are therefore sent one at a time.
         is_ordered = (
-            len(frames) > 1 and NewTask in map(type, legal) and any(map(ordered_lane, legal))
+            len(frames) > 1 and NewTask in map(type, submits) and any(map(ordered_lane, submits))
         )
-        for some in [[frame] for frame in frames] if is_ordered else [frames]:
-            replies += await _send_frames(some, send, max(0.0, deadline - loop.time()))
-        for position, reply in zip(rest, replies, strict=True):
+        groups = [[frame] for frame in frames] if is_ordered else [frames]
+        replies = []
+        for group in groups:
+            replies += await _send_frames(group, send, max(0.0, deadline - loop.time()))
+        to_retry = []
+        pause = 0.0
+        for position, reply in zip(pending, replies, strict=True):
             answers[position] = reply
             if isinstance(reply, tuple):
                 continue
             if isinstance(reply, RequestRefused) and reply.code in RETRYABLE:
-                again.append(position)
+                to_retry.append(position)
                 pause = max(pause, reply.retry_after, RETRY_SECONDS)
-        if loop.time() + pause >= room_until:
+        if loop.time() + pause >= retry_until:
             break
-        rest = again
-        if rest:
+        pending = to_retry
+        if pending:
             await sleep(pause)
     return answers
 
 
 def batch_of(tasks: list[Any]) -> SubmitTasks | Enqueue:
-    """Tasks without terms go as a command that every cluster knows."""
+    """Returns the command that submits a list of tasks.
+
+    A `NewTask` has newer options, and requires `Enqueue`. Otherwise `SubmitTasks` is used, because
+    clusters of all versions support it.
+    """
     if NewTask in map(type, tasks):
         return Enqueue([NewTask(*task) for task in tasks])
     return SubmitTasks(tasks)
@@ -109,8 +151,10 @@ def batch_of(tasks: list[Any]) -> SubmitTasks | Enqueue:
 async def _send_frames(
     frames: list[list[Submit]], send: Callable[..., asyncio.Future[Any]], seconds: float
 ) -> list[Any]:
-    """The answers to all tasks of all frames, in order. If a frame fails, each of its tasks gets
-    its error."""
+    """Sends frames concurrently, and returns the answers for all their tasks in order.
+
+    If a whole frame fails, its error becomes the answer for each of its tasks.
+    """
     batches = [batch_of(frame) for frame in frames]
     futures = [send(batch, seconds) for batch in batches]
     try:
@@ -130,9 +174,9 @@ async def _send_frames(
 
 
 def in_frames(commands: list[Submit]) -> list[list[Submit]]:
-    """Commands in order, in batches of at most 1,000 tasks and about 4 MiB.
+    """Splits commands into batches of at most 1,000 tasks and about 4 MiB, keeping their order.
 
-    A larger frame would become a log entry that delays heartbeats.
+    A larger frame would become a large Raft log entry, which would delay heartbeats.
     """
     frames: list[list[Submit]] = []
     batch: list[Submit] = []
@@ -141,13 +185,15 @@ def in_frames(commands: list[Submit]) -> list[list[Submit]]:
         size = _OVERHEAD_SIZE + len(command.payload) + len(command.queue) + len(command.name)
         if command.headers:
             for key, value in command.headers.items():
-                size += len(key) + len(value) + 8
+                size += len(key) + len(value) + _ITEM_OVERHEAD_SIZE
         if type(command) is NewTask:
-            size += sum(len(key) + len(value) + 8 for key, value in command.terms.items())
-        full = len(batch) == BATCH_COUNT_MAX or batch_size + size > ENTRY_SIZE_MAX
-        if batch and full:
+            for key, value in command.terms.items():
+                size += len(key) + len(value) + _ITEM_OVERHEAD_SIZE
+        is_full = len(batch) == BATCH_COUNT_MAX or batch_size + size > ENTRY_SIZE_MAX
+        if batch and is_full:
             frames.append(batch)
-            batch, batch_size = [], 0
+            batch = []
+            batch_size = 0
         batch.append(command)
         batch_size += size
     if batch:
@@ -156,11 +202,12 @@ def in_frames(commands: list[Submit]) -> list[list[Submit]]:
 
 
 def outcome_batches(outcomes: Iterable[TaskResult]) -> list[list[TaskResult]]:
-    """Outcomes in order, in batches as those of `in_frames`."""
+    """Splits outcomes into batches with the same limits as `in_frames`, keeping their order."""
     batches: list[list[TaskResult]] = []
-    size = ENTRY_SIZE_MAX
+    size = ENTRY_SIZE_MAX  # Makes the first outcome start a new batch.
     for outcome in outcomes:
-        added = 100 + len(outcome.result or b"") + 4 * len(outcome.error)  # as UTF-8 at most
+        error_size = _CHARACTER_SIZE_MAX * len(outcome.error)
+        added = _OUTCOME_OVERHEAD_SIZE + len(outcome.result or b"") + error_size
         if size + added > ENTRY_SIZE_MAX or len(batches[-1]) == BATCH_COUNT_MAX:
             batches.append([])
             size = 0
@@ -170,17 +217,20 @@ def outcome_batches(outcomes: Iterable[TaskResult]) -> list[list[TaskResult]]:
 
 
 def states_in(batch: TaskResults, reply: BatchReply) -> list[Any]:
-    """For each outcome the state of its task or, as a value, the error. Raises ProtocolError."""
+    """Returns a list with the task's new state, or the exception, for each outcome of a batch.
+
+    Raises ProtocolError if the number of answers is wrong.
+    """
     _check_count(batch, reply)
     answers: list[list[Any]] = reply.answers
+    # The state is the first field of the reply to an outcome.
     return [
-        state_of(answer[1][0]) if answer[0] else as_exception(Refusal(*answer[1]))
-        for answer in answers
+        state_of(answer[_FIELDS][0]) if answer[_OK] else _error_in(answer) for answer in answers
     ]
 
 
 def state_of(number: int) -> TaskState:
-    """`TaskState(number)` without the slow call of an enum."""
+    """Returns `TaskState(number)`. A dictionary lookup is faster than calling the enum."""
     return _STATES.get(number) or TaskState(number)
 
 

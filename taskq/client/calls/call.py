@@ -1,12 +1,15 @@
-"""One request of a caller, through all its attempts, and the rules of repeating it.
+"""Tracks one request through all its attempts, and decides when to retry it.
 
-    waiting --sent--> in flight --reply or refusal--> ended
-       ^                  |
-       +-- connection lost, or a refusal that is worth another attempt
+    unsent --sent--> in flight --reply or final refusal--> ended
+       ^                 |
+       +-- connection lost, or temporary refusal
 
-`unknown` is set if an attempt may have been carried out and its answer is lost. From then on a
-refusal counts only if it proves that nothing was done. This module has no sockets and no clock;
-times are passed in.
+A refusal is an error reply from a node. If the answer to an attempt is lost, the cluster may still
+have carried it out, and the call is marked as `unknown`. A later refusal is then raised as
+OutcomeUnknown, unless it proves that no attempt had any effect.
+
+`Link` and `Connection` in `taskq/client/network` drive the calls. This module has no sockets and no
+clock, so its callers pass in the time.
 """
 
 from __future__ import annotations
@@ -17,8 +20,8 @@ from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Any, cast
 
-from taskq.client.calls.batch import doubt_batch
-from taskq.client.calls.refusals import doubted, is_passing
+from taskq.client.calls.batch import mark_unknown_outcomes
+from taskq.client.calls.refusals import doubted, is_retryable
 from taskq.errors import (
     ConnectionFailed,
     OutcomeUnknown,
@@ -29,21 +32,19 @@ from taskq.messages.actions import Acted
 from taskq.registry import MESSAGE_OF, Sort
 from taskq.results import BatchReply, Purged
 
-# The cluster recognises repeats for at least 600 s. The client stops repeating earlier, because a
-# request may take long on a slow network.
+# The cluster recognizes a retry as a duplicate for at least 600 s. The client stops retrying
+# earlier, because a request may take a long time to arrive on a slow network.
 REPEAT_WINDOW_SECONDS = 540.0
 
-# Pause before a refused call is sent again, if the refusal names none. It doubles up to the
-# maximum.
+# The first and the longest pause before a retry; see `Call.pause`.
 RETRY_SECONDS = 0.05
 RETRY_SECONDS_MAX = 1.0
 
 
 class _Ended:
-    """Takes the place of a call's future after the caller got the reply."""
+    """Replaces the future of a call that has succeeded, so that the reply can be freed."""
 
     def done(self) -> bool:
-        """Always true."""
         return True
 
 
@@ -51,7 +52,7 @@ _ENDED = cast("asyncio.Future[Any]", _Ended())
 
 
 class Call:
-    """A request and the future of its reply. `deadline` is in the loop's time."""
+    """A request and the future for its reply. `deadline` is a time on the event loop's clock."""
 
     __slots__ = (
         "cluster_id",
@@ -60,13 +61,13 @@ class Call:
         "deadline",
         "first_sent",
         "future",
+        "is_long_poll",
         "late",
-        "parks",
         "refusal",
+        "refusal_count",
         "request_id",
         "retry_full",
         "row",
-        "setbacks",
         "unknown",
     )
 
@@ -82,83 +83,92 @@ class Call:
         self.command = command
         self.deadline = deadline
         self.future = future
-        self.row = MESSAGE_OF[type(command)]
-        self.retry_full = retry_full
+        self.row = MESSAGE_OF[type(command)]  # The registry's description of the command.
+        self.retry_full = retry_full  # Whether to retry if a queue or a disk is full.
         # Called with a reply that comes after the caller has given up.
         self.late = late
-        # The node may hold its answer back for long. Such calls never take up a whole connection.
-        self.parks: bool = self.row.may_wait and command.wait_ms > 0
-        # The connection on which it is in flight, which sets and clears this.
+        # Whether this is a long poll, which the node may hold until it has something to return.
+        self.is_long_poll: bool = self.row.may_wait and command.wait_ms > 0
+        # The `Connection` on which the call is in flight, or None. The connection sets this.
         self.connection: Any = None
-        self.request_id = 0  # on that connection
-        self.cluster_id = ""  # the cluster to which it was sent
-        self.unknown = False
-        self.first_sent: float | None = None
-        self.refusal: Refusal | None = None
-        self.setbacks = 0  # refusals after which it was sent again
+        self.request_id = 0  # The request's number on that connection.
+        self.cluster_id = ""  # The cluster that received the last attempt.
+        self.unknown = False  # Whether an attempt may have been carried out without an answer.
+        self.first_sent: float | None = None  # The time of the first attempt.
+        self.refusal: Refusal | None = None  # The latest refusal.
+        self.refusal_count = 0
 
     @property
     def changes_state(self) -> bool:
         return self.row.sort is Sort.COMMAND
 
     def next_attempt(self, now: float, cluster_id: str = "") -> Any:
-        """The command to send now. A repeat waits at the node only for the rest of its time.
+        """Records an attempt, and returns the command to send.
 
-        Raises OutcomeUnknown if an attempt went to another cluster, which may have carried it out.
+        A retried long poll waits only for its remaining time. Raises OutcomeUnknown if a different
+        cluster may already have carried out the command.
         """
-        before, self.cluster_id = self.cluster_id, cluster_id or self.cluster_id
-        if self.unknown and self.changes_state and before and before != self.cluster_id:
+        previous = self.cluster_id
+        if cluster_id:
+            self.cluster_id = cluster_id
+        cluster_changed = previous != "" and previous != self.cluster_id
+        if self.unknown and self.changes_state and cluster_changed:
             raise OutcomeUnknown(
-                f"{self.row.name}: cluster {before} did not answer, and may have carried it out."
+                f"{self.row.name}: cluster {previous} did not answer, and may have carried it out."
                 f" It was not resent, because only cluster {cluster_id} is reachable now"
             )
         if self.first_sent is None:
             self.first_sent = now
-        elif self.parks:
+        elif self.is_long_poll:
             spent_ms = int((now - self.first_sent) * 1000)
             return self.command._replace(wait_ms=max(0, self.command.wait_ms - spent_ms))
         return self.command
 
     def lose(self) -> None:
-        """The connection of an attempt was lost before its answer."""
+        """Records that the connection was lost before the answer arrived."""
         self.unknown = True
         self.connection = None
         if self.first_sent is not None:
             self.deadline = min(self.deadline, self.first_sent + REPEAT_WINDOW_SECONDS)
 
     def wants_another_attempt(self, refusal: Refusal) -> bool:
-        """Notes a refusal. Returns whether the request should be sent again after `pause`."""
+        """Records a refusal, and returns whether the request should be retried."""
         self.refusal = refusal
-        self.setbacks += 1
+        self.refusal_count += 1
         if refusal.unknown:
             self.unknown = True
             return True
-        return is_passing(refusal, retry_full=self.retry_full)
+        return is_retryable(refusal, retry_full=self.retry_full)
 
     def pause(self, refusal: Refusal, *, elsewhere: bool) -> float:
-        """Seconds until the next attempt. The first repeat follows at once if the last answer was
-        lost, or if another node is asked (`elsewhere`)."""
+        """Returns the seconds to wait before the next attempt.
+
+        `elsewhere` means that the attempt will go to another node. In that case, or if the outcome
+        is unknown, the first retry is immediate and later retries back off exponentially.
+        """
         hint = refusal.retry_after_ms / 1000
         if refusal.unknown or elsewhere:
-            if self.setbacks == 1:
+            if self.refusal_count == 1:
                 return 0.0
-            return max(hint, doubled(RETRY_SECONDS, self.setbacks - 2, RETRY_SECONDS_MAX))
+            return max(hint, doubled(RETRY_SECONDS, self.refusal_count - 2, RETRY_SECONDS_MAX))
         return hint or RETRY_SECONDS
 
     def succeed(self, reply: Any) -> None:
         """Ends the call with its reply."""
         if self.unknown:
             if type(reply) is BatchReply:
-                reply = doubt_batch(self.command, reply)
-            elif type(reply) in (Acted, Purged):  # they do not count what the lost attempt did
+                reply = mark_unknown_outcomes(self.command, reply)
+            elif type(reply) in (Acted, Purged):
+                # The counts in these replies leave out the work of the lost attempt.
                 reply = reply._replace(repeated=True)
         self.future.set_result(reply)
-        # `Deadlines` keeps ended calls for a while. Request, reply and caller can be freed now.
+        # `Deadlines` keeps ended calls for a while, so drop all references to large objects.
         self.future = _ENDED
-        self.command = self.late = None
+        self.command = None
+        self.late = None
 
     def fail(self, error: BaseException) -> None:
-        """Ends the call with an error, if nothing else ended it before."""
+        """Ends the call with an error, unless it has already ended."""
         if not self.future.done():
             self.future.set_exception(error)
         self.command = None
@@ -168,7 +178,10 @@ class Call:
         self.fail(as_exception(doubted(refusal, unknown=self.unknown, command=self.command)))
 
     def expire(self, timeout_text: str, reason: str) -> None:
-        """Ends the call after its deadline. `reason` says what is known of the connection."""
+        """Fails the call because its deadline has passed.
+
+        `reason` describes the last connection error, and is appended to the message.
+        """
         name = self.row.name
         in_flight = self.connection is not None
         if self.changes_state and (self.unknown or in_flight):
@@ -185,34 +198,37 @@ class Call:
             self.fail(ConnectionFailed(f"{name}: not sent within {timeout_text}{reason}"))
 
 
-# 2 to this power is more than any limit allows; a float overflows at 1,024.
+# Limits the exponent in `doubled`, because 2 ** 1024 would overflow a float.
 _DOUBLINGS_MAX = 60
 
 
 def doubled(first: float, count: int, most: float) -> float:
-    """`first`, doubled `count` times, but at most `most`."""
-    return float(min(first * 2 ** max(0, min(count, _DOUBLINGS_MAX)), most))
+    """Returns `first` doubled `count` times, but no more than `most`."""
+    exponent = max(0, min(count, _DOUBLINGS_MAX))
+    return float(min(first * 2**exponent, most))
 
 
 class Unsent:
-    """Calls that wait to be sent. Claims and reads that the node may hold back have queues of
-    their own, because each kind has its own share of a connection."""
+    """The calls that are waiting to be sent.
+
+    Long polls have separate queues, because they may use only part of a connection's capacity.
+    """
 
     def __init__(self) -> None:
-        self.calls: deque[Call] = deque()
-        self.claims: deque[Call] = deque()
-        self.reads: deque[Call] = deque()
+        self.calls: deque[Call] = deque()  # Requests that a node answers immediately.
+        self.claims: deque[Call] = deque()  # Long polls that claim tasks for a worker.
+        self.reads: deque[Call] = deque()  # Long polls that change nothing.
 
     def add(self, call: Call) -> None:
         self._queue_of(call).append(call)
 
     def _queue_of(self, call: Call) -> deque[Call]:
-        if not call.parks:
+        if not call.is_long_poll:
             return self.calls
         return self.claims if call.changes_state else self.reads
 
     def give_back(self, calls: list[Call]) -> None:
-        """Puts calls that were sent already before all others, in their order."""
+        """Puts calls that must be resent at the front of their queues, keeping their order."""
         for call in reversed(calls):
             self._queue_of(call).appendleft(call)
 
@@ -224,7 +240,7 @@ class Unsent:
         return calls
 
     def prune(self) -> None:
-        """Drops calls that ended while they waited. Without a connection they would stay here."""
+        """Removes the calls that have ended. They would pile up while there is no connection."""
         for calls in (self.calls, self.claims, self.reads):
             alive = [call for call in calls if not call.future.done()]
             calls.clear()

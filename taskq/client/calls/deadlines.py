@@ -1,4 +1,8 @@
-"""The deadlines of all calls of a link, with one timer for all of them."""
+"""Enforces the deadlines of all of a client's calls with a single timer.
+
+The calls are kept in a heap, ordered by deadline. A call that ends in time is not removed
+immediately. Instead, ended calls are pruned in bulk.
+"""
 
 from __future__ import annotations
 
@@ -6,16 +10,20 @@ import asyncio
 import heapq
 from collections.abc import Callable
 from itertools import count
+from typing import Final
 
 from taskq.client.calls.call import Call
 
-# The heap is cleaned when it holds more than this and twice the calls that were open last time.
+# The heap is pruned when it exceeds twice its size after the last pruning, plus this margin.
 ENDED_CALLS_MAX = 1_000
+
+# A heap entry is the tuple (deadline, sequence number, call, timeout). These are indexes into it.
+_DEADLINE: Final = 0
+_CALL: Final = 2
 
 
 class Deadlines:
-    """Calls by deadline. `expired(call, timeout)` is called for each call still open at its
-    deadline."""
+    """Calls `expired(call, timeout)` for each call that has not ended by its deadline."""
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, expired: Callable[[Call, float], None]
@@ -23,54 +31,59 @@ class Deadlines:
         self._loop = loop
         self._expired = expired
         self._heap: list[tuple[float, int, Call, float]] = []
-        self._numbers = count()  # calls with the same deadline are not compared
-        self._live = 0
-        self._cancelled_count = 0  # since the heap was last cleaned
-        # uvloop's timer for a time that has come is a plain handle, which does not know its time.
+        self._numbers = count()  # Sequence numbers break ties, because calls cannot be compared.
+        self._size_after_pruning = 0
+        self._cancelled_count = 0  # The number of cancellations since the last pruning.
         self._timer: asyncio.Handle | None = None
+        # When the timer fires. It is stored here because uvloop's handle may lack `when()`.
         self._timer_at = 0.0
 
     def add(self, call: Call, timeout: float) -> None:
-        """Watches `call.deadline`; a call may be added again with an earlier one."""
+        """Starts watching a call. If its deadline moves earlier, add the call again."""
         heap = self._heap
-        if len(heap) > 2 * self._live + ENDED_CALLS_MAX:
+        if len(heap) > 2 * self._size_after_pruning + ENDED_CALLS_MAX:
             self._prune()
         heapq.heappush(heap, (call.deadline, next(self._numbers), call, timeout))
         if self._timer is None or call.deadline < self._timer_at:
-            self._act_at(call.deadline)
+            self._set_timer(call.deadline)
 
     def note_cancelled(self) -> None:
-        """Called when a call was cancelled, so that many of them do not stay until their
-        deadlines."""
+        """Counts a cancelled call, and prunes the heap once half of it has been cancelled."""
         self._cancelled_count += 1
         if 2 * self._cancelled_count >= len(self._heap):
             self._prune()
 
     def _prune(self) -> None:
         heap = self._heap
-        heap[:] = [entry for entry in heap if not entry[2].future.done()]
+        heap[:] = [entry for entry in heap if not entry[_CALL].future.done()]
         heapq.heapify(heap)
-        self._live, self._cancelled_count = len(heap), 0
+        self._size_after_pruning = len(heap)
+        self._cancelled_count = 0
 
     def clear(self) -> None:
-        """Forgets all calls and the timer."""
+        """Removes all calls, and cancels the timer."""
         self._heap.clear()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
-    def _act_at(self, when: float) -> None:
+    def _set_timer(self, when: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer, self._timer_at = self._loop.call_at(when, self._act), when
+        self._timer = self._loop.call_at(when, self._expire_due_calls)
+        self._timer_at = when
 
-    def _act(self) -> None:
+    def _expire_due_calls(self) -> None:
         self._timer = None
         heap = self._heap
         now = self._loop.time()
-        while heap and (heap[0][0] <= now or heap[0][2].future.done()):
-            _, _, call, timeout = heapq.heappop(heap)
-            if not call.future.done():
+        while heap:
+            deadline, _, call, timeout = heap[0]
+            has_ended = call.future.done()
+            if deadline > now and not has_ended:
+                break
+            heapq.heappop(heap)
+            if not has_ended:
                 self._expired(call, timeout)
         if heap:
-            self._act_at(heap[0][0])
+            self._set_timer(heap[0][_DEADLINE])

@@ -1,15 +1,18 @@
-"""Sends many single submits or outcomes as one batch, and takes its answer apart again.
+"""Joins single requests into a batch, and splits the batch's reply again.
 
-A request costs client and leader several times as much as a member of a batch. So calls that wait
-side by side to be sent share a request. No call waits for others, and their order stays. Each
-keeps its own future, deadline and repeats; a repeat goes alone.
+A separate request costs the client and the leader several times as much as a member of a batch. So
+a connection joins consecutive submits that are waiting to be sent. It does the same for outcomes,
+which are workers' reports on their tasks.
+
+No call is delayed to fill a batch, and the calls stay in order. Each call keeps its own future and
+deadline. A retry is always sent alone.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 from taskq.client.calls.call import Call
 from taskq.commands import Ack, SubmitTask, SubmitTasks, TaskResult, TaskResults
@@ -20,15 +23,22 @@ from taskq.messages.flow import Enqueue, NewTask
 from taskq.primitives.shaped import shaped
 from taskq.results import BatchReply
 
-# Fewer calls gain little, and a node's metrics then show the requests as the program made them.
+# The smallest batch. Fewer calls are sent separately, because joining them would gain little.
+# A node's metrics then also count the requests as the program made them.
 COUNT_MIN = 8
-# A part of what a log entry takes: the first answers leave while the node applies the next batch.
+# The largest batch. It is small enough that a node can send the first answers while it is still
+# applying the next batch.
 COUNT_MAX = 128
-# Bytes of payload, result and texts of one call. Larger calls go alone.
+# A call whose payload, result and strings exceed this many bytes is sent alone.
 SIZE_MAX = 4 * KIB
-# A batch has one deadline at the node. Those of its calls differ by at most this many seconds.
+# A batch has a single deadline, so its calls' deadlines may differ by at most this many seconds.
 DEADLINE_SPREAD = 0.05
 
+# The reply to a batch has a list `[ok, fields]` for each member. These are indexes into it.
+_OK: Final = 0
+_FIELDS: Final = 1
+
+# Maps each command that can be joined to the type of its batch.
 _BATCH_OF: dict[type, type] = {
     SubmitTask: SubmitTasks,
     Enqueue: Enqueue,
@@ -38,22 +48,24 @@ _BATCH_OF: dict[type, type] = {
 
 
 def join(waiting: deque[Call]) -> tuple[Any, list[Call]] | None:
-    """Takes the first calls out of `waiting` if they make a batch. Returns it, and these calls."""
+    """Builds a batch from the first calls in `waiting`, and removes them from that queue.
+
+    Returns the batch command and its calls, or None if too few calls can be joined.
+    """
     if len(waiting) < COUNT_MIN:
         return None
     first = waiting[0]
-    shape = _BATCH_OF.get(type(first.command))
-    if shape is None:
+    batch_type = _BATCH_OF.get(type(first.command))
+    if batch_type is None:
         return None
     members: list[Any] = []
     for call in waiting:
-        if (
-            len(members) == COUNT_MAX
-            or _BATCH_OF.get(type(call.command)) is not shape
-            or call.first_sent is not None
-            or call.future.done()
-            or abs(call.deadline - first.deadline) > DEADLINE_SPREAD
-        ):
+        if len(members) == COUNT_MAX or _BATCH_OF.get(type(call.command)) is not batch_type:
+            break
+        is_retry = call.first_sent is not None
+        if is_retry or call.future.done():
+            break
+        if abs(call.deadline - first.deadline) > DEADLINE_SPREAD:
             break
         fields = _member(call)
         if fields is None:
@@ -61,34 +73,44 @@ def join(waiting: deque[Call]) -> tuple[Any, list[Call]] | None:
         members.append(fields)
     if len(members) < COUNT_MIN:
         return None
-    return shape(members), [waiting.popleft() for _ in members]
+    return batch_type(members), [waiting.popleft() for _ in members]
 
 
 def _member(call: Call) -> Sequence[Any] | None:
-    """The fields of a call in a batch. None if it is large, or invalid: a node would refuse the
-    whole batch for it."""
+    """Returns the fields that represent a call in a batch, or None if it must be sent alone.
+
+    Large calls are sent alone. So are invalid calls, which would make the node refuse the batch.
+    """
     command = call.command
     if type(command) is Enqueue:
-        return _with_terms(call)
-    if call.row.make(*command) is None:
+        return _enqueued_task(call)
+    if call.row.make(*command) is None:  # A field is invalid.
         return None
     if type(command) is Ack:
-        return (*command, True)
+        return (*command, True)  # The fields of a `TaskResult` with `ok=True`.
     if type(command) is TaskResult:
-        return command if len(command.result or b"") + len(command.error) <= SIZE_MAX else None
+        size = len(command.result or b"") + len(command.error)
+        return command if size <= SIZE_MAX else None
     return command if _is_small(command) else None
 
 
-def _with_terms(call: Call) -> NewTask | None:
-    """A single submit with terms is an atomic `Enqueue` of one task. A URL that may not be notified
-    refuses a whole request."""
+def _enqueued_task(call: Call) -> NewTask | None:
+    """Returns the task in an `Enqueue` call, or None if the call must be sent alone.
+
+    Only single submits are joined. A single submit is an atomic `Enqueue` of exactly one task.
+    """
     tasks, atomic = call.command
     if atomic is not True or type(tasks) is not list or len(tasks) != 1:
         return None
     task = tasks[0]
-    if type(task) is not NewTask or compile_make(NewTask)(*task) is None:
+    if type(task) is not NewTask:
         return None
-    return task if "notify" not in task.terms and _is_small(task) else None
+    validate = compile_make(NewTask)
+    if validate(*task) is None:  # A field is invalid.
+        return None
+    if "notify" in task.terms:
+        return None  # A webhook URL that is not allowed would make the node refuse the batch.
+    return task if _is_small(task) else None
 
 
 def _is_small(task: SubmitTask | NewTask) -> bool:
@@ -99,22 +121,26 @@ def _is_small(task: SubmitTask | NewTask) -> bool:
 
 
 def split(calls: list[Call], value: Any) -> list[Any]:
-    """The reply or refusal for each call of a request that was answered with `value`. Raises
-    ProtocolError if that is no answer to it."""
+    """Splits a node's answer `value` into a reply or refusal for each call of the request.
+
+    Raises ProtocolError if the answer does not match the request.
+    """
     row = calls[0].row
-    reply: Any = row.reply
+    reply_type: Any = row.reply
     if type(value) is Refusal:
         return [value] * len(calls)
-    if len(calls) == 1 and type(value) is reply:
+    if len(calls) == 1 and type(value) is reply_type:
         return [value]
     if len(calls) > 1 and type(value) is BatchReply and len(value.answers) == len(calls):
-        if reply is BatchReply:
-            return [
-                shaped(BatchReply, 1, ([one],)) if one[0] else Refusal(*one[1])
-                for one in value.answers
-            ]
-        count = len(reply._fields)
-        return [
-            shaped(reply, count, one[1]) if one[0] else Refusal(*one[1]) for one in value.answers
-        ]
+        field_count = len(reply_type._fields)
+        replies: list[Any] = []
+        for answer in value.answers:
+            if not answer[_OK]:
+                replies.append(Refusal(*answer[_FIELDS]))
+            elif reply_type is BatchReply:
+                # The call was an `Enqueue`, so it expects a `BatchReply` with a single answer.
+                replies.append(shaped(BatchReply, 1, ([answer],)))
+            else:
+                replies.append(shaped(reply_type, field_count, answer[_FIELDS]))
+        return replies
     raise ProtocolError(f"{row.name} was answered with {type(value).__name__}")

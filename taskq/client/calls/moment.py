@@ -1,4 +1,8 @@
-"""Converts Python's durations and dates to the wire's milliseconds, and back."""
+"""Converts durations and dates to the protocol's milliseconds, and back.
+
+Most of these functions also validate an argument from the user. Their `name` parameter is the name
+of that argument, for error messages.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,7 @@ _MILLISECOND = timedelta(milliseconds=1)
 
 
 def seconds_of(value: Duration, name: str) -> float:
-    """Seconds of a duration. Raises TypeError or ValueError naming the argument `name`."""
+    """Converts a duration to seconds. Raises TypeError or ValueError if it is invalid."""
     if isinstance(value, timedelta):
         seconds = value.total_seconds()
     elif type(exact(value)) in (int, float):
@@ -31,13 +35,13 @@ def seconds_of(value: Duration, name: str) -> float:
 
 
 def duration_ms(value: Duration, name: str) -> int:
-    """Milliseconds of a duration, rounded up, so that only 0 becomes 0.
+    """Converts a duration to milliseconds. It rounds up, so that 0.1 ms does not become 0.
 
-    Raises TypeError or ValueError naming the argument `name`.
+    Raises TypeError or ValueError if the duration is invalid.
     """
     if type(value) is int and 0 <= value <= DURATION_MS_MAX // 1000:
         return value * 1000
-    # Rounded at the microsecond first: 0.1 + 0.2 seconds are 300 ms, not 301.
+    # Round to microseconds first, so that 0.1 + 0.2 seconds become 300 ms and not 301.
     milliseconds = math.ceil(round(seconds_of(value, name) * 1000, 3))
     if milliseconds > DURATION_MS_MAX:
         raise ValueError(f"{name}: must be at most ten years, not {value!r} (seconds are expected)")
@@ -45,31 +49,42 @@ def duration_ms(value: Duration, name: str) -> int:
 
 
 def outside_range(milliseconds: int | None, name: str, shape: type, field: str) -> str:
-    """Why a duration is too short or too long for a field of a message, or "". Unlike the
-    protocol's own refusal, it has the caller's `name` and unit."""
-    kind = core_of(kinds_of(shape)[field])
+    """Returns an error message if a duration is out of range for a field, and otherwise "".
+
+    `shape` is the message class that has the `field`. Unlike the protocol's own error, the message
+    uses the argument's name and gives the times in seconds.
+    """
+    kind = core_of(kinds_of(shape)[field])  # The field's declared type, which has its range.
     assert isinstance(kind, Int)
     if milliseconds is None or kind.low <= milliseconds <= kind.high:
         return ""
-    side, bound = ("least", kind.low) if milliseconds < kind.low else ("most", kind.high)
+    if milliseconds < kind.low:
+        side = "least"
+        bound = kind.low
+    else:
+        side = "most"
+        bound = kind.high
     return f"{name}: must be at {side} {bound / 1000:.12g} s, not {milliseconds / 1000:.12g} s"
 
 
 def field_ms(value: Duration | None, name: str, shape: type) -> int | None:
-    """The field `{name}_ms` of a message. Raises what `duration_ms` raises, and InvalidRequest if
-    the protocol does not allow the value."""
+    """Converts an optional duration for the field `{name}_ms` of the message class `shape`.
+
+    Raises TypeError or ValueError if it is invalid, and InvalidRequest if it is out of range.
+    """
     if value is None:
         return None
     milliseconds = duration_ms(value, name)
-    if why := outside_range(milliseconds, name, shape, f"{name}_ms"):
-        raise InvalidRequest(ErrorCode.INVALID_REQUEST.value, why)
+    problem = outside_range(milliseconds, name, shape, f"{name}_ms")
+    if problem:
+        raise InvalidRequest(ErrorCode.INVALID_REQUEST.value, problem)
     return milliseconds
 
 
 def wall_ms(value: datetime, name: str) -> int:
-    """Unix time in milliseconds, rounded up, so that no task starts early.
+    """Converts a date to Unix milliseconds. It rounds up, so that no task starts early.
 
-    Raises TypeError or ValueError naming the argument `name`, also for a date without a time zone.
+    Raises TypeError or ValueError if the date is invalid or has no time zone.
     """
     if not isinstance(value, datetime):
         raise TypeError(f"{name}: must be a datetime with a time zone, not {type(value).__name__}")
@@ -78,6 +93,7 @@ def wall_ms(value: datetime, name: str) -> int:
             f"{name}: {value!r} has no time zone; use an aware datetime,"
             " for example datetime.now(timezone.utc) or .astimezone()"
         )
+    # This is a ceiling division of `value - _EPOCH`.
     milliseconds = -((_EPOCH - value) // _MILLISECOND)
     if not 0 <= milliseconds <= WALL_MS_MAX:
         raise ValueError(f"{name}: must be between the years 1970 and 9999, not {value!r}")
@@ -85,5 +101,5 @@ def wall_ms(value: datetime, name: str) -> int:
 
 
 def datetime_of(milliseconds: int) -> datetime | None:
-    """The date of a wall time in UTC; None for 0, which means that the moment has not come."""
+    """Converts Unix milliseconds to a date in UTC. Returns None for 0, which means "not yet"."""
     return _EPOCH + timedelta(milliseconds=milliseconds) if milliseconds else None

@@ -1,4 +1,9 @@
-"""What a refusal proves, above all if an earlier attempt of the request was not answered. Pure."""
+"""Interprets refusals, which are the error replies of nodes.
+
+The client needs to know two things about a refusal. The first is whether a retry may succeed. The
+second is whether the request definitely had no effect. That is in doubt if the answer to an earlier
+attempt was lost, because that attempt may have been carried out.
+"""
 
 from __future__ import annotations
 
@@ -17,8 +22,8 @@ from taskq.text.refusal_text import (
     refused_retry_text,
 )
 
-# These refusals hold for every attempt of a request, even for one that is still on its way.
-_PROVING = frozenset(
+# These refusals apply to every attempt of a request, so they prove that none was carried out.
+_CONCLUSIVE = frozenset(
     {
         ErrorCode.INVALID_REQUEST.value,
         ErrorCode.UNSUPPORTED_VERSION.value,
@@ -30,7 +35,7 @@ _PROVING = frozenset(
 )
 
 # Temporary refusals: nothing was done, and the same request may succeed a moment later.
-_PASSING = frozenset(
+_TEMPORARY = frozenset(
     {
         ErrorCode.NO_LEADER.value,
         ErrorCode.UNAVAILABLE.value,
@@ -40,63 +45,78 @@ _PASSING = frozenset(
 )
 _FULL = frozenset({ErrorCode.QUEUE_FULL.value, ErrorCode.DISK_FULL.value})
 
+# The refusal for a command that the node's version does not support.
 NOT_KNOWN = refuse(ErrorCode.UNKNOWN_MESSAGE, UNKNOWN_TYPE_PREFIX)
-# If such a request has a long list, the node closes the connection with these words instead.
+# If an unsupported command contains a long list, the node closes the connection with this text.
 _LONG_LIST = "exceeds max_array_len(64)"
 
 
 class Earlier(NamedTuple):
-    """An attempt that was made before the call. `unknown`: it may have been carried out."""
+    """An attempt that a blocking caller made itself, before the event loop took over."""
 
-    sent_at: float
-    cluster_id: str
-    unknown: bool
+    sent_at: float  # A value of `time.monotonic()`.
+    cluster_id: str  # The cluster to which it was sent.
+    unknown: bool  # Whether it may have been carried out.
 
 
-def is_passing(refusal: Refusal, *, retry_full: bool) -> bool:
-    """Whether a refused request is worth another attempt."""
-    return refusal.code in _PASSING or (retry_full and refusal.code in _FULL)
+def is_retryable(refusal: Refusal, *, retry_full: bool) -> bool:
+    """Returns whether a refusal is temporary, so that the request should be retried."""
+    return refusal.code in _TEMPORARY or (retry_full and refusal.code in _FULL)
 
 
 def doubted(refusal: Refusal, *, unknown: bool, command: Any) -> Refusal:
-    """The refusal of a command, marked unknown if it does not prove that nothing was done.
-    `unknown` says that an earlier attempt may have been carried out.
+    """Returns the refusal to report to the caller, marked as unknown if the outcome is in doubt.
 
-    NOT_FOUND proves nothing: the earlier attempt may have ended the task, and its record may be
-    gone. STALE_TOKEN after a failure or a release proves nothing either: the earlier attempt may
-    have been accepted, and the task claimed again since.
+    Pass `unknown=True` if an earlier attempt may have been carried out. Most refusals are then
+    inconclusive. For example:
+
+    - NOT_FOUND: the earlier attempt may have ended the task, whose record was then removed.
+    - STALE_TOKEN for a failure or release: the earlier attempt may have been accepted, and the task
+      may have been claimed again since.
+
+    If the node is too old for the command, the message is also replaced by advice to upgrade.
     """
     if refusal.code == ErrorCode.UNKNOWN_MESSAGE.value and is_unknown_type(refusal.message):
         refusal = _too_old(refusal, command, "")
+    # `GROWN` has the commands that gained fields in later versions.
     if refusal.code == ErrorCode.INVALID_REQUEST.value and type(command) in GROWN:
         name = type(command).__name__
         if is_field_count_error(refusal.message, name):
             refusal = _too_old(refusal, command, " with these options")
     if MESSAGE_OF[type(command)].sort is not Sort.COMMAND:
-        return refusal._replace(unknown=False)
-    # A unique key may be free by the time at which an earlier attempt arrives.
-    is_key = type(command) is Enqueue and refusal.code == ErrorCode.ALREADY_EXISTS.value
-    if not unknown or refusal.unknown or (refusal.code in _PROVING and not is_key):
+        return refusal._replace(unknown=False)  # A query changes nothing.
+    if not unknown or refusal.unknown:
+        return refusal
+    # A conflict over a unique key is inconclusive. The earlier attempt may still be on its way,
+    # and the key may be free when it arrives.
+    is_key_conflict = type(command) is Enqueue and refusal.code == ErrorCode.ALREADY_EXISTS.value
+    if refusal.code in _CONCLUSIVE and not is_key_conflict:
         return refusal
     if refusal.code == ErrorCode.STALE_TOKEN.value and _completes(command):
-        return refusal  # if the earlier completion had been accepted, this answer would say so
+        return refusal  # If the earlier completion had been accepted, the retry would succeed.
     text = refused_retry_text(refusal.message, refusal.code)
     return refusal._replace(message=text, unknown=True)
 
 
-def not_known(farewell: Refusal, commands: Iterable[Any]) -> set[type]:
-    """The types of unanswered commands that a node does not know, by its reason for closing the
-    connection. Whichever it has met, it does not know those of the highest feature level."""
+def unsupported_commands(farewell: Refusal, commands: Iterable[Any]) -> set[type]:
+    """Returns the command types that a node does not support, after it has closed the connection.
+
+    `farewell` is the node's reason for closing, and `commands` are the unanswered commands. The
+    node does not say which command it failed on. The client assumes that it was the newest type,
+    because a node that lacks any of the types must also lack the newest.
+    """
     if _LONG_LIST not in farewell.message:
         return set()
-    levels = {type(one): LATER[type(one)] for one in commands if type(one) in LATER}
-    return {shape for shape, level in levels.items() if level == max(levels.values())}
+    # `LATER` maps a command type to the feature level (the protocol version) that introduced it.
+    levels = {type(command): LATER[type(command)] for command in commands if type(command) in LATER}
+    highest_level = max(levels.values(), default=0)
+    return {command_type for command_type, level in levels.items() if level == highest_level}
 
 
-def _too_old(refusal: Refusal, command: Any, how: str) -> Refusal:
-    """The refusal of a node that does not know a question, in words that say what to do."""
+def _too_old(refusal: Refusal, command: Any, detail: str) -> Refusal:
+    """Rewrites a refusal to say that the node is too old for the command."""
     name = MESSAGE_OF[type(command)].name
-    text = f"the node runs an older version that does not support {name}{how}"
+    text = f"the node runs an older version that does not support {name}{detail}"
     return refusal._replace(message=f"{text}: {UPGRADE_ADVICE}")
 
 

@@ -1,12 +1,15 @@
 """Converts a record of the protocol, such as a task, to the names and values that users see.
 
-    on the wire                    REST, events, webhooks     web page     Python, and `--json`
+Each interface has its own notation:
+
+    in the protocol                REST, events, webhooks     web UI       Python, and `--json`
     task_id        16 bytes        task_id   "0197f0a1-..."   id           id        UUID
     state          2               state     "ready"          state        state     TaskState
     ended_wall_ms  1767225600000   ended_at  RFC 3339, null   ended (ms)   ended_at  datetime, None
     lease_ms       1500            lease     1.5              lease (ms)   lease     1.5
 
-The kind of a field decides (`taskq/fields.py`), so a new field appears in every form.
+Every field is declared with a kind, such as `Time` or `Duration` (see `taskq/fields.py`). The
+conversion depends on that kind, so a new field automatically appears in every notation.
 """
 
 from __future__ import annotations
@@ -31,35 +34,44 @@ FILTER_WORDS = STATE_WORDS | {ONLY_SUSPENDED: "suspended"}
 
 @dataclass(frozen=True, eq=False)
 class Notation:
-    """The names and values of one interface."""
+    """Describes how one interface names fields and represents their values."""
 
     # Replaces `_wall_ms` in the name of a time.
     time_suffix: str
-    # Other names that differ from those on the wire.
+    # Maps the protocol's field names to the names in this interface, where they differ.
     names: Mapping[str, str]
-    # Kind -> what converts its values. Values of other kinds stay as they are.
+    # Maps a kind of field to the converter for its values. Other kinds are not converted.
     values: Mapping[type[fields.Kind], Convert]
 
 
 def time_text(wall_ms: int) -> str | None:
-    """Unix milliseconds in RFC 3339; None for 0."""
+    """Formats Unix milliseconds as an RFC 3339 date. Returns None for 0."""
     moment = datetime_of(wall_ms)
+    if moment is None:
+        return None
     precision = "milliseconds" if wall_ms % 1000 else "seconds"
-    return None if moment is None else moment.isoformat(timespec=precision)[:-6] + "Z"
+    return moment.isoformat(timespec=precision).removesuffix("+00:00") + "Z"
+
+
+def _seconds(milliseconds: int) -> float:
+    """Converts to seconds. Whole seconds become an integer, so that JSON shows 2 and not 2.0."""
+    if milliseconds % 1000:
+        return milliseconds / 1000
+    return milliseconds // 1000
 
 
 def _base64(data: bytes) -> str:
     return base64.urlsafe_b64encode(data).decode()
 
 
-_WORDS: dict[type[fields.Kind], Convert] = {
+_AS_TEXT: dict[type[fields.Kind], Convert] = {
     fields.Id: lambda data: str(UUID(bytes=data)),
     fields.StateNumber: STATE_WORDS.__getitem__,
     fields.StateFilter: FILTER_WORDS.__getitem__,
 }
 _REST: dict[type[fields.Kind], Convert] = {
     fields.Time: time_text,
-    fields.Duration: lambda ms: ms / 1000 if ms % 1000 else ms // 1000,
+    fields.Duration: _seconds,
     fields.Position: _base64,
     fields.Bytes: _base64,
 }
@@ -69,30 +81,43 @@ _PYTHON: dict[type[fields.Kind], Convert] = {
     fields.Time: datetime_of,
     fields.Duration: lambda ms: ms / 1000,
 }
-REST = Notation("_at", {}, _WORDS | _REST)
-PAGE = Notation("", {"task_id": "id"}, _WORDS)
-PYTHON = Notation("_at", {"task_id": "id"}, _PYTHON)
+REST = Notation(time_suffix="_at", names={}, values=_AS_TEXT | _REST)
+PAGE = Notation(time_suffix="", names={"task_id": "id"}, values=_AS_TEXT)  # The web UI.
+PYTHON = Notation(time_suffix="_at", names={"task_id": "id"}, values=_PYTHON)
 
 
 def converted(record: Any, form: Notation) -> dict[str, Any]:
-    """The fields of a reply or record. Payloads, results and nested records stay as they are."""
+    """Returns the fields of a record as a dictionary in the notation `form`.
+
+    Payloads, results and nested records are not converted.
+    """
     names, converters = _plan(record.__class__, form)
-    found = dict(zip(names, record, strict=True))
+    values = dict(zip(names, record, strict=True))
     for name, convert in converters:
-        found[name] = convert(found[name])
-    return found
+        values[name] = convert(values[name])
+    return values
 
 
 @cache
 def _plan(shape: type, form: Notation) -> tuple[list[str], list[tuple[str, Convert]]]:
+    """Returns the field names of the record class `shape`, and the converters that they need."""
     kinds = {name_in(form, shape, field): kind for field, kind in fields.kinds_of(shape).items()}
-    return list(kinds), [(name, way) for name in kinds if (way := converter(kinds[name], form))]
+    converters = []
+    for name, kind in kinds.items():
+        convert = converter(kind, form)
+        if convert is not None:
+            converters.append((name, convert))
+    return list(kinds), converters
 
 
 def name_in(form: Notation, shape: type, field: str) -> str:
-    """The name of a field. Times and durations lose their unit, which is the same for all."""
-    if stated := fields.notes_of(shape, fields.JsonName).get(field):
-        return str(stated.name)
+    """Returns the name that a field of the record class `shape` has in a notation.
+
+    The unit is removed from the names of times and durations.
+    """
+    declared = fields.notes_of(shape, fields.JsonName).get(field)
+    if declared:
+        return str(declared.name)
     match fields.core_of(fields.kinds_of(shape)[field]):
         case fields.Time():
             return field.replace("_wall_ms", form.time_suffix)
@@ -102,10 +127,11 @@ def name_in(form: Notation, shape: type, field: str) -> str:
 
 
 def converter(kind: fields.Kind, form: Notation) -> Convert | None:
-    """What converts the values of a kind; None if they stay as they are."""
+    """Returns the converter for a kind of field, or None if its values need no conversion."""
     if not isinstance(kind, fields.Maybe | fields.ListOf):
         return form.values.get(type(kind))
-    if (inner := converter(kind.inner, form)) is None:
+    inner = converter(kind.inner, form)
+    if inner is None:
         return None
     if isinstance(kind, fields.ListOf):
         return lambda values: [inner(value) for value in values]

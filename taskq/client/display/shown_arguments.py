@@ -1,4 +1,4 @@
-"""The arguments of a task as text for people: `'Ann', times=2`, cut to a length."""
+"""Formats the arguments in a task's payload for display, such as `'Ann', times=2`."""
 
 from __future__ import annotations
 
@@ -8,35 +8,48 @@ from taskq.messages import sealed
 from taskq.text.call import CELERY_ID_HEADER, celery_call, written_call
 from taskq.typed.codec import CONTENT_TYPE_HEADER, codec_of
 
-# Longer ones are cut, and end in `...`: a screen or two.
+# Longer text is truncated. This is about a screen or two.
 ARGS_LENGTH_MAX = 1_000
-_CUT = "..."
+_ELLIPSIS = "..."
+# A character has up to 4 bytes in UTF-8, so an incomplete character has up to 3.
+_PARTIAL_CHARACTER_SIZE_MAX = 3
 
 
 def shown_arguments(
     payload: bytes, size: int, headers: Mapping[str, str], length_max: int | None = ARGS_LENGTH_MAX
 ) -> str:
-    """The arguments in a payload of `size` bytes, of which `payload` is the beginning. What is no
-    call of a function is shown as it is: text, or else bytes."""
-    if sealed.is_encrypted(headers) and (mark := sealed.shown(payload)):
-        return mark
-    if CELERY_ID_HEADER in headers and (call := celery_call(payload)) is not None:
-        return _cut(call[0], length_max, whole=call[1])
+    """Returns a task's arguments as text, truncated to `length_max` characters.
+
+    `payload` may be only the beginning of the real payload, whose full size is `size`. A payload
+    that is not a function call is shown as plain text if possible, and otherwise as bytes.
+    """
+    if sealed.is_encrypted(headers):
+        placeholder = sealed.shown(payload)
+        if placeholder:
+            return placeholder
+    if CELERY_ID_HEADER in headers:
+        call = celery_call(payload)
+        if call is not None:
+            call_text, is_whole = call
+            return _truncate(call_text, length_max, whole=is_whole)
     if len(payload) == size:
-        text = _call(payload, headers)
+        text = _format_call(payload, headers)
         if text is not None:
-            return _cut(text, length_max, whole=True)
+            return _truncate(text, length_max, whole=True)
     try:
         text = payload.decode()
     except UnicodeDecodeError as error:
-        # The cut may go through a character.
-        is_text = len(payload) < size and error.start >= len(payload) - 3
-        text = payload[: error.start].decode() if is_text else repr(payload)
-    return _cut(text, length_max, whole=len(payload) == size)
+        fails_at_end = error.start >= len(payload) - _PARTIAL_CHARACTER_SIZE_MAX
+        if len(payload) < size and fails_at_end:
+            # The payload is text that was cut off in the middle of a character.
+            text = payload[: error.start].decode()
+        else:
+            text = repr(payload)
+    return _truncate(text, length_max, whole=len(payload) == size)
 
 
-def _call(payload: bytes, headers: Mapping[str, str]) -> str | None:
-    """As the call is written in Python; None for what is none."""
+def _format_call(payload: bytes, headers: Mapping[str, str]) -> str | None:
+    """Returns the arguments in Python's call syntax, or None if the payload is not a call."""
     if not payload:
         return ""
     codec = codec_of(headers.get(CONTENT_TYPE_HEADER))
@@ -49,7 +62,10 @@ def _call(payload: bytes, headers: Mapping[str, str]) -> str | None:
     return written_call(body)
 
 
-def _cut(text: str, length_max: int | None, *, whole: bool) -> str:
+def _truncate(text: str, length_max: int | None, *, whole: bool) -> str:
+    """Shortens text to `length_max`. Appends an ellipsis if it is too long, or is not `whole`."""
     if whole and (length_max is None or len(text) <= length_max):
         return text
-    return (text if length_max is None else text[: length_max - len(_CUT)]) + _CUT
+    if length_max is not None:
+        text = text[: length_max - len(_ELLIPSIS)]
+    return text + _ELLIPSIS

@@ -1,1 +1,1 @@
-"""What `client.limits`, `client.schedules` and their like are made of."""
+"""The client's groups of related operations, such as `client.limits` and `client.schedules`."""

@@ -1,8 +1,13 @@
-"""What an operator does to tasks: cancel, redrive, delete, purge, and stop a worker.
+"""Operators' actions: cancelling, redriving, deleting and purging tasks, and stopping workers.
 
-`client.actions` takes ids or a filter, and needs feature level 3. `Client.cancel`, `redrive`,
-`delete_dead` and `purge_queue` are older, and send the messages that every cluster knows. In the
-state machine, both ways end in the same rule.
+A task is dead once it has failed permanently, and redriving makes it ready again. An undo is a task
+that a workflow has declared as compensation for one of its steps.
+
+There are two interfaces, and the cluster applies the same rules to both:
+
+- `client.actions` selects tasks by their ids or by a filter. It requires feature level 3.
+- `Client.cancel`, `redrive`, `delete_dead` and `purge_queue` are older, and work with clusters of
+  all versions. They are defined at the end of this module.
 """
 
 from __future__ import annotations
@@ -32,22 +37,23 @@ from taskq.results import ONLY_SUSPENDED, TaskState
 
 P = ParamSpec("P")
 
-# Skipped tasks of a filter whose errors are kept. There may be millions.
+# A filter may skip millions of tasks, so only this many error messages are kept.
 ERROR_COUNT_MAX = 1_000
 
 
 @dataclass(frozen=True, slots=True)
 class ActionResult:
-    """What an action has done.
+    """The result of an action on many tasks.
 
-    - `done`: tasks that it was carried out on. `stopping` of them run and were asked to stop.
-    - `skipped`: how many selected tasks it left as they are, by reason: not_found, wrong_state,
-      running, changed, key_held, no_arguments, left_to_parent, undone. A later version may add
-      reasons.
-    - `errors`: a sentence for each skipped task. For a filter it has only the first 1,000.
-    - `seen`: tasks that were examined.
-    - `exact`: false if an answer was lost, as when the leader fails. The tasks of that request are
-      missing from `done`, and may be among `skipped`.
+    - `done`: the number of tasks to which the action was applied.
+    - `stopping`: how many of those tasks are still running and have been asked to stop.
+    - `skipped`: the number of selected tasks that were left unchanged, by reason. The reasons are
+      not_found, wrong_state, running, changed, key_held, no_arguments, left_to_parent and undone.
+      Later versions may add reasons.
+    - `errors`: a message for each skipped task. With a filter, only the first 1,000 are included.
+    - `seen`: the number of tasks that were examined.
+    - `exact`: false if a reply was lost, for example because the leader failed. The tasks of that
+      request are missing from `done`, and may be counted in `skipped`.
     """
 
     done: int = 0
@@ -58,8 +64,8 @@ class ActionResult:
     exact: bool = True
 
 
-class _Sum:
-    """Adds up the pages of an action."""
+class _RunningTotal:
+    """Adds up the replies to an action, and reports the total to the `progress` callback."""
 
     def __init__(self, error_count_max: int, progress: Callable[[ActionResult], object] | None):
         self.result = ActionResult()
@@ -68,13 +74,15 @@ class _Sum:
         self._progress = progress
 
     def add(self, page: Acted) -> None:
-        room = self._error_count_max - len(self._errors)
-        self._errors.update((UUID(bytes=one.task_id), one.message) for one in page.skipped[:room])
+        capacity = self._error_count_max - len(self._errors)
+        for task in page.skipped[:capacity]:
+            self._errors[UUID(bytes=task.task_id)] = task.message
         before = self.result
+        skipped = Counter(before.skipped) + Counter(task.reason for task in page.skipped)
         self.result = ActionResult(
             done=before.done + page.done,
             stopping=before.stopping + page.stopping,
-            skipped=dict(Counter(before.skipped) + Counter(one.reason for one in page.skipped)),
+            skipped=dict(skipped),
             errors=self._errors,
             seen=before.seen + page.seen,
             exact=before.exact and not page.repeated,
@@ -84,17 +92,18 @@ class _Sum:
 
 
 def _ids_of(task_ids: Iterable[TaskIdLike]) -> list[bytes]:
+    """Converts task ids to bytes, and removes duplicates."""
     if isinstance(task_ids, str | bytes | UUID):
         raise TypeError("task_ids: must be a list of ids, not one id")
     return list(dict.fromkeys(map(task_id_bytes, task_ids)))
 
 
-async def _page(core: Core, command: ActOnTasks, timeout: Duration | None) -> Acted:
+async def _act_on_page(core: Core, command: ActOnTasks, timeout: Duration | None) -> Acted:
     try:
         page: Acted = await core.call(command, timeout)
     finally:
         if command.action == Action.DELETE.value:
-            forget_fetched()
+            forget_fetched()  # Prefetched results may belong to the deleted tasks.
     return page
 
 
@@ -110,25 +119,33 @@ async def _act(
     timeout: Duration | None = None,
     **where: Unpack[TaskFilter],
 ) -> ActionResult:
+    """Implements all methods of `AsyncActions`. The class `Actions` documents the arguments."""
     fields = filter_fields(where)
-    conditions = fields.keys() if task_ids is None else fields.keys() - {"state"}
-    if (task_ids is None) != bool(conditions or all_tasks):
+    has_ids = task_ids is not None
+    # `state` is the only condition that may be combined with ids.
+    conditions = set(fields)
+    if has_ids:
+        conditions.discard("state")
+    has_filter = bool(conditions or all_tasks)
+    if has_ids == has_filter:  # Exactly one of the two is required.
         raise ValueError("pass either task_ids, or conditions such as tag, or all_tasks=True")
+    # In the protocol, 0 means that no date is set.
     as_of_wall_ms = 0 if as_of is None else max(wall_ms(as_of, "as_of"), 1)
     command = ActOnTasks(action.value, [], as_of_wall_ms=as_of_wall_ms)
     if task_ids is not None:
         if fields.get("state") == ONLY_SUSPENDED:
             raise ValueError('state: with task_ids, a suspended workflow is "scheduled"')
-        ids, command = _ids_of(task_ids), command._replace(if_state=fields.get("state"))
-        total = _Sum(len(ids), progress)
+        ids = _ids_of(task_ids)
+        command = command._replace(if_state=fields.get("state"))
+        total = _RunningTotal(len(ids), progress)
         for start in range(0, len(ids), ACT_COUNT_MAX):
-            piece = command._replace(task_ids=ids[start : start + ACT_COUNT_MAX])
-            total.add(await _page(self._client, piece, timeout))
+            batch = command._replace(task_ids=ids[start : start + ACT_COUNT_MAX])
+            total.add(await _act_on_page(self._client, batch, timeout))
         return total.result
     command = command._replace(all_tasks=bool(all_tasks), **fields)
-    total = _Sum(ERROR_COUNT_MAX, progress)
+    total = _RunningTotal(ERROR_COUNT_MAX, progress)
     while True:
-        page = await _page(self._client, command, timeout)
+        page = await _act_on_page(self._client, command, timeout)
         total.add(page)
         if page.after is None:
             return total.result
@@ -136,16 +153,18 @@ async def _act(
 
 
 def _method(
-    act: Callable[Concatenate[Action, P], Awaitable[ActionResult]], action: Action, about: str
+    act: Callable[Concatenate[Action, P], Awaitable[ActionResult]], action: Action, docstring: str
 ) -> Callable[P, Coroutine[Any, Any, ActionResult]]:
-    """`act` for one action. Unlike a `partial`, it becomes a method."""
+    """Builds a method that calls `act` with a fixed action. A `partial` would not bind `self`."""
 
     async def method(*args: P.args, **kwargs: P.kwargs) -> ActionResult:
         return await act(action, *args, **kwargs)
 
-    method.__name__ = method.__qualname__ = action.value
-    method.__doc__ = about
-    method.__annotations__ = {k: v for k, v in act.__annotations__.items() if k != "action"}
+    method.__name__ = action.value
+    method.__qualname__ = action.value
+    method.__doc__ = docstring
+    method.__annotations__ = dict(act.__annotations__)
+    del method.__annotations__["action"]
     method.__signature__ = inspect.signature(partial(act, action))  # type: ignore[attr-defined]
     return method
 
@@ -157,9 +176,9 @@ class AsyncActions(ClientPart):
     redrive = _method(
         _act,
         Action.REDRIVE,
-        "Makes dead tasks ready again, and cancelled or expired ones that kept their arguments.",
+        "Makes dead tasks ready again, as well as cancelled or expired tasks with `keep_args`.",
     )
-    delete = _method(_act, Action.DELETE, "Deletes tasks that do not run, with their results.")
+    delete = _method(_act, Action.DELETE, "Deletes tasks that are not running, and their results.")
     run_now = _method(_act, Action.RUN_NOW, "Makes scheduled and retrying tasks ready at once.")
     purge = _method(
         _act,
@@ -169,18 +188,27 @@ class AsyncActions(ClientPart):
 
 
 class Actions:
-    """`client.actions`: acts on many tasks. It needs feature level 3.
+    """Acts on many tasks at once. It is available as `client.actions`, and needs feature level 3.
 
-    Each method takes either `task_ids`, or the conditions of `Client.search`, or `all_tasks=True`.
-    Tasks that are submitted or come to match after the call has begun are left alone. With the
-    `as_of` of a `Client.count`, so are those that came after that count. With
-    `task_ids`, `state` leaves alone tasks that are in another state, or entered it after `as_of`.
+    Each method returns an `ActionResult`. Select the tasks in one of three ways:
 
-    A redrive skips the children of workflows that have run their undos, unless you pass `task_ids`
-    without `state`.
+    - `task_ids`: a list of ids. If you also pass `state`, a task is skipped if it is in another
+      state, or entered that state after `as_of`.
+    - The conditions of `Client.search`, such as `queue` or `tag`.
+    - `all_tasks=True`.
 
-    The cluster works page by page, and `timeout` is for each page. `progress` gets the result so
-    far after each page. If a call raises, the earlier pages stay done.
+    The other arguments are:
+
+    - `as_of`: tasks that were submitted or began to match after this time are left unchanged. The
+      default is the start of the call. Pass the `as_of` from `Client.count` to exclude tasks that
+      came after the count.
+    - `progress`: called with the result so far after each page of tasks.
+    - `timeout`: the time limit for each page.
+
+    If a call raises an error, the changes from earlier pages remain.
+
+    If a workflow has run its undos, `redrive` skips its children. To redrive them anyway, pass
+    `task_ids` without `state`.
     """
 
     def __init__(self, client: BlockingClient) -> None:
@@ -199,11 +227,23 @@ class Actions:
 async def cancel(
     self: Core, task_id: TaskIdLike, *, force: bool = False, timeout: Duration | None = None
 ) -> CancelStatus:
-    """Cancels a waiting task at once. Asks a running task to stop; with `force` its run no
-    longer counts, and the task is cancelled at once. A workflow that has begun is asked to stop
-    in every state, and a dead one stops when it is redriven; `force` ends an unfinished one and its
-    children without running code. A dead workflow with undos pending runs them, or with `force`
-    drops them. Raises NotFound."""
+    """Cancels a task, and returns its new state.
+
+    - `task_id`: the task's id.
+    - `force`: cancel the task immediately, without waiting for its code to stop.
+    - `timeout`: overrides the client's timeout.
+
+    The effect depends on the task:
+
+    - A waiting task is cancelled immediately.
+    - A running task is asked to stop. With `force`, the outcome of its run is ignored.
+    - A workflow that has started is asked to stop, even while it is waiting. With `force`, it and
+      its children end without running any more code.
+    - A dead workflow runs its pending undos, or drops them with `force`. If it has none, it stops
+      when it is redriven.
+
+    Raises NotFound if there is no such task.
+    """
     reply = await self.call(CancelTask(task_id_bytes(task_id), force), timeout)
     return CancelStatus(TaskState(reply.state), reply.requested)
 
@@ -211,14 +251,20 @@ async def cancel(
 async def redrive(
     self: Core, task_ids: Iterable[TaskIdLike], *, timeout: Duration | None = None
 ) -> list[TaskqError | None]:
-    """Makes dead tasks ready again. Returns, for each task, None or the error."""
+    """Makes dead tasks ready again.
+
+    - `task_ids`: the ids of the tasks.
+    - `timeout`: the time limit for each batch of 1,000 tasks.
+
+    Returns a list with one item per task, which is None on success and otherwise the error.
+    """
     return await _for_each_dead(self, RedriveDead, task_ids, timeout)
 
 
 async def delete_dead(
     self: Core, task_ids: Iterable[TaskIdLike], *, timeout: Duration | None = None
 ) -> list[TaskqError | None]:
-    """Deletes dead tasks. Returns, for each task, None or the error."""
+    """Deletes dead tasks. The arguments and the result are as for `redrive`."""
     return await _for_each_dead(self, DeleteDead, task_ids, timeout)
 
 
@@ -244,14 +290,19 @@ async def purge_queue(
     progress: Callable[[int], object] | None = None,
     timeout: Duration | None = None,
 ) -> int:
-    """Cancels all waiting and scheduled tasks of a queue, and returns how many there were. It may
-    take several requests; each has `timeout` as its deadline, and after each `progress` gets the
-    number so far. The number is too low if an answer was lost, as when the leader fails.
+    """Cancels all waiting and scheduled tasks of a queue, and returns their number.
 
-    Workflows with undos pending are asked to stop, and the tasks of their undos stay.
+    - `name`: the queue's name.
+    - `progress`: called with the number so far after each request. A purge may need several
+      requests.
+    - `timeout`: the time limit for each request.
 
-    Tasks that are submitted during the purge may be cancelled too. To leave them alone, use
-    `actions.purge` with `queue` and `as_of`."""
+    The number is too low if a reply was lost, for example because the leader failed. Workflows with
+    pending undos are only asked to stop, and their undo tasks are not cancelled.
+
+    Tasks that are submitted during the purge may be cancelled, too. To avoid that, use
+    `actions.purge` with `queue` and `as_of`.
+    """
     return (await purge(self, name, progress, timeout)).done
 
 
@@ -261,11 +312,14 @@ async def purge(
     progress: Callable[[int], object] | None = None,
     timeout: Duration | None = None,
 ) -> ActionResult:
-    """As `purge_queue`, with a result that says whether the number is exact."""
-    count, exact = 0, True
+    """Purges a queue like `purge_queue`. The result also says whether the number is exact."""
+    count = 0
+    exact = True
     while True:
         purged = await core.call(PurgeQueue(name), timeout)
-        count, exact = count + int(purged.cancelled), exact and not purged.repeated
+        count += int(purged.cancelled)
+        if purged.repeated:
+            exact = False
         if progress is not None:
             progress(count)
         if not purged.more:
@@ -275,10 +329,17 @@ async def purge(
 async def stop_worker(
     self: Core, worker_id: str | bytes | UUID, *, timeout: Duration | None = None
 ) -> int:
-    """Makes a worker finish the tasks that it runs and exit; it gets no more. `worker_id` is the
-    `id` that `workers` shows. Returns how many tasks it still holds. Raises NotFound."""
+    """Asks a worker to finish its current tasks and exit. It gets no new tasks.
+
+    - `worker_id`: the worker's `id`, as listed by `workers`.
+    - `timeout`: overrides the client's timeout.
+
+    Returns the number of tasks that the worker still holds. Raises NotFound if there is no such
+    worker.
+    """
     try:
-        known = task_id_bytes(worker_id)
+        id_bytes = task_id_bytes(worker_id)
     except (TypeError, ValueError):
         raise ValueError(f"worker_id: must be the id of a worker, not {worker_id!r}") from None
-    return int((await self.call(StopWorker(known), timeout)).leased)
+    reply = await self.call(StopWorker(id_bytes), timeout)
+    return int(reply.leased)

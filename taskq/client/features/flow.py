@@ -1,4 +1,11 @@
-"""`client.limits`, `client.lanes` and `client.blocks`: what decides whether a ready task starts."""
+"""The client's interface to flow control, which decides when a ready task may start.
+
+- `client.limits`: a limit is a named rate or concurrency that applies across all workers.
+- `client.lanes`: a lane is a tenant of a queue. The lanes of a queue share its workers.
+- `client.blocks`: a block stops the tasks of a given name or lane from starting.
+
+Each has an async class with the implementation, and a blocking wrapper.
+"""
 
 from __future__ import annotations
 
@@ -32,8 +39,13 @@ from taskq.warning import warn_caller
 
 @dataclass(frozen=True, slots=True)
 class LimitStatus:
-    """A limit. `started`: runs in its last period. `waiting`: its ready tasks. `holding`: empty if
-    one could start, else `limit_full`, `rate_used` or `limit_closed`; the last two end at `until`.
+    """The settings and current use of a limit.
+
+    - `started`: how many runs have started within the last period of its rate.
+    - `waiting`: how many of its tasks are ready.
+    - `holding`: why no task can start, which is `limit_full`, `rate_used` or `limit_closed`. It is
+      empty if a task could start.
+    - `until`: when `rate_used` or `limit_closed` ends.
     """
 
     name: str
@@ -53,31 +65,49 @@ class AsyncLimits(ClientPart):
     async def put(
         self, name: str, *, rate: str | float | None = None, concurrency: int | None = None
     ) -> None:
-        """Creates a limit, or replaces both of its numbers; None means no bound.
+        """Creates a limit, or replaces its rate and concurrency.
 
-        `rate`: how many runs may start, such as `"500/m"` or `"3/10s"`; a number is per second.
-        `concurrency`: how many may run at once. Raises ValueError.
+        - `name`: the limit's name.
+        - `rate`: how many runs may start, such as `"500/m"` or `"3/10s"`. A number means runs per
+          second, and None means unlimited.
+        - `concurrency`: how many tasks may run at once. None means unlimited.
+
+        Raises ValueError if a value is invalid.
         """
-        at_once = 0 if concurrency is None else as_count(concurrency, "concurrency")
-        count, period_ms = (0, 1_000) if rate is None else parse_rate(str(exact(rate)))
+        # In the protocol, a count of 0 means unlimited.
+        running_max = 0 if concurrency is None else as_count(concurrency, "concurrency")
+        if rate is None:
+            count = 0
+            period_ms = 1_000
+        else:
+            count, period_ms = parse_rate(str(exact(rate)))
         warn_caller(duration_warning(str(rate)))
-        await self._client.call(PutLimit(name, count, period_ms, at_once))
+        await self._client.call(PutLimit(name, count, period_ms, running_max))
 
     async def delete(self, name: str) -> None:
-        """Deletes a limit and releases its tasks. New tasks that name it are refused. Raises
-        NotFound."""
+        """Deletes the limit `name`, so that it no longer holds back its tasks.
+
+        New tasks that use the limit are refused. Raises NotFound if there is no such limit.
+        """
         await self._client.call(DeleteLimit(name))
 
     async def close(self, name: str, duration: Duration, *, note: str = "") -> None:
-        """No task of the limit starts for `duration`. Raises NotFound."""
+        """Temporarily stops the tasks of a limit from starting.
+
+        - `name`: the limit's name.
+        - `duration`: how long the limit stays closed.
+        - `note`: the reason, which is shown in the limit's status.
+
+        Raises NotFound if there is no such limit.
+        """
         await self._client.call(CloseLimit(name, duration_ms(duration, "duration"), note))
 
     async def open(self, name: str) -> None:
-        """Opens a closed limit before its time. Raises NotFound."""
-        await self._client.call(CloseLimit(name, 0))
+        """Reopens the closed limit `name` early. Raises NotFound if there is no such limit."""
+        await self._client.call(CloseLimit(name, 0))  # A duration of 0 opens the limit.
 
     async def list(self) -> list[LimitStatus]:
-        """All limits, by name."""
+        """Returns all limits, sorted by name."""
         return [
             status_of(
                 LimitStatus,
@@ -92,7 +122,7 @@ class AsyncLimits(ClientPart):
 
 
 class Limits:
-    """`client.limits`: rates and concurrency that hold over all workers."""
+    """Manages cluster-wide rate and concurrency limits. It is available as `client.limits`."""
 
     def __init__(self, core: AsyncLimits) -> None:
         self.core = core
@@ -107,14 +137,20 @@ class Limits:
         return (limit.name for limit in self.list())
 
     def __getitem__(self, name: str) -> LimitStatus:
-        return {limit.name: limit for limit in self.list()}[name]
+        by_name = {limit.name: limit for limit in self.list()}
+        return by_name[name]
 
 
 @dataclass(frozen=True, slots=True)
 class LaneStatus:
-    """A lane of a queue; without `queue`, a lane that only has a weight. `waiting`: its ready
-    tasks. `holding`: if none of them can start, the `code` of a `WaitReason`. `rate`: the slowest
-    `lane_rate` of its tasks, under which `started` runs began in the last period."""
+    """The status of a lane in one queue.
+
+    - `queue`: the queue, or None for a lane that has a weight but no tasks.
+    - `waiting`: how many of its tasks are ready.
+    - `holding`: if none of those tasks can start, the reason as a `WaitReason.code`.
+    - `rate`: the slowest `lane_rate` among its tasks.
+    - `started`: how many runs have started within the last period of that rate.
+    """
 
     lane: str
     queue: str | None
@@ -131,11 +167,19 @@ class AsyncLanes(ClientPart):
     """`Lanes` for asyncio code."""
 
     async def weight(self, lane: str | int, weight: int) -> None:
-        """Gives a lane `weight` times the share of others, in all queues: 1 to 1,000."""
+        """Sets a lane's share of the workers, in all queues.
+
+        - `lane`: the lane's name.
+        - `weight`: from 1 to 1,000. A lane with weight 2 gets twice the share of a normal lane.
+        """
         await self._client.call(WeighLane(str(exact(lane)), weight))
 
     async def list(self, *, queue: str | None = None, limit: int | None = None) -> list[LaneStatus]:
-        """Lanes that have tasks or a weight, by queue and name; at most `limit`."""
+        """Returns the lanes that have tasks or a weight, sorted by queue and name.
+
+        - `queue`: only the lanes of this queue.
+        - `limit`: the maximum number of lanes.
+        """
         return [
             status_of(
                 LaneStatus,
@@ -150,7 +194,7 @@ class AsyncLanes(ClientPart):
 
 
 class Lanes:
-    """`client.lanes`: tenants that share the workers of a queue by time worked."""
+    """Manages the tenants that share a queue's worker time. It is available as `client.lanes`."""
 
     def __init__(self, core: AsyncLanes) -> None:
         self.core = core
@@ -161,7 +205,10 @@ class Lanes:
 
 @dataclass(frozen=True, slots=True)
 class BlockStatus:
-    """A block of a task `name`, a `lane`, or both. `waiting`: ready tasks that it holds."""
+    """A block on a task `name`, on a `lane`, or on the combination of both.
+
+    `waiting` is the number of ready tasks that the block holds back.
+    """
 
     name: str
     lane: str
@@ -182,16 +229,22 @@ class AsyncBlocks(ClientPart):
         until: datetime | None = None,
         note: str = "",
     ) -> None:
-        """Tasks of this name, this lane, or both do not start, in any queue. Runs continue."""
+        """Stops matching tasks from starting, in all queues. Running tasks continue.
+
+        - `name`: block the tasks with this name.
+        - `lane`: block the tasks in this lane. If you also pass `name`, a task must match both.
+        - `until`: when the block ends. By default it lasts until it is lifted.
+        - `note`: the reason, which is shown in the block's status.
+        """
         until_wall_ms = 0 if until is None else wall_ms(until, "until")
         await self._client.call(BlockTasks(name, str(exact(lane)), until_wall_ms, note))
 
     async def lift(self, name: str = "", *, lane: str | int = "") -> None:
-        """Lifts the block of exactly this name and lane. Raises NotFound."""
+        """Removes the block with exactly this `name` and `lane`, or raises NotFound."""
         await self._client.call(UnblockTasks(name, str(exact(lane))))
 
     async def list(self) -> list[BlockStatus]:
-        """All blocks, by name and lane."""
+        """Returns all blocks, sorted by name and lane."""
         return [
             status_of(
                 BlockStatus,
@@ -205,7 +258,7 @@ class AsyncBlocks(ClientPart):
 
 
 class Blocks:
-    """`client.blocks`: kinds of task that do not start until they are unblocked."""
+    """Blocks and unblocks tasks by name or lane. It is available as `client.blocks`."""
 
     def __init__(self, core: AsyncBlocks) -> None:
         self.core = core

@@ -1,4 +1,9 @@
-"""`client.maps`: small replicated maps of text keys and byte values (`docs/maps.md`)."""
+"""Implements `client.maps`, the cluster's small replicated key-value maps (see `docs/maps.md`).
+
+Keys are strings, and values are bytes. Each key also has a version, which increases when the key is
+written. Every change carries a unique id, so the cluster applies it only once even if the client
+retries the request.
+"""
 
 from __future__ import annotations
 
@@ -13,10 +18,10 @@ from taskq.client.core import (
     ClientPart,
     Core,
     blocking,
-    deadline_of,
     iterating,
     on_loop,
     request,
+    timeout_seconds,
 )
 from taskq.client.identifier import new_task_id
 from taskq.client.submission import as_bytes
@@ -37,7 +42,7 @@ from taskq.messages.maps import (
 
 
 class AsyncMap(ClientPart):
-    """One map, for asyncio code. Each change happens once, even if the client has to repeat it."""
+    """One map, for asyncio code. Each change is applied once, even if the client retries it."""
 
     def __init__(self, client: Core, name: str) -> None:
         super().__init__(client)
@@ -46,7 +51,12 @@ class AsyncMap(ClientPart):
     async def get(
         self, key: str, *, wait: Duration = 0.0, timeout: Duration | None = None
     ) -> bytes | None:
-        """The value of a key, or None. If the key is missing, waits up to `wait` for it."""
+        """Returns the value of a key, or None if the key does not exist.
+
+        - `key`: the key to read.
+        - `wait`: how long to wait for a missing key to appear.
+        - `timeout`: the time limit for the request, in addition to `wait`.
+        """
         pair = await self.pair(key, wait=wait, timeout=timeout)
         return None if pair is None else pair.value
 
@@ -58,24 +68,33 @@ class AsyncMap(ClientPart):
         wait: Duration = 0.0,
         timeout: Duration | None = None,
     ) -> Pair | None:
-        """A key with its value and version. None if it is missing, or if its version is not above
-        `newer_than`; waits up to `wait` for that to change."""
-        found = await self._ask(GetKeys(self.name, [key], newer_than), wait, timeout)
-        return found.pairs[0] if found.pairs else None
+        """Returns a key with its value and version, or None if the key does not exist.
+
+        - `key`: the key to read.
+        - `newer_than`: treat the key as missing unless its version is greater than this.
+        - `wait`, `timeout`: as in `get`.
+        """
+        reply = await self._poll(GetKeys(self.name, [key], newer_than), wait, timeout)
+        return reply.pairs[0] if reply.pairs else None
 
     async def get_many(
         self, keys: Iterable[str], *, timeout: Duration | None = None
     ) -> dict[str, bytes]:
-        """The values of those keys that exist. `timeout` is for each hundred keys."""
+        """Returns a dictionary with the values of several keys. Missing keys are left out.
+
+        - `keys`: the keys to read.
+        - `timeout`: the time limit for each batch of 100 keys.
+        """
         if isinstance(keys, str):
             raise TypeError("keys: must be a list of keys, not a string")
-        wanted, start = list(keys), 0
+        wanted = list(keys)
+        start = 0
         values: dict[str, bytes] = {}
         while start < len(wanted):
-            question = GetKeys(self.name, wanted[start : start + KEY_COUNT_MAX])
-            found = await self._client.call(question, timeout)
-            values.update((pair.key, pair.value) for pair in found.pairs)
-            start += found.looked_at
+            query = GetKeys(self.name, wanted[start : start + KEY_COUNT_MAX])
+            reply = await self._client.call(query, timeout)
+            values.update((pair.key, pair.value) for pair in reply.pairs)
+            start += reply.looked_at  # The node may have answered only the first of these keys.
         return values
 
     async def set(
@@ -89,12 +108,17 @@ class AsyncMap(ClientPart):
         timeout: Duration | None = None,
         retry_full: bool = False,
     ) -> int | None:
-        """Stores a value and returns its version, or None if the condition did not hold.
+        """Stores a value, and returns its version. Returns None if `if_version` did not match.
 
-        - `ttl`: the key is deleted after this time. Without it the key stays.
-        - `if_version`: only if the key has this version; 0: only if it is missing.
-        - `evictable`: if maps are full, the key may be deleted before its `ttl` ends.
-        - `retry_full`: wait for room within `timeout` instead of raising QueueFull.
+        - `key`, `value`: the key and its new value.
+        - `ttl`: delete the key after this time. By default it never expires.
+        - `if_version`: store the value only if the key has this version. 0 means that the key must
+          not exist.
+        - `evictable`: allow the cluster to delete the key before its `ttl` ends, if the maps are
+          full.
+        - `timeout`: overrides the client's timeout.
+        - `retry_full`: if the maps are full, retry until `timeout` has passed before raising
+          QueueFull.
         """
         if not isinstance(key, str):
             raise TypeError(f"key: must be a string, not {type(key).__name__}")
@@ -113,12 +137,15 @@ class AsyncMap(ClientPart):
     async def append(
         self, value: bytes, *, ttl: Duration | None = None, timeout: Duration | None = None
     ) -> str:
-        """Stores a value under a new key, which sorts after all that were appended before.
-        Returns the key."""
+        """Stores `value` under a generated key, and returns that key.
+
+        The key sorts after all keys that were appended before. `ttl` and `timeout` are as in `set`.
+        """
         command = SetKey(
             self.name, None, as_bytes(value, "value"), _ttl_ms(ttl), change_id=new_task_id()
         )
-        return appended_key((await self._client.call(command, timeout)).version)
+        reply = await self._client.call(command, timeout)
+        return appended_key(reply.version)
 
     async def add(
         self,
@@ -128,17 +155,31 @@ class AsyncMap(ClientPart):
         ttl: Duration | None = None,
         timeout: Duration | None = None,
     ) -> int:
-        """Adds to a counter and returns the sum. A missing key counts as 0 and gets `ttl`; a key
-        that exists keeps its TTL. Raises RequestRefused (`WRONG_STATE`) if it holds no number."""
+        """Adds to a counter, and returns its new value.
+
+        - `key`: the counter's key. A missing key counts as 0.
+        - `amount`: the number to add.
+        - `ttl`: the lifetime of the key if it is new. An existing key keeps its TTL.
+        - `timeout`: overrides the client's timeout.
+
+        Raises RequestRefused (`WRONG_STATE`) if the key's value is not a number.
+        """
         command = AddToKey(self.name, key, amount, _ttl_ms(ttl), new_task_id())
-        return int((await self._client.call(command, timeout)).sum)
+        reply = await self._client.call(command, timeout)
+        return int(reply.sum)
 
     async def delete(
         self, key: str, *, if_version: int | None = None, timeout: Duration | None = None
     ) -> bool:
-        """Deletes a key, with `if_version` only if it has that version. Returns whether it did."""
+        """Deletes a key, and returns whether it was deleted.
+
+        - `key`: the key to delete.
+        - `if_version`: delete the key only if it has this version.
+        - `timeout`: overrides the client's timeout.
+        """
         command = DeleteKey(self.name, key, if_version, new_task_id())
-        return bool((await self._client.call(command, timeout)).changed)
+        reply = await self._client.call(command, timeout)
+        return bool(reply.changed)
 
     async def pairs(
         self,
@@ -148,27 +189,37 @@ class AsyncMap(ClientPart):
         wait: Duration = 0.0,
         timeout: Duration | None = None,
     ) -> AsyncIterator[Pair]:
-        """The keys that begin with `prefix` and are greater than `after`, in order, with values
-        and versions. If there is none, waits up to `wait` for one. `timeout` is for each page."""
+        """Yields keys in sorted order, each with its value and version.
+
+        - `prefix`: only keys that begin with this text.
+        - `after`: only keys that sort after this key.
+        - `wait`: if no key matches, how long to wait for the first.
+        - `timeout`: the time limit for each page.
+        """
         while True:
-            question = ListKeys(self.name, prefix, after, LIST_LIMIT_MAX)
-            page = await self._ask(question, wait, timeout)
+            query = ListKeys(self.name, prefix, after, LIST_LIMIT_MAX)
+            page = await self._poll(query, wait, timeout)
             for pair in page.pairs:
-                wait = 0.0
+                wait = 0.0  # Wait only for the first key.
                 yield pair
-            if (after := page.after) is None:
+            after = page.after
+            if after is None:
                 return
 
     async def clear(
         self, *, up_to_version: int | None = None, timeout: Duration | None = None
     ) -> int:
-        """Deletes all keys and returns how many there were. With `up_to_version`, keys of a greater
-        version stay. `timeout` is for each thousand."""
+        """Deletes all keys, and returns their number.
+
+        - `up_to_version`: keep the keys whose version is greater than this.
+        - `timeout`: the time limit for each batch of 1,000 keys.
+        """
         if up_to_version is not None:
+            # `_clear_old` uses asyncio, so it must run on the client's event loop.
             return await on_loop(
                 self._client,
-                lambda own: AsyncMap(own, self.name)._clear_old(up_to_version, timeout),
-                deadline_of(self._client, timeout),
+                lambda core: AsyncMap(core, self.name)._clear_old(up_to_version, timeout),
+                timeout_seconds(self._client, timeout),
             )
         count = 0
         while True:
@@ -178,7 +229,9 @@ class AsyncMap(ClientPart):
                 return count
 
     async def _clear_old(self, version: int, timeout: Duration | None) -> int:
-        count, after = 0, None
+        """Deletes the keys whose version is at most `version`, and returns their number."""
+        count = 0
+        after = None
         while True:
             page = await self._client.call(ListKeys(self.name, "", after, LIST_LIMIT_MAX), timeout)
             deletes = [
@@ -187,39 +240,46 @@ class AsyncMap(ClientPart):
                 if pair.version <= version
             ]
             count += sum(await asyncio.gather(*deletes))
-            if (after := page.after) is None:
+            after = page.after
+            if after is None:
                 return count
 
-    async def _ask(
-        self, question: GetKeys | ListKeys, wait: Duration, timeout: Duration | None
+    async def _poll(
+        self, query: GetKeys | ListKeys, wait: Duration, timeout: Duration | None
     ) -> Any:
-        """Asks as often as a wait needs that is longer than a node allows."""
-        rest = seconds_of(wait, "wait")
-        deadline = time.monotonic() + rest
+        """Sends a query that waits for keys, and returns the reply.
+
+        A node limits how long one request may wait, so a longer `wait` takes several requests.
+        """
+        seconds_left = seconds_of(wait, "wait")
+        deadline = time.monotonic() + seconds_left
         while True:
-            wait_ms = min(math.ceil(rest * 1000), WAIT_MS_MAX)
-            waiting = question._replace(wait_ms=wait_ms)
-            reply = await request(self._client, waiting, timeout, wait=wait_ms / 1000)
-            if reply.pairs or wait_ms < WAIT_MS_MAX or getattr(reply, "after", None):
+            wait_ms = min(math.ceil(seconds_left * 1000), WAIT_MS_MAX)
+            poll = query._replace(wait_ms=wait_ms)
+            reply = await request(self._client, poll, timeout, wait=wait_ms / 1000)
+            wait_is_over = wait_ms < WAIT_MS_MAX
+            next_cursor = getattr(reply, "after", None)
+            if reply.pairs or wait_is_over or next_cursor:
                 return reply
-            rest = max(0.0, deadline - time.monotonic())
+            seconds_left = max(0.0, deadline - time.monotonic())
 
 
 class AsyncMaps(ClientPart):
-    """The maps of a cluster, for asyncio code. `maps[name]` is one of them; that sends nothing."""
+    """The maps of a cluster, for asyncio code. `maps[name]` returns a map without a request."""
 
-    __iter__ = None  # otherwise Python would ask for the maps 0, 1, 2 ... without end
+    # Without this, a `for` loop would call `__getitem__` with 0, 1, 2 and so on forever.
+    __iter__ = None
 
     def __getitem__(self, name: str) -> AsyncMap:
         return AsyncMap(self._client, name)
 
     async def list(self) -> list[MapView]:
-        """All maps by name, each with the count and the bytes of its keys."""
+        """Returns all maps sorted by name, each with its number of keys and its size in bytes."""
         return [view async for page in self._client.pages(ListMaps()) for view in page]
 
 
 class Map:
-    """One map. Each change happens once, even if the client has to repeat it."""
+    """One map. Each change is applied once, even if the client retries it."""
 
     def __init__(self, core: AsyncMap) -> None:
         self.core = core
@@ -237,7 +297,7 @@ class Map:
 
 
 class Maps:
-    """The maps of a cluster. `maps[name]` is one of them; that sends nothing."""
+    """The maps of a cluster. `maps[name]` returns a map without sending a request."""
 
     __iter__ = None  # see `AsyncMaps`
 

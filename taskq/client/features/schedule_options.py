@@ -1,4 +1,4 @@
-"""Makes the `PutSchedule` that goes on the wire from the arguments of a caller."""
+"""Validates the arguments of `Schedules.put`, and builds the `PutSchedule` command from them."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from taskq.text.duration import duration_warning, parse_duration
 from taskq.text.spelling import plain
 from taskq.warning import warn_caller
 
-# The options of a submit that the task of a schedule cannot have.
+# The schedule sets the start time and id of each task, so the user may not pass these options.
 SET_BY_SCHEDULE = ("delay", "run_at", "at", "task_id")
 
 
 class ScheduleOptions(TypedDict, total=False):
-    """When a schedule is due; see `Schedules.put`."""
+    """The options that decide when a schedule submits its task; see `Schedules.put`."""
 
     cron: str | None
     every: Duration | str | None
@@ -36,14 +36,14 @@ class ScheduleOptions(TypedDict, total=False):
 
 
 class WithoutArguments(Protocol):
-    """A task of an app whose function needs no arguments."""
+    """An app's task that can be called without arguments."""
 
     def s(self) -> TaskSpec:
-        """What is submitted."""
+        """Returns a `TaskSpec` for a call without arguments."""
 
 
 def spec_of(task: TaskSpec | WithoutArguments) -> TaskSpec:
-    """What a schedule submits. Raises TypeError."""
+    """Converts the `task` argument to a `TaskSpec`. Raises TypeError if it is not a task."""
     if isinstance(task, TaskSpec):
         return task
     if not hasattr(task, "s"):
@@ -54,44 +54,56 @@ def spec_of(task: TaskSpec | WithoutArguments) -> TaskSpec:
 
 
 def put_command(name: str, spec: TaskSpec, options: ScheduleOptions) -> PutSchedule:
-    """Raises TypeError or ValueError, naming the schedule and the option; InvalidRequest for the
-    task. Warns of options that are easily misread."""
+    """Builds the command that creates or changes a schedule.
+
+    It warns about options that are easy to misunderstand. Raises TypeError or ValueError if an
+    option is invalid, and InvalidRequest if the task is invalid.
+    """
     try:
         written = _with_options(_with_task(name, spec), options)
-        written = PutSchedule(*all_exact(list(written)))
-        MESSAGE_OF[PutSchedule].parse(list(written))
+        written = PutSchedule(*all_exact(list(written)))  # Converts subclasses of str and int.
+        MESSAGE_OF[PutSchedule].parse(list(written))  # Validates the fields.
         command = canonical(written)
         command = command._replace(timezone=zone_name(command.timezone))
         check_schedule(command)
         check_cron(command.cron, command.timezone)
-        now = int(time.time() * 1000)
-        if why := timing_of(command, now).why_never(now):
-            raise ValueError(why)
+        now_ms = int(time.time() * 1000)
+        never_due_reason = timing_of(command, now_ms).why_never(now_ms)
+        if never_due_reason:
+            raise ValueError(never_due_reason)
     except TypeError as error:
         raise TypeError(f"schedule {name}: {error}") from None
     except ValueError as error:
         raise ValueError(f"schedule {name}: {error}") from None
     durations = (options.get("every"), options.get("jitter"), options.get("grace"))
-    warnings = [duration_warning(one) for one in durations if isinstance(one, str)]
-    for text in filter(None, [*warnings, *put_warnings(written)]):
-        warn_caller(f"Schedule {name}: {text}")
+    warnings = [duration_warning(duration) for duration in durations if isinstance(duration, str)]
+    for text in [*warnings, *put_warnings(written)]:
+        if text:
+            warn_caller(f"Schedule {name}: {text}")
     return command
 
 
 def _with_task(name: str, spec: TaskSpec) -> PutSchedule:
+    """Returns a command that has the schedule's name and task, but no timing yet."""
     if any(getattr(spec, option) for option in SET_BY_SCHEDULE):
         raise ValueError("its task cannot have a delay, a date or an id: the schedule sets these")
     submit = spec.command()._asdict()
-    shared = {field: submit[field] for field in submit.keys() & PutSchedule._fields}
-    return PutSchedule(**{**shared, "name": name, "task": spec.name})
+    fields = {field: submit[field] for field in submit.keys() & PutSchedule._fields}
+    fields["name"] = name
+    fields["task"] = spec.name
+    return PutSchedule(**fields)
 
 
 def _with_options(command: PutSchedule, options: ScheduleOptions) -> PutSchedule:
+    """Returns a copy of the command with the timing options filled in."""
     known = ScheduleOptions.__annotations__
-    if unknown := sorted(options.keys() - known):
+    unknown = sorted(options.keys() - known)
+    if unknown:
         raise TypeError(f"{unknown[0]}: unknown option; the options are {', '.join(known)}")
-    cron, every = options.get("cron") or "", options.get("every")
-    start, end = options.get("start"), options.get("end")
+    cron = options.get("cron") or ""
+    every = options.get("every")
+    start = options.get("start")
+    end = options.get("end")
     if not isinstance(cron, str):
         raise TypeError(f"cron: must be a string such as '30 2 * * *', not {cron!r}")
     return command._replace(
@@ -108,24 +120,27 @@ def _with_options(command: PutSchedule, options: ScheduleOptions) -> PutSchedule
 
 
 def _ms(value: Duration | str, name: str) -> int:
+    """Converts the option `name` to milliseconds. Its value may also be a string such as "5m"."""
     if isinstance(value, str):
         try:
             value = parse_duration(plain(value))
         except ValueError as error:
             raise ValueError(f"{name}: {error}") from None
     milliseconds = duration_ms(value, name)
-    if why := outside_range(milliseconds, name, PutSchedule, f"{name}_ms"):
-        raise ValueError(why)
+    problem = outside_range(milliseconds, name, PutSchedule, f"{name}_ms")
+    if problem:
+        raise ValueError(problem)
     return milliseconds
 
 
 def zone_name(zone: str | tzinfo) -> str:
-    """The name as the tables spell it: "america/new york" is America/New_York."""
+    """Returns a time zone's official name, such as "America/New_York" for "america/new york"."""
     name = plain(str(exact(zone))).replace(" ", "_")
     try:
         zone_of(name)
     except ValueError:
         from zoneinfo import available_timezones
 
-        return {one.lower(): one for one in available_timezones()}.get(name.lower(), name)
+        by_lowercase = {official.lower(): official for official in available_timezones()}
+        return by_lowercase.get(name.lower(), name)
     return name

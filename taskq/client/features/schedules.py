@@ -1,4 +1,10 @@
-"""`client.schedules` and `app.schedules`."""
+"""Implements `client.schedules` and `app.schedules`.
+
+A schedule makes the cluster submit a task repeatedly, by a cron expression or at an interval. A due
+time is a moment at which the schedule should submit its task.
+
+The async classes have the implementation. `Schedule` and `Schedules` are blocking wrappers.
+"""
 
 from __future__ import annotations
 
@@ -44,14 +50,15 @@ from taskq.messages.schedules import (
 )
 from taskq.results import TaskState
 
+# The type of the task handles that a blocking wrapper returns. It differs for clients and apps.
 H = TypeVar("H")
-# A backfill of more due times is more likely a wrong date than a wish.
+# The default limit of a backfill. More due times than this usually mean that a date is wrong.
 BACKFILL_COUNT = 1_000
 
 
 @dataclass(frozen=True, slots=True)
 class ScheduledRun:
-    """A task that a schedule made. `state` is None if the task is no longer kept."""
+    """A task that a schedule has submitted. `state` is None if the task is no longer stored."""
 
     id: UUID
     due: datetime
@@ -60,14 +67,18 @@ class ScheduledRun:
 
 @dataclass(frozen=True, slots=True)
 class ScheduleStatus:
-    """A schedule. Durations are seconds; dates are in its time zone.
+    """The settings and history of a schedule. Durations are in seconds, and dates in its time zone.
 
-    - `app`: the app whose code defines it; None if it was created at run time.
-    - `next`: its next due times. `late`: how long the first of them is overdue.
-    - `waits`: why the last due time has no task; empty if it has one.
-    - `runs`: tasks that it made. `recent`: the last ten, the newest first.
-    - `skipped`, `missed`: due times that `overlap` or a refusal, and that `catch_up` left out.
-    - `warnings`: what its timing means, if that is easily misread.
+    - `app`: the app whose code defines the schedule, or None if it was created at run time.
+    - `next`: the next due times.
+    - `late`: by how long the first of those times is overdue.
+    - `waits`: why no task was submitted for the last due time. It is empty if a task was submitted.
+    - `runs`: the number of tasks that the schedule has submitted.
+    - `skipped`: the number of due times that were left out because of `overlap` or a refused
+      submit.
+    - `missed`: the number of due times that were left out because of `catch_up`.
+    - `recent`: the last ten tasks, newest first.
+    - `warnings`: explanations of timing options that are easy to misunderstand.
     """
 
     name: str
@@ -106,23 +117,23 @@ class AsyncSchedule(ClientPart):
         return f"<AsyncSchedule {self.name}>"
 
     async def status(self, count: int = 3) -> ScheduleStatus:
-        """Its settings, its last runs, and its next `count` due times (at most 100)."""
+        """Returns the schedule's settings, last runs and next `count` due times (at most 100)."""
         return schedule_status(await self._client.call(GetSchedule(self.name, count)))
 
     async def next(self, count: int = 1) -> list[datetime]:
-        """Its next due times, at most 100. There are none during a pause."""
+        """Returns the next `count` due times (at most 100). A paused schedule has none."""
         return (await self.status(count)).next
 
     async def pause(self, note: str = "") -> None:
-        """Pauses it: it has no due times until it is resumed. `note` records the reason."""
+        """Pauses the schedule, so that it submits no tasks. `note` records the reason."""
         await self._client.call(PauseSchedule(self.name, note))
 
     async def resume(self) -> None:
-        """Resumes it at its first due time after now."""
+        """Resumes a paused schedule, beginning with its next due time in the future."""
         await self._client.call(ResumeSchedule(self.name))
 
     async def delete(self) -> bool:
-        """Deletes it; tasks that it made stay. Returns False if it was not there any more."""
+        """Deletes the schedule, but not its tasks. Returns False if it did not exist."""
         try:
             await self._client.call(DeleteSchedule(self.name))
         except NotFound:
@@ -130,52 +141,60 @@ class AsyncSchedule(ClientPart):
         return True
 
     async def trigger(self) -> AsyncTaskHandle:
-        """See `Schedule.trigger`."""
+        """Submits the schedule's task now; see `Schedule.trigger`."""
         task_id = new_task_id()
         reply = await self._client.call(TriggerSchedule(self.name, task_id))
-        # Not `made`: that is false, too, if the request was repeated after its answer was lost.
-        return AsyncTaskHandle(self._client, reply.task_id, reply.task_id != task_id)
+        # A different id means that an existing task has the same unique key. `reply.made` cannot
+        # show that, because it is also false if this request was retried.
+        return AsyncTaskHandle(self._client, reply.task_id, joined=reply.task_id != task_id)
 
     async def backfill(
         self, since: datetime, until: datetime | None = None, *, limit: int = BACKFILL_COUNT
     ) -> list[AsyncTaskHandle]:
-        """See `Schedule.backfill`."""
-        first = max(wall_ms(since, "since"), 1)
-        last = WALL_MS_MAX if until is None else wall_ms(until, "until")
-        if last < first:
+        """Submits the schedule's task for past due times; see `Schedule.backfill`."""
+        first_ms = max(wall_ms(since, "since"), 1)
+        last_ms = WALL_MS_MAX if until is None else wall_ms(until, "until")
+        if last_ms < first_ms:
             raise ValueError("until: must not be before since")
-        times = await self._times(first, min(last, await self._now()), limit)
+        last_ms = min(last_ms, await self._cluster_wall_ms())
+        times = await self._due_times(first_ms, last_ms, limit)
         handles: list[AsyncTaskHandle] = []
         for start in range(0, len(times), TIME_COUNT_MAX):
             command = BackfillSchedule(times[start : start + TIME_COUNT_MAX], self.name)
             answers = batch_answers(command, await self._client.call(command))
-            handles += [
-                AsyncTaskHandle(self._client, one.task_id, not one.made)
-                for one in answers
-                if not isinstance(one, TaskqError)
-            ]
-            if error := next((one for one in answers if isinstance(one, TaskqError)), None):
-                made = sum(not one.joined for one in handles)
-                error.add_note(f"Tasks were created for {made} of {len(times)} due times.")
+            errors = []
+            for answer in answers:
+                if isinstance(answer, TaskqError):
+                    errors.append(answer)
+                else:
+                    handle = AsyncTaskHandle(self._client, answer.task_id, joined=not answer.made)
+                    handles.append(handle)
+            if errors:
+                created = [handle for handle in handles if not handle.joined]
+                error = errors[0]
+                error.add_note(f"Tasks were created for {len(created)} of {len(times)} due times.")
                 raise error
         return handles
 
-    async def _now(self) -> int:
-        """The cluster's wall time, which every explanation has. This machine's clock may differ."""
-        return int((await self._client.call(ExplainTasks([bytes(16)]))).wall_ms)
+    async def _cluster_wall_ms(self) -> int:
+        """Returns the cluster's current time, which may differ from this machine's clock."""
+        # Every reply to `ExplainTasks` includes the time, so any task id will do.
+        reply = await self._client.call(ExplainTasks([bytes(16)]))
+        return int(reply.wall_ms)
 
-    async def _times(self, first: int, last: int, limit: int) -> list[int]:
+    async def _due_times(self, first_ms: int, last_ms: int, limit: int) -> list[int]:
+        """Returns the due times in a range. Raises ValueError if there are more than `limit`."""
         times: list[int] = []
         while True:
-            view = await self._client.call(GetSchedule(self.name, TIME_COUNT_MAX, first))
-            found = [due for due in view.next_wall_ms if due <= last]
+            view = await self._client.call(GetSchedule(self.name, TIME_COUNT_MAX, first_ms))
+            found = [due for due in view.next_wall_ms if due <= last_ms]
             times += found
             if len(times) > limit:
                 text = f"{self.name} has more than {limit} due times since then"
                 raise ValueError(f"limit: {text}. Choose a later date, or raise the limit")
             if len(found) < TIME_COUNT_MAX:
                 return times
-            first = found[-1] + 1
+            first_ms = found[-1] + 1
 
 
 class AsyncSchedules(ClientPart):
@@ -184,26 +203,34 @@ class AsyncSchedules(ClientPart):
     def __getitem__(self, name: str) -> AsyncSchedule:
         return AsyncSchedule(self._client, name)
 
-    # Without this, Python would ask for the schedules 0, 1, 2 ... for ever.
+    # Without this, a `for` loop would call `__getitem__` with 0, 1, 2 and so on forever.
     __iter__ = None
 
     async def put(
         self, name: str, task: TaskSpec | WithoutArguments, **options: Unpack[ScheduleOptions]
     ) -> AsyncSchedule:
-        """Creates or changes a schedule. Repeating the call changes nothing; a pause is kept.
+        """Creates or changes a schedule, and returns it.
 
-        `task` is a task of an app, `task.s(arguments)`, or a `TaskSpec`. The options:
+        Repeating the call changes nothing, and a paused schedule stays paused.
 
-        - `cron`, read in `timezone` (default UTC), or `every`: when it is due.
-        - `start`, `end`: no due time before or after. `every` counts from `start`, else from now.
-        - `jitter`: each run is submitted up to this much later.
-        - `overlap`, if the run before has not ended: "all" (default) submits, "skip" does not,
-          "queue" waits for that run, "cancel" cancels it.
-        - `catch_up`: which due times run if they passed more than `grace` (default 10 s) ago: the
-          "last" (default), "all" or "none".
+        - `name`: the schedule's name.
+        - `task`: an app's task, `task.s(arguments)`, or a `TaskSpec`.
+        - `cron`: a cron expression for the due times.
+        - `timezone`: the time zone for `cron`. The default is UTC.
+        - `every`: an interval to use instead of `cron`. It is counted from `start`, or by default
+          from now.
+        - `start`, `end`: the schedule is due only between these dates.
+        - `jitter`: each submit is delayed by up to this long.
+        - `overlap`: what to do if the previous run has not ended. "all" (the default) submits
+          anyway, "skip" submits nothing, "queue" waits for the previous run, and "cancel" cancels
+          it.
+        - `grace`: a due time counts as missed once it is overdue by more than this. The default is
+          10 s.
+        - `catch_up`: which missed due times still get a task: "last" (the default), "all" or
+          "none".
 
-        Raises TypeError or ValueError, naming the option. Warns of options that are easily
-        misread. A new schedule whose `end` has passed is refused.
+        Raises TypeError or ValueError if an option is invalid, and warns about options that are
+        easy to misunderstand. A new schedule whose `end` has passed is refused.
         """
         await self._client.call(put_command(name, spec_of(task), options))
         return self[name]
@@ -215,18 +242,25 @@ class AsyncSchedules(ClientPart):
     async def list(
         self, *, queue: str | None = None, limit: int | None = None
     ) -> list[ScheduleStatus]:
-        """All schedules by name, or those of a queue; at most `limit`."""
+        """Returns the schedules, sorted by name.
+
+        - `queue`: only schedules that submit to this queue.
+        - `limit`: the maximum number of schedules.
+        """
         pages = self._client.pages(ListSchedules(queue), limit)
         return [schedule_status(view) async for page in pages for view in page]
 
 
 class Schedule(Generic[H]):
-    """A schedule, made by `schedules[name]`. Its methods raise NotFound if there is none."""
+    """A schedule, as returned by `schedules[name]`.
+
+    Its methods, except for `delete`, raise NotFound if the schedule does not exist.
+    """
 
     def __init__(self, core: AsyncSchedule, handle: Callable[[AsyncTaskHandle], H]) -> None:
         self.core = core
         self.name = core.name
-        self._handle = handle
+        self._handle = handle  # Converts an async handle to the type that the caller expects.
 
     def __repr__(self) -> str:
         return f"<Schedule {self.name}>"
@@ -238,28 +272,35 @@ class Schedule(Generic[H]):
     delete = blocking(AsyncSchedule.delete)
 
     def trigger(self) -> H:
-        """Submits its task now, also during a pause and whatever `overlap` says. Returns the
-        task's handle; its `joined` is true if an earlier task has the unique key."""
+        """Submits the schedule's task now, and returns its handle.
+
+        This ignores `overlap`, and also works while the schedule is paused. If an existing task has
+        the same unique key, the handle refers to that task, and its `joined` is true.
+        """
         return self._handle(finish(thread_core(self).trigger()))
 
     def backfill(
         self, since: datetime, until: datetime | None = None, *, limit: int = BACKFILL_COUNT
     ) -> list[H]:
-        """Submits its task for each due time from `since` to `until` (default: now), both included,
-        whatever `overlap` says. Returns a handle for each due time. Its `joined` is true if no task
-        was made for it: the task of that due time is still kept, or another has the unique key.
+        """Submits the schedule's task for each due time in a past period, ignoring `overlap`.
 
-        A due time whose task is still kept gets no second one. So after an error such as QueueFull,
-        call it again. Raises ValueError, and submits nothing, for more than `limit` due times.
+        - `since`: the start of the period, inclusive.
+        - `until`: the end of the period, inclusive. The default is now.
+        - `limit`: if the period has more due times than this, the method raises ValueError and
+          submits nothing.
+
+        Returns a handle for each due time. No new task is created if the task for that due time is
+        still stored, or if another task has the same unique key. The handle's `joined` is then
+        true. It is therefore safe to call this again after an error such as QueueFull.
         """
-        made = finish(thread_core(self).backfill(since, until, limit=limit))
-        return [self._handle(one) for one in made]
+        handles = finish(thread_core(self).backfill(since, until, limit=limit))
+        return [self._handle(handle) for handle in handles]
 
 
 class Schedules(Generic[H]):
     """The schedules of a cluster: `app.schedules` and `client.schedules`.
 
-    `schedules[name]` is a `Schedule`, and sends no request. `name in schedules`,
+    `schedules[name]` returns a `Schedule` without a request. `name in schedules`,
     `del schedules[name]` and loops over the names work as with a dictionary.
     """
 
@@ -275,13 +316,13 @@ class Schedules(Generic[H]):
 
     def __contains__(self, name: str) -> bool:
         try:
-            self[name].status(0)
+            self[name].status(count=0)
         except NotFound:
             return False
         return True
 
     def __iter__(self) -> Iterator[str]:
-        return (one.name for one in self.list())
+        return (schedule.name for schedule in self.list())
 
     def put(
         self, name: str, task: TaskSpec | WithoutArguments, **options: Unpack[ScheduleOptions]
@@ -295,7 +336,7 @@ class Schedules(Generic[H]):
 
 
 def schedule_status(view: ScheduleView) -> ScheduleStatus:
-    """The status of a reply."""
+    """Converts the protocol's record of a schedule to a `ScheduleStatus`."""
 
     def date(wall_ms: int) -> datetime:
         return _date(wall_ms, view.timezone)
@@ -321,7 +362,11 @@ def schedule_status(view: ScheduleView) -> ScheduleStatus:
 
 
 def _date(wall_ms: int, timezone: str) -> datetime:
-    """In UTC if this machine lacks the zone, or the date would be after the year 9999 there."""
+    """Converts Unix milliseconds to a date in a time zone.
+
+    Falls back to UTC if this machine does not know the zone, or if the date would be after the year
+    9999 there.
+    """
     moment = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=wall_ms)
     try:
         return moment.astimezone(zone_of(timezone))

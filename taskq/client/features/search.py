@@ -1,4 +1,8 @@
-"""`client.search`, `client.count` and `client.task_names`, and the filter that selects tasks."""
+"""Searches and counts tasks.
+
+The functions `search`, `count` and `task_names` become methods of `AsyncClient`, which is why they
+take `self`. `client.actions` selects tasks with the same `TaskFilter`.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,7 @@ from taskq.primitives.exact import exact
 from taskq.results import TaskState
 from taskq.text.tag import short_tag
 
-# Bytes of a payload that a found task has.
+# A search result includes at most this many bytes of a task's payload.
 _PAYLOAD_SIZE_MAX = 4 * KIB
 
 
@@ -41,35 +45,42 @@ class TaskFilter(TypedDict, total=False):
 
 
 def filter_fields(where: TaskFilter) -> dict[str, Any]:
-    """The conditions that are set, as fields of a request. Raises TypeError or ValueError."""
-    found: dict[str, Any] = {}
-    given: Mapping[str, Any] = where
-    for name, value in given.items():
+    """Converts a filter to the fields of a request. Raises TypeError or ValueError."""
+    fields: dict[str, Any] = {}
+    conditions: Mapping[str, Any] = where
+    for name, value in conditions.items():
         if name not in TaskFilter.__annotations__:
             known = ", ".join(TaskFilter.__annotations__)
             raise TypeError(f"{name}: unknown condition; the conditions are {known}")
         if value is None:
             continue
         if name == "state":
-            found[name] = state_filter(value)
+            fields[name] = state_filter(value)
         elif name in ("since", "until"):
-            found[f"{name}_wall_ms"] = max(wall_ms(value, name), 1)  # 0 means any time
+            # Avoid 0, which the protocol reads as "no condition".
+            fields[f"{name}_wall_ms"] = max(wall_ms(value, name), 1)
         elif name == "tag":
-            found[name] = short_tag(as_label(value, name))
+            fields[name] = short_tag(as_label(value, name))
         elif name == "text":
-            found[name] = as_label(value, name)
+            fields[name] = as_label(value, name)
         elif name == "waits_for" and not re.fullmatch(WAIT_PATTERN, as_text(value, name)):
             allowed = "signal:NAME, child, sleep, answer or other"
             raise ValueError(f"{name}: must be {allowed}, not {value!r}")
-        else:  # a task may have no name, and an error no type or no message
-            found[name] = exact(value) if value == "" and name != "queue" else as_text(value, name)
-    return found
+        elif value == "" and name != "queue":
+            # An empty string is valid, because a task may have no name, error type or message.
+            fields[name] = exact(value)
+        else:
+            fields[name] = as_text(value, name)
+    return fields
 
 
 @dataclass(frozen=True, slots=True)
 class FoundTask:
-    """A task that a search found. The fields are those of `TaskStatus`, which also has the history
-    of its runs. `reason` is also set for a retrying task: its last error."""
+    """A task that a search has found.
+
+    The fields mean the same as in `TaskStatus`, except that `reason` also holds the last error of a
+    retrying task. Use `Client.status` for the history of its runs.
+    """
 
     id: UUID
     state: TaskState
@@ -95,21 +106,22 @@ class FoundTask:
 
     @property
     def args(self) -> str | None:
-        """The arguments as the call is written; None if they are hidden or were not kept."""
+        """The arguments in call syntax, or None if they are hidden or no longer stored."""
         return arguments_of(self.payload, self.size, self.headers)
 
 
 @dataclass(frozen=True, slots=True)
 class TaskCount:
-    """The result of a count, or how far a count or search has come.
+    """The result of a count, or the progress of a count or search.
 
-    - `count`: tasks that match, among the `seen` tasks that were examined.
-    - `total`: about how many tasks there are to examine; None if that is unknown.
-    - `complete`: all tasks were examined.
-    - `partly_searched`: tasks that did not match, but whose arguments are too large to be searched
-      completely for `text`.
-    - `as_of`: the cluster's time at the beginning. An action with this `as_of` leaves tasks alone
-      that came later.
+    - `count`: the number of matching tasks so far.
+    - `seen`: the number of tasks examined so far.
+    - `total`: the estimated number of tasks to examine, or None if it is unknown.
+    - `complete`: whether all tasks have been examined.
+    - `partly_searched`: the number of tasks that did not match, but whose arguments were too large
+      to search completely for `text`.
+    - `as_of`: the cluster's time when the count began. Pass it to a method of `client.actions` to
+      exclude later tasks.
     """
 
     count: int
@@ -121,8 +133,12 @@ class TaskCount:
 
 
 def _with_page(before: TaskCount | None, page: Any, count: int) -> TaskCount:
+    """Adds a page with `count` matches to the totals. `before` is None for the first page."""
     if before is None:
-        before = TaskCount(0, 0, None, False, 0, datetime_of(page.wall_ms) or datetime.now(UTC))
+        as_of = datetime_of(page.wall_ms) or datetime.now(UTC)
+        before = TaskCount(
+            count=0, seen=0, total=None, complete=False, partly_searched=0, as_of=as_of
+        )
     return TaskCount(
         count=before.count + count,
         seen=before.seen + page.seen,
@@ -142,19 +158,27 @@ async def search(
     timeout: Duration | None = None,
     **where: Unpack[TaskFilter],
 ) -> AsyncIterator[FoundTask]:
-    """The tasks that meet all conditions, the newest first, at most `limit`.
+    """Yields the tasks that meet all conditions, newest first.
 
-    - `queue`, `state`, `name`: only tasks with this one. `state` may also be "suspended".
-    - `tag`: only tasks with this tag, such as "order_id:4711".
-    - `since`, `until`: only tasks submitted from this date on, and before that date.
-    - `error`, `message`: only dead and retrying tasks of this group of `failures`.
-    - `text`: only tasks with this text in their tags, arguments or errors, in upper or lower case.
-      Hidden arguments are not searched.
-    - `waits_for`: only suspended workflows that wait for "signal:NAME", "child", "sleep", "answer"
-      or "other".
+    The conditions are:
 
-    The cluster examines the tasks page by page. `progress` is called after each page, and `timeout`
-    is for each page. `args=False` leaves out the arguments.
+    - `queue`, `name`: the task's queue and name.
+    - `state`: the task's state, or "suspended" for waiting workflows.
+    - `tag`: one of the task's tags, such as "order_id:4711".
+    - `since`: the task was submitted at or after this date.
+    - `until`: the task was submitted before this date.
+    - `error`, `message`: the task is dead or retrying, and belongs to this group from `failures`.
+    - `text`: the task's tags, arguments or errors contain this text, ignoring case. Hidden
+      arguments are not searched.
+    - `waits_for`: the task is a suspended workflow that waits for "signal:NAME", "child", "sleep",
+      "answer" or "other".
+
+    The other arguments are:
+
+    - `limit`: the maximum number of tasks.
+    - `args`: whether to include the tasks' arguments.
+    - `progress`: called with a `TaskCount` after each page of tasks that the cluster has examined.
+    - `timeout`: the time limit for each page.
     """
     command = SearchTasks(**filter_fields(where), payload_size_max=_PAYLOAD_SIZE_MAX if args else 0)
     so_far: TaskCount | None = None
@@ -165,11 +189,14 @@ async def search(
         if progress is not None:
             progress(so_far)
         for row in page.tasks:
-            yield FoundTask(**converted(row, PYTHON) | {"tags": tuple(row.tags)})
+            values = converted(row, PYTHON)
+            values["tags"] = tuple(row.tags)
+            yield FoundTask(**values)
         if page.after is None:
             return
         command = next_page(command, page.after)
-        limit = None if limit is None else limit - len(page.tasks)
+        if limit is not None:
+            limit -= len(page.tasks)
 
 
 async def count(
@@ -179,7 +206,7 @@ async def count(
     timeout: Duration | None = None,
     **where: Unpack[TaskFilter],
 ) -> TaskCount:
-    """Counts all tasks that meet the conditions. The arguments are those of `search`."""
+    """Counts the tasks that meet all conditions. The arguments mean the same as in `search`."""
     command = CountTasks(**filter_fields(where))
     so_far: TaskCount | None = None
     while True:
@@ -194,9 +221,15 @@ async def count(
 
 @dataclass(frozen=True, slots=True)
 class TaskNameStatus:
-    """The tasks of one name. The counts by state are of the tasks that the cluster keeps now. Runs
-    are counted from `since` on. The times are those of completed runs, in seconds, or None if there
-    was none; the percentiles are estimates."""
+    """Statistics for the tasks of one name.
+
+    - `scheduled`, `ready` and the other states: how many stored tasks are in that state now.
+    - `completed_runs`, `failed_runs`: how many runs have ended that way since the date `since`.
+    - `mean`, `max`: the duration of completed runs, in seconds.
+    - `p50`, `p95`, `p99`: estimated percentiles of that duration.
+
+    The durations are None if no run has completed.
+    """
 
     name: str
     scheduled: int
@@ -219,9 +252,14 @@ class TaskNameStatus:
 
 @dataclass(frozen=True, slots=True)
 class TaskNames:
-    """Task names in alphabetical order. `unlisted`: at least so many tasks are in no entry, because
-    there are too many names. `counting`: tasks from before an upgrade are still being counted, so
-    each count is "at least"."""
+    """The result of `Client.task_names`.
+
+    - `names`: the statistics for each name, in alphabetical order.
+    - `unlisted`: a lower bound on the number of tasks that are left out because there are too many
+      names.
+    - `counting`: whether tasks from before an upgrade are still being counted. If so, all counts
+      are lower bounds.
+    """
 
     names: tuple[TaskNameStatus, ...]
     unlisted: int
@@ -231,23 +269,28 @@ class TaskNames:
 async def task_names(
     self: Core, *, queue: str | None = None, timeout: Duration | None = None
 ) -> TaskNames:
-    """Counts by state, failures and run times for each task name, in one queue or in all. It needs
-    feature level 3."""
+    """Returns counts, failures and run times for each task name. It needs feature level 3.
+
+    - `queue`: only tasks in this queue.
+    - `timeout`: the time limit for each page of names.
+    """
     command = ListTaskNames(queue, limit=PAGE_COUNT)
     names: list[TaskNameStatus] = []
-    unlisted, counting = 0, False
+    unlisted = 0
+    counting = False
     while True:
         page = await self.call(command, timeout)
         names += map(_status, page.names)
-        unlisted, counting = max(unlisted, page.unlisted), counting or page.counting
+        unlisted = max(unlisted, page.unlisted)
+        counting = counting or page.counting
         if page.after is None:
             return TaskNames(tuple(names), unlisted, counting)
         command = next_page(command, page.after)
 
 
 def _status(view: TaskNameView) -> TaskNameStatus:
-    times = {
-        name: getattr(view, f"{name}_ms") / 1000 if view.completed_runs else None
-        for name in ("mean", "p50", "p95", "p99", "max")
-    }
+    times = {}
+    for name in ("mean", "p50", "p95", "p99", "max"):
+        milliseconds = getattr(view, f"{name}_ms")
+        times[name] = milliseconds / 1000 if view.completed_runs else None
     return status_of(TaskNameStatus, view, since=datetime_of(view.since_wall_ms), **times)

@@ -1,4 +1,10 @@
-"""`client.steps`: reads the steps of workflows, signals them, and redrives them from a step."""
+"""Implements `client.steps`, which inspects workflows, signals them and redrives them.
+
+A workflow is a task whose intermediate results the cluster stores as steps. A step gets its result
+from a function, a child task, a timer or a signal, and is open until then. A signal is a named
+value that a program sends to a workflow. To redrive a workflow is to run it again after it has
+failed permanently.
+"""
 
 from __future__ import annotations
 
@@ -30,27 +36,30 @@ from taskq.messages.steps import (
 )
 from taskq.results import TaskState
 
-# Signals and the request to cancel may have the name of another step.
-_NAMED_APART = (StepKind.SIGNAL, StepKind.CANCEL)
-# As a `value_size`, this cuts no value.
+# Steps of these kinds have their own namespace, so they may share a name with another step.
+_SEPARATE_NAMESPACE = (StepKind.SIGNAL, StepKind.CANCEL)
+# Pass this as `value_size` to get values without truncation.
 WHOLE_VALUES = FRAME_SIZE_MAX
 
 
 @dataclass(frozen=True, slots=True)
 class StepStatus:
-    """A step of a workflow. A date is None if its moment has not come.
+    """A step of a workflow. A date is None if the event has not happened.
 
-    - `kind`: where its result comes from: `child`, `timer`, `signal`, `cancel`, or a kind that the
-      task's run has given it, such as `step`.
-    - `made`, `number`: when it was made and got its result, in the task's own count. `number` is 0
-      while it is open.
-    - `outcome`: `ok`, `failed`, `cancelled`, `expired`, `refused` or `too_large`; empty while open.
-    - `value`: the beginning of its encoded value of `size` bytes; None if it is hidden.
-    - `due_at`: when an open timer ends.
-    - `dropped`: it has killed the task, and runs again after a redrive.
-    - `child_state`: the child's state now; None if the child is no longer kept.
-    - `content_type`: the encoding of `value`; empty for JSON.
-    - `asked`: it is a signal whose sender waits for an answer.
+    - `kind`: the source of the step's result. It is `child`, `timer`, `signal`, `cancel`, or a kind
+      that the worker has chosen, such as `step`.
+    - `made`: the sequence number of the step's creation among the workflow's events.
+    - `number`: the sequence number of its result, or 0 while the step is open.
+    - `outcome`: `ok`, `failed`, `cancelled`, `expired`, `refused` or `too_large`. It is empty while
+      the step is open.
+    - `value`: the beginning of the encoded value, or None if it is hidden.
+    - `size`: the value's full size in bytes.
+    - `due_at`: when an open timer fires.
+    - `dropped`: whether this step made the workflow fail permanently. It runs again after a
+      redrive.
+    - `child_state`: the child's current state, or None if the child is no longer stored.
+    - `content_type`: the encoding of `value`. It is empty for JSON.
+    - `asked`: whether this is a signal whose sender waits for an answer.
     """
 
     name: str
@@ -77,14 +86,16 @@ class StepStatus:
 
 @dataclass(frozen=True, slots=True)
 class TaskSteps:
-    """The steps of a task, in the order in which they were made.
+    """The steps of a task, in the order of their creation.
 
-    - `count`, `size`: how many steps the task has, and their bytes.
-    - `complete`: false if `limit` has left some out.
-    - `hidden`: values are left out, because the task has `hide_args`.
-    - `generation`: grows whenever steps are dropped.
-    - `time`: the cluster's time at the answer.
-    - `unread`: the numbers of the signals that no wait has taken; empty below feature level 4.
+    - `count`: the total number of the task's steps.
+    - `size`: their total size in bytes.
+    - `complete`: false if `limit` has left out some steps.
+    - `hidden`: whether the values are withheld because the task has `hide_args`.
+    - `generation`: a number that increases whenever steps are dropped.
+    - `time`: the cluster's time when it answered.
+    - `unread`: the `number` of each signal that the workflow has not read. It is empty below
+      feature level 4.
     """
 
     id: UUID
@@ -100,38 +111,50 @@ class TaskSteps:
     unread: tuple[int, ...] = ()
 
 
-async def read_page(
-    ask: Callable[[ReadSteps], Awaitable[StepPage]], question: ReadSteps
-) -> StepPage:
-    """Asks for one page. Nodes of version 0.4.0 refuse a `value_size_max` above `VALUE_SIZE_MAX`,
-    so that is sent only after a page has shown a larger value."""
-    if question.value_size_max > VALUE_SIZE_MAX:
-        page = await ask(question._replace(value_size_max=VALUE_SIZE_MAX))
+async def read_page(ask: Callable[[ReadSteps], Awaitable[StepPage]], query: ReadSteps) -> StepPage:
+    """Fetches one page of steps. `ask` sends a query and returns its reply.
+
+    Nodes of version 0.4.0 refuse a `value_size_max` above `VALUE_SIZE_MAX`. A higher limit is
+    therefore sent only if the page turns out to contain a larger value.
+    """
+    if query.value_size_max > VALUE_SIZE_MAX:
+        page = await ask(query._replace(value_size_max=VALUE_SIZE_MAX))
         if page.hidden or all(step.size <= VALUE_SIZE_MAX for step in page.steps):
             return page
-    return await ask(question)
+    return await ask(query)
 
 
 async def read_pages(
     ask: Callable[[ReadSteps], Awaitable[StepPage]], first: ReadSteps, limit: int | None = None
 ) -> TaskSteps:
-    """Asks the question `first`, and then for the following pages. Leaves out the notes about
-    turns, which only a replay needs."""
+    """Fetches up to `limit` steps page by page, beginning with the query `first`.
+
+    Internal records that a worker needs only to replay the workflow are left out.
+    """
     found: dict[tuple[bool, str], Step] = {}
     unread: list[int] = []
-    after, seen = 0, None
+    after = 0
+    previous_version = None
     while True:
         count = first.limit if limit is None else min(first.limit, limit - len(found))
         page = await read_page(ask, first._replace(after=after, limit=count))
-        if seen not in (None, (page.origin, page.generation)):  # steps were dropped meanwhile
-            found, unread, after, seen = {}, [], 0, None
+        version = (page.origin, page.generation)
+        if previous_version is not None and version != previous_version:
+            # Steps were dropped between two pages, so start over.
+            found = {}
+            unread = []
+            after = 0
+            previous_version = None
             continue
-        steps = (step for step in page.steps if not is_turn_note(step.kind, step.name))
-        found.update(((step.kind in _NAMED_APART, step.name), step) for step in steps)
+        for step in page.steps:
+            if not is_turn_note(step.kind, step.name):
+                key = (step.kind in _SEPARATE_NAMESPACE, step.name)
+                found[key] = step
         unread += page.unread
         if page.after is None or len(found) == limit:
             break
-        after, seen = page.after, (page.origin, page.generation)
+        after = page.after
+        previous_version = version
     in_order = sorted(found.values(), key=lambda step: step.made)
     return TaskSteps(
         id=UUID(bytes=first.task_id),
@@ -165,8 +188,15 @@ class AsyncSteps(ClientPart):
         value_size: int = KIB,
         timeout: Duration | None = None,
     ) -> TaskSteps:
-        """The steps of a task, at most `limit`, with the first `value_size` bytes of each value.
-        `timeout` is for each page. Raises NotFound."""
+        """Returns the steps of a task.
+
+        - `task_id`: the task's id.
+        - `limit`: the maximum number of steps.
+        - `value_size`: each value is truncated to this many bytes.
+        - `timeout`: the time limit for each page of steps.
+
+        Raises NotFound if there is no such task.
+        """
         if limit is not None and limit < 1:
             raise ValueError(f"limit: must be at least 1, not {limit}")
         first = ReadSteps(task_id_bytes(task_id), value_size_max=min(value_size, WHOLE_VALUES))
@@ -181,36 +211,57 @@ class AsyncSteps(ClientPart):
         key: str | None = None,
         timeout: Duration | None = None,
     ) -> bool:
-        """Sends a signal with an encoded value. Returns False if the task has had one with this
-        name and `key`; without a key each call is a new signal.
+        """Sends a signal to a workflow. Returns False if the signal is a duplicate.
 
-        Raises NotFound, RequestRefused (`WRONG_STATE`) if the task has ended, and QueueFull if it
-        has as many signals as it may.
+        - `task_id`: the workflow's id.
+        - `name`: the signal's name.
+        - `value`: the signal's encoded value.
+        - `key`: an idempotency key. A signal with the same name and key as an earlier signal is a
+          duplicate. Without a key, every call sends a new signal.
+        - `timeout`: overrides the client's timeout.
+
+        Raises NotFound if there is no such task, RequestRefused (`WRONG_STATE`) if it has ended,
+        and QueueFull if it has reached its limit of signals.
         """
         key = new_signal_key() if key is None else key
         command = Signal(task_id_bytes(task_id), name, key, as_bytes(value, "value"))
-        return not (await self._client.call(command, timeout)).known
+        reply = await self._client.call(command, timeout)
+        return not reply.known
 
     async def holder(self, queue: str, unique: str, *, timeout: Duration | None = None) -> UUID:
-        """The id of the unfinished task that has a unique key. Raises NotFound. Signal that id, so
-        that a repeat cannot reach the key's next task."""
-        return UUID(bytes=(await self._client.call(FindKey(queue, unique), timeout)).task_id)
+        """Returns the id of the unfinished task that holds a unique key.
+
+        - `queue`: the task's queue.
+        - `unique`: the unique key.
+        - `timeout`: overrides the client's timeout.
+
+        Send signals to this id, so that a retried signal cannot reach a later task with the same
+        key. Raises NotFound if no unfinished task holds the key.
+        """
+        reply = await self._client.call(FindKey(queue, unique), timeout)
+        return UUID(bytes=reply.task_id)
 
     async def redrive(
         self, task_id: TaskIdLike, *, from_step: str = "", timeout: Duration | None = None
     ) -> None:
-        """Runs a dead workflow again from a step, by default from its first. That step and all
-        later ones are dropped, and their open children cancelled. Signals are kept.
+        """Runs a dead workflow again from one of its steps.
 
-        Raises NotFound, and RequestRefused (`WRONG_STATE`) unless the task is dead, or cancelled
-        with `keep_args`.
+        - `task_id`: the workflow's id.
+        - `from_step`: the name of the step. The default is the first step.
+        - `timeout`: overrides the client's timeout.
+
+        That step and all later steps are dropped, and their unfinished children are cancelled.
+        Signals are kept.
+
+        The task must be dead, or be a cancelled task with `keep_args`. Otherwise this raises
+        RequestRefused (`WRONG_STATE`). Raises NotFound if there is no such task.
         """
         command = RedriveFrom(task_id_bytes(task_id), from_step, new_task_id())
         await self._client.call(command, timeout)
 
 
 class Steps:
-    """`client.steps`: reads the steps of workflows, signals them, and redrives them from a step."""
+    """Inspects, signals and redrives workflows. It is available as `client.steps`."""
 
     def __init__(self, core: AsyncSteps) -> None:
         self.core = core

@@ -1,4 +1,9 @@
-"""Waits for the answer to a signal, and for the values of a task. Both stay encoded here."""
+"""Waits for a workflow's answer to a signal, or for the values that a task publishes.
+
+A signal is a message to a workflow, and its sender may wait for an answer. Both kinds of wait use
+long polling: the node holds each query until it has something to return. The handles of an app use
+this module, and decode the bytes that it returns.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +16,7 @@ from uuid import UUID
 from taskq.client.calls.moment import Duration, seconds_of
 from taskq.client.core import Caller, Core, for_caller, switch
 from taskq.client.output import WAIT_SECONDS
-from taskq.client.result import STUCK_LOOK_SECONDS, RunWait, stall_of_wait
+from taskq.client.result import DEADLOCK_CHECK_SECONDS, RunWait, stall_of_wait
 from taskq.client.runtime.current_run import WaitTargetKind, awaited_task, current_run, waiting_for
 from taskq.client.timeouts import timed_out
 from taskq.commands import QueryStatus
@@ -21,12 +26,15 @@ from taskq.messages.output import ReadValues
 from taskq.messages.steps import StepOutcome
 from taskq.results import TaskState, TaskView
 
-# A request whose time is over still gets so long for its reply.
+# A request may exceed the time limit by this long, so that the node's last reply can arrive.
 _REPLY_SECONDS = 1.0
 
 
 class TimeLimit:
-    """The `timeout` of a wait that takes several requests. Raises TypeError or ValueError."""
+    """Tracks one timeout across several requests.
+
+    The constructor raises TypeError or ValueError if `timeout` is invalid.
+    """
 
     def __init__(self, timeout: Duration | None) -> None:
         self.seconds = math.inf if timeout is None else seconds_of(timeout, "timeout")
@@ -34,87 +42,107 @@ class TimeLimit:
 
     @property
     def left(self) -> float:
-        """Its remaining seconds."""
+        """The remaining time in seconds."""
         return max(self._end - time.monotonic(), 0.0)
 
     def for_request(self, core: Core, wait: float = 0.0) -> float:
-        """The time-out of a request that waits so long at the node."""
+        """Returns the timeout for a request that the node may hold for `wait` seconds."""
         usual = wait + core.channel.timeout
-        return min(usual, self.left + _REPLY_SECONDS) if self.seconds else usual
+        if not self.seconds:
+            return usual  # A timeout of 0 means a single ordinary request.
+        return min(usual, self.left + _REPLY_SECONDS)
 
     async def wait(
-        self, core: Core, question: ReadAnswer | ReadValues, least: float = WAIT_SECONDS
+        self, core: Core, query: ReadAnswer | ReadValues, poll_seconds: float = WAIT_SECONDS
     ) -> Any:
-        """The reply to a question that waits for the remaining time, or a part of it."""
-        wait = min(self.left, core.channel.wait_seconds(least, question.task_id))
-        waiting = question._replace(wait_ms=math.ceil(wait * 1000))
-        if isinstance(question, ReadAnswer):  # `RunWait` tells the worker of the whole ask
-            return await core.call(waiting, self.for_request(core, wait))
-        with waiting_for(awaited_task(WaitTargetKind.UPDATE, question.task_id, self.seconds)):
-            return await core.call(waiting, self.for_request(core, wait))
+        """Sends one long poll within the time limit, and returns the reply.
+
+        `poll_seconds` is the usual length of a poll. A client with many open polls waits longer.
+        """
+        wait = min(self.left, core.channel.wait_seconds(poll_seconds, query.task_id))
+        poll = query._replace(wait_ms=math.ceil(wait * 1000))
+        if isinstance(query, ReadAnswer):
+            # `wait_for_answer` has already told the worker that the current task is waiting.
+            return await core.call(poll, self.for_request(core, wait))
+        with waiting_for(awaited_task(WaitTargetKind.UPDATE, query.task_id, self.seconds)):
+            return await core.call(poll, self.for_request(core, wait))
 
 
-async def wait_for_answer(core: Core, question: ReadAnswer, limit: TimeLimit) -> Answer:
-    """Raises NotAnswered, TimeoutError and NotFound. The signal has been sent, so it raises
-    OutcomeUnknown if the receiver is dead, or the cluster is lost before the time is over."""
-    if (run := current_run.get(None)) is None or not limit.seconds:
-        return await _read_answer(core, question, limit, None)
+async def wait_for_answer(core: Core, query: ReadAnswer, limit: TimeLimit) -> Answer:
+    """Waits for the answer to a signal that has already been sent.
 
-    async def in_run(own: Core) -> Answer:
-        with RunWait(own, run, question.task_id, limit.seconds) as run_wait:
-            return await _read_answer(own, question, limit, run_wait)
+    Raises:
 
-    return await switch(
-        core, in_run(for_caller(core, Caller.OWN_LOOP)), stall_of_wait(core, limit.seconds)
-    )
+    - NotAnswered if the receiver will not answer.
+    - TimeoutError if the time limit expires.
+    - NotFound if the receiver does not exist.
+    - OutcomeUnknown if the receiver has failed permanently, or the cluster becomes unreachable.
+    """
+    run = current_run.get(None)
+    if run is None or not limit.seconds:
+        return await _read_answer(core, query, limit, run=None)
+
+    async def in_run(loop_core: Core) -> Answer:
+        with RunWait(loop_core, run, query.task_id, limit.seconds) as run_wait:
+            return await _read_answer(loop_core, query, limit, run_wait)
+
+    # `RunWait` uses asyncio, so this wait must run on the client's event loop.
+    coroutine = in_run(for_caller(core, Caller.OWN_LOOP))
+    return await switch(core, coroutine, stall_of_wait(core, limit.seconds))
 
 
 async def _read_answer(
-    core: Core, question: ReadAnswer, limit: TimeLimit, run: RunWait | None
+    core: Core, query: ReadAnswer, limit: TimeLimit, run: RunWait | None
 ) -> Answer:
-    """A task that asks keeps its slot, which the receiver may need. `run` finds that out."""
+    """Polls until the signal is answered.
+
+    If the caller is itself a task, it occupies a worker slot that the receiver may need. `run`
+    detects such a deadlock.
+    """
+    poll_seconds = WAIT_SECONDS if run is None else DEADLOCK_CHECK_SECONDS
     while True:
         try:
-            answer: Answer = await limit.wait(
-                core, question, STUCK_LOOK_SECONDS if run else WAIT_SECONDS
-            )
+            answer: Answer = await limit.wait(core, query, poll_seconds)
         except (ConnectionFailed, Unavailable) as error:
             if limit.left:
-                text = f"the signal {question.name!r} was sent, but its answer cannot be read"
+                text = f"the signal {query.name!r} was sent, but its answer cannot be read"
                 raise OutcomeUnknown(f"{text}: {error}") from error
-            answer = Answer(question.task_id)
+            answer = Answer(query.task_id)  # An empty answer, which leads to TimeoutError below.
         if answer.outcome == StepOutcome.OK:
             return answer
         if answer.outcome == RECEIVER_DEAD:
             raise OutcomeUnknown(
                 f"task {UUID(bytes=answer.task_id)} has died before answering the signal "
-                f"{question.name!r} with the key {question.key!r}, and may answer after a redrive"
+                f"{query.name!r} with the key {query.key!r}, and may answer after a redrive"
             )
         if answer.outcome:
-            raise not_answered(answer.task_id, question.name, answer.error)
-        if not limit.left and answer.task_id == question.task_id:
+            raise not_answered(answer.task_id, query.name, answer.error)
+        if not limit.left and answer.task_id == query.task_id:
             text = (
-                f"task {UUID(bytes=answer.task_id)} has the signal {question.name!r}, but has not "
-                f"answered within {limit.seconds:g} s; ask again with the key {question.key!r}"
+                f"task {UUID(bytes=answer.task_id)} has the signal {query.name!r}, but has not "
+                f"answered within {limit.seconds:g} s; ask again with the key {query.key!r}"
             )
             raise await timed_out(core, answer.task_id, limit.seconds, text)
-        question = question._replace(task_id=answer.task_id)
+        # The signal may have moved to another task, which the reply then names.
+        query = query._replace(task_id=answer.task_id)
         if run is not None:
             run.follow(answer.task_id)
             run.raise_if_hopeless()
-            if receiver := await _status_if_ready(core, answer.task_id, limit):
-                await run.look(receiver, limit.for_request(core))
+            receiver = await _status_if_ready(core, answer.task_id, limit)
+            if receiver is not None:
+                await run.check(receiver, limit.for_request(core))
 
 
 async def _status_if_ready(core: Core, task_id: bytes, limit: TimeLimit) -> TaskView | None:
-    with suppress(TaskqError):  # the next read finds out whether the cluster answers
+    """Returns a task's status if the task is waiting for a worker, and otherwise None."""
+    with suppress(TaskqError):  # If the cluster is unreachable, the next poll reports that.
         view: TaskView = await core.call(QueryStatus(task_id), limit.for_request(core))
         if view.state == TaskState.READY:
             return view
     return None
 
 
-def not_answered(task_id: bytes, signal: str, why: str) -> NotAnswered:
-    """The exception for an answer that has failed."""
-    shown = str(UUID(bytes=task_id))
-    return NotAnswered(shown, f"task {shown} does not answer the signal {signal!r}: {why}")
+def not_answered(task_id: bytes, signal: str, reason: str) -> NotAnswered:
+    """Returns the exception for a signal that its receiver will not answer."""
+    id_text = str(UUID(bytes=task_id))
+    return NotAnswered(id_text, f"task {id_text} does not answer the signal {signal!r}: {reason}")

@@ -1,11 +1,14 @@
-"""Claims tasks: claims that wait at the broker, or many at once while there is a backlog.
+"""Decides when a worker sends claims, and how many tasks each claim asks for.
 
-    idle: few claims wait --full answer--> backlog: claims side by side, none waits
-     ^                                                        |
-     +------------------- an answer that is not full ---------+
+A claim is a request for tasks. It takes a few milliseconds, and returns at most `max_batch_claim`
+tasks. A worker with short tasks therefore needs several claims in progress at once. There are two
+modes:
 
-A cluster takes milliseconds to answer a claim and hands out only so many tasks with one
-(`max_batch_claim`), so that a worker of short tasks needs several under way.
+- Idle: a few claims wait at the broker until a task arrives.
+- Backlog: many claims are sent concurrently, and none of them waits.
+
+A reply is full if it has as many tasks as the claim could return. A full reply switches to backlog
+mode, and any other reply switches back to idle mode.
 """
 
 from __future__ import annotations
@@ -16,40 +19,50 @@ from typing import NamedTuple
 
 from taskq.results import ClaimedTask
 
-# A claim waits at the broker for this long, then asks again.
+# How long a claim waits at the broker in idle mode.
 WAIT_SECS = 20.0
-# Claims that wait while tasks trickle in: one is at the broker while the others are answered.
+# The maximum number of concurrent claims in idle mode. While tasks trickle in, this lets one claim
+# wait at the broker while the others are being answered.
 WAITING_MAX = 3
-# Claims under way at once in a backlog.
+# The maximum number of concurrent claims in backlog mode.
 CLAIMS_MAX = 48
-# Each full answer in a row allows so many more. Most claims after a short burst would find nothing.
+# Each consecutive full reply allows this many more concurrent claims. The number grows gradually,
+# because after a short burst most claims would find nothing.
 CLAIMS_STEP = 8
-# Without `hungry`, a claim for less than a full answer is sent if fewer than this are under way.
+# A small claim asks for less than a full reply. By default, it is sent only while fewer than this
+# many claims are in progress.
 SMALL_CLAIMS_MAX = 4
+# The maximum number of tasks that one claim asks for.
 SIZE_MAX = 1_000
-# Every so many claims ask for twice as many as ever came, to see whether they come.
+# One in this many claims asks for twice the usual number, to find out if the broker allows more.
 PROBE_EVERY = 16
 
-# (queues, count, seconds to wait) to tasks.
+# Sends a claim. It takes the queues, the number of tasks and the seconds to wait.
 Claim = Callable[[list[str], int, float], Awaitable[list[ClaimedTask]]]
 
 
 class ClaimPlan(NamedTuple):
-    """What one claim asks for."""
+    """The queues and the number of tasks that one claim asks for."""
 
     queues: list[str]
     max_tasks: int
-    # Called once, with the tasks that came. A claim that is withdrawn or fails brings none.
+    # Called once with the claimed tasks. The list is empty if the claim was cancelled or failed.
     answered: Callable[[list[ClaimedTask]], None] = lambda _: None
 
 
 class Claims:
     """The claim loop for one list of queues.
 
-    `room()`: how many tasks could be taken now, without those asked for. `hungry(asked)`: whether
-    runs will soon end with nothing to follow, so that even a small claim is worth sending.
-    `changed` is set when either may have grown. `size()`: how many tasks one claim can return.
-    `plan(count, wait_secs)`: the next claim, for at most so many tasks; for 0 none is sent.
+    - `claim`: sends one claim, and returns its tasks.
+    - `take(tasks)`: hands claimed tasks to the worker.
+    - `room()`: returns how many more tasks the worker can accept, ignoring claims in progress.
+    - `hungry(requested)`: returns whether the worker is about to run out of tasks, so that even a
+      small claim is worthwhile. `requested` is the number of tasks that claims in progress ask for.
+    - `changed`: is set when the result of `room` or `hungry` may have changed.
+    - `wait_secs`: how long a claim waits at the broker in idle mode.
+    - `size()`: returns the maximum number of tasks in one reply.
+    - `plan(count, wait_secs)`: plans a claim for at most `count` tasks. A plan for 0 tasks is not
+      sent.
     """
 
     def __init__(
@@ -66,22 +79,25 @@ class Claims:
         self._claim = claim
         self._take = take
         self._room = room
-        self._hungry = hungry or (lambda _: len(self._open) < SMALL_CLAIMS_MAX)
+        self._hungry = hungry or (lambda _: len(self._in_progress) < SMALL_CLAIMS_MAX)
         self._changed = changed
         self._wait_secs = wait_secs
         self._size = size
         self._plan = plan
-        self._backlog_claims = 0  # how many may be under way; 0: there is no backlog
-        self._is_lively = False  # whether the last claim brought a task
-        self._asked = 0
-        self._begun = 0
-        self._open: dict[asyncio.Task[None], ClaimPlan] = {}
-        self._waiting: list[asyncio.Task[None]] = []  # those of them that may wait
-        self._error: BaseException | None = None
+        self._backlog_claims = 0  # How many concurrent claims the backlog allows. 0 in idle mode.
+        self._got_tasks = False  # Whether the last claim returned a task.
+        self._requested_count = 0  # The total number of tasks that the claims in progress ask for.
+        self._started_count = 0  # The number of claims started so far.
+        self._in_progress: dict[asyncio.Task[None], ClaimPlan] = {}
+        self._waiting: list[asyncio.Task[None]] = []  # The claims that may wait at the broker.
+        self._error: BaseException | None = None  # A claim's error, for `claim_all` to raise.
 
     async def claim_all(self) -> None:
-        """Claims for ever. Raises what a claim raises; its claims end before it does, so that none
-        is sent, and nothing taken, after that."""
+        """Claims tasks until it is cancelled or a claim raises an error.
+
+        Before it exits, it cancels the claims in progress and waits for them. So no claim is sent
+        and no task is delivered afterwards.
+        """
         try:
             while self._error is None:
                 if not self._claim_more():
@@ -92,28 +108,37 @@ class Claims:
             await asyncio.gather(*self.cancel(), return_exceptions=True)
 
     def cancel(self) -> list[asyncio.Task[None]]:
-        """Cancels all claims under way, and returns them. The session releases what they bring."""
-        return [claim for claim in tuple(self._open) if claim.cancel()]
+        """Cancels all claims in progress, and returns their asyncio tasks.
+
+        If the cluster has already granted a claim, the worker's session releases its tasks.
+        """
+        return [claim for claim in tuple(self._in_progress) if claim.cancel()]
 
     def _claim_more(self) -> bool:
-        """Begins a claim if one is due."""
-        room = self._room() - self._asked
-        if room <= 0:
+        """Starts another claim if one is needed, and returns whether it did."""
+        capacity = self._room() - self._requested_count
+        if capacity <= 0:
             return False
         size = self._size()
         if not self._backlog_claims:
-            if len(self._open) >= (WAITING_MAX if self._is_lively and room >= size else 1):
+            # Idle mode. Several claims may wait only while tasks keep arriving.
+            allows_several = self._got_tasks and capacity >= size
+            claims_max = WAITING_MAX if allows_several else 1
+            if len(self._in_progress) >= claims_max:
                 return False
-            return self._begin(min(room, 2 * size) if self._is_lively else room, self._wait_secs)
-        if len(self._open) >= self._backlog_claims:
+            count = min(capacity, 2 * size) if self._got_tasks else capacity
+            return self._begin(count, self._wait_secs)
+        # Backlog mode.
+        if len(self._in_progress) >= self._backlog_claims:
             return False
-        if room < size and not self._hungry(self._asked):
+        if capacity < size and not self._hungry(self._requested_count):
             return False
-        probe = self._begun % PROBE_EVERY == 0
-        return self._begin(min(room, size * 2 if probe else size), 0.0)
+        is_probe = self._started_count % PROBE_EVERY == 0
+        count = 2 * size if is_probe else size
+        return self._begin(min(capacity, count), wait_secs=0.0)
 
     def withdraw(self) -> list[asyncio.Task[None]]:
-        """The same for the claims that wait, if there is no room for their tasks any more."""
+        """Cancels the waiting claims if the worker is full, and returns their asyncio tasks."""
         if not self._waiting or self._room() > 0:
             return []
         return [claim for claim in tuple(self._waiting) if claim.cancel()]
@@ -122,36 +147,40 @@ class Claims:
         plan = self._plan(min(count, SIZE_MAX), wait_secs)
         if not plan.max_tasks:
             return False
-        self._asked += plan.max_tasks
-        self._begun += 1
-        claim = asyncio.create_task(self._one(plan, wait_secs))
-        self._open[claim] = plan
+        self._requested_count += plan.max_tasks
+        self._started_count += 1
+        claim = asyncio.create_task(self._run_claim(plan, wait_secs))
+        self._in_progress[claim] = plan
         if wait_secs:
             self._waiting.append(claim)
-        # A claim that is withdrawn before its first step runs none of its own code.
+        # This callback also runs if the asyncio task is cancelled before it has started.
         claim.add_done_callback(self._close)
         return True
 
     def _close(self, claim: asyncio.Task[None], tasks: list[ClaimedTask] | None = None) -> None:
+        """Records the end of a claim. A second call for the same claim does nothing."""
         if claim in self._waiting:
             self._waiting.remove(claim)
-        if plan := self._open.pop(claim, None):
-            self._asked -= plan.max_tasks
+        plan = self._in_progress.pop(claim, None)
+        if plan is not None:
+            self._requested_count -= plan.max_tasks
             plan.answered(tasks or [])
             self._changed.set()
 
-    async def _one(self, plan: ClaimPlan, wait_secs: float) -> None:
-        own = asyncio.current_task()
-        assert own is not None, "a claim is a task of its own"
+    async def _run_claim(self, plan: ClaimPlan, wait_secs: float) -> None:
+        claim = asyncio.current_task()
+        assert claim is not None, "a claim is a task of its own"
         try:
             tasks = await self._claim(plan.queues, plan.max_tasks, wait_secs)
-            self._close(own, tasks)
+            self._close(claim, tasks)
             is_full = len(tasks) >= min(plan.max_tasks, self._size())
-            more = min(self._backlog_claims + CLAIMS_STEP, CLAIMS_MAX)
-            self._backlog_claims = more if is_full else 0
-            self._is_lively = bool(tasks)
+            if is_full:
+                self._backlog_claims = min(self._backlog_claims + CLAIMS_STEP, CLAIMS_MAX)
+            else:
+                self._backlog_claims = 0
+            self._got_tasks = bool(tasks)
             if tasks:
                 self._take(tasks)
-        except Exception as error:  # noqa: BLE001 - handed to the loop, which raises it
+        except Exception as error:  # noqa: BLE001 - `claim_all` raises it
             self._error = error
             self._changed.set()

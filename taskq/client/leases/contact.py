@@ -1,4 +1,4 @@
-"""When the cluster last answered, which errors are temporary, and the warnings about them."""
+"""Tracks a worker's contact with the cluster, retries its requests, and warns about outages."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from taskq.errors import (
 
 Reply = TypeVar("Reply")
 
-# What a request to the cluster may raise. TimeoutError is an OSError.
+# The errors that a request may raise. OSError includes TimeoutError.
 FAILURES = (TaskqError, OSError)
-# Pause after a request that failed although the client had already repeated it.
+# The pause before retrying a request. By then, the client's own retries have already failed.
 PAUSE_SECS = 0.5
-# Between two warnings about one outage.
+# The minimum time between two warnings about the same outage.
 WARNING_INTERVAL_SECS = 10.0
 
 _OUTAGES = (ConnectionFailed, OutcomeUnknown, ProtocolError, Unavailable, OSError)
@@ -30,51 +30,57 @@ _CROWDED = (ErrorCode.TOO_MANY_WORKERS, ErrorCode.TOO_MANY_CLAIMS)
 
 
 def is_dismissal(error: BaseException) -> bool:
-    """Whether a claim was refused because an operator has stopped the worker."""
+    """Returns whether a claim was refused because an operator has stopped the worker."""
     return isinstance(error, RequestRefused) and error.code == ErrorCode.WORKER_STOPPING
 
 
 def is_temporary(error: BaseException) -> bool:
-    """Whether the same request may succeed later."""
+    """Returns whether a request that failed with this error may succeed later."""
     if isinstance(error, RequestRefused) and (error.retry_after > 0 or error.code in _CROWDED):
         return True
     return isinstance(error, _OUTAGES)
 
 
 class Contact:
-    """The contact of one worker. `now` is the clock of the event loop. `gap_secs`: the longest
-    time between two answers while all is well."""
+    """Records when the cluster last answered a worker.
+
+    - `now`: the event loop's clock.
+    - `warn`: logs a warning.
+    - `gap_secs`: the longest normal time between two answers. After a longer silence, contact
+      counts as lost.
+    """
 
     def __init__(
         self, now: Callable[[], float], warn: Callable[[str], object], gap_secs: float
     ) -> None:
         self.now = now
         self.answered_at = now()
-        # The end of the last longer silence: an outage, or a stall of this process.
+        # When contact was last restored, after an outage or a stall of this process.
         self.resumed_at = self.answered_at
         self._gap_secs = gap_secs
         self._warn = warn
-        self._warned_at: float | None = None
+        self._warned_at: float | None = None  # The last warning about the current outage, if any.
 
     @property
     def is_lost(self) -> bool:
-        """Whether the cluster has been silent for longer than it is while all is well."""
+        """Whether the cluster has been silent for longer than `gap_secs`."""
         return self.now() - self.answered_at > self._gap_secs
 
     def answered(self) -> None:
-        """The cluster has carried out a request."""
-        before, self.answered_at = self.answered_at, self.now()
-        if self.answered_at - before > self._gap_secs:
+        """Records that a request has succeeded."""
+        previous = self.answered_at
+        self.answered_at = self.now()
+        if self.answered_at - previous > self._gap_secs:
             self.resumed_at = self.answered_at
         if self._warned_at is not None:
             self._warned_at = None
             self._warn("The cluster is answering again.")
 
     def failed(self, error: BaseException) -> None:
-        """A request has failed and will be repeated."""
+        """Records that a request has failed and will be retried. Logs a warning if one is due."""
         now = self.now()
         if isinstance(error, RequestRefused) and not isinstance(error, Unavailable):
-            self.answered_at = now
+            self.answered_at = now  # A refusal also shows that the cluster is reachable.
         if self._warned_at is None or now - self._warned_at >= WARNING_INTERVAL_SECS:
             self._warned_at = now
             self._warn(
@@ -83,13 +89,13 @@ class Contact:
             )
 
     async def pause(self, error: BaseException) -> None:
-        """Notes a temporary error, and waits until the request may be repeated."""
+        """Records a temporary error, and waits until the request may be retried."""
         self.failed(error)
         hint_secs = error.retry_after if isinstance(error, RequestRefused) else 0.0
         await real_sleep_async(max(hint_secs, PAUSE_SECS))
 
     async def repeat(self, request: Callable[..., Awaitable[Reply]], *arguments: Any) -> Reply:
-        """The reply to a request, which is repeated after temporary errors. Raises the others."""
+        """Returns the reply to `request(*arguments)`, and retries after temporary errors."""
         while True:
             try:
                 reply = await request(*arguments)

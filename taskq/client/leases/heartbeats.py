@@ -1,4 +1,9 @@
-"""Extends the leases in time, and tells the holder of those that are lost or cancelled."""
+"""Sends a worker's heartbeats, which extend the leases on its tasks.
+
+Each lease is identified by a token. The reply to a heartbeat lists the tokens whose leases were
+lost, and the tokens whose tasks were cancelled. This module passes both on to the holder, which is
+the component that runs the tasks.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +12,7 @@ from collections.abc import Callable
 
 from taskq.client.leases.contact import FAILURES, Contact
 from taskq.client.leases.held import Held
-from taskq.client.leases.holder import Holder
+from taskq.client.leases.holder import CANCEL_REQUESTED, LEASE_LOST, Holder
 from taskq.client.leases.link import WorkerLink
 from taskq.client.worker_session import HEARTBEAT_SECONDS
 from taskq.errors import PermissionDenied, TaskqError
@@ -18,8 +23,10 @@ class WorkerLost(TaskqError):
 
 
 class Heartbeats:
-    """The heartbeats of one worker. `sooner` is set when the next has become due earlier.
-    `dismiss` is called for each answer that asks the worker to stop."""
+    """The heartbeat loop of one worker.
+
+    `dismiss` is called for each reply that asks the whole worker to stop.
+    """
 
     def __init__(
         self,
@@ -30,6 +37,7 @@ class Heartbeats:
         dismiss: Callable[[], None],
     ) -> None:
         self._dismiss = dismiss
+        # Set this event when the next heartbeat becomes due earlier than planned.
         self.sooner = asyncio.Event()
         self._link = link
         self._holder = holder
@@ -37,7 +45,10 @@ class Heartbeats:
         self._contact = contact
 
     async def send_all(self, silence_secs_max: float) -> None:
-        """Sends heartbeats until the cluster has been silent for so long. Raises WorkerLost."""
+        """Sends each heartbeat when it is due.
+
+        Raises WorkerLost once the cluster has been silent for longer than `silence_secs_max`.
+        """
         contact = self._contact
         while True:
             try:
@@ -46,10 +57,10 @@ class Heartbeats:
                 self.sooner.clear()
                 continue
             except TimeoutError:
-                pass
+                pass  # The heartbeat is due.
             deadline = contact.now() + HEARTBEAT_SECONDS
             await self.send_one()
-            # A heartbeat that ends later than that was held up by this process, not the cluster.
+            # Any time past the deadline was a stall of this process, so it does not count.
             silent_secs = min(contact.now(), deadline) - contact.answered_at
             if silent_secs > silence_secs_max:
                 raise WorkerLost(
@@ -59,7 +70,8 @@ class Heartbeats:
 
     async def send_one(self) -> None:
         """Sends a heartbeat now, and acts on its answer."""
-        held, sent_at = self._held, self._contact.now()
+        held = self._held
+        sent_at = self._contact.now()
         held.heartbeat_sent(sent_at)
         usage = self._holder.usage()
         try:
@@ -73,14 +85,16 @@ class Heartbeats:
             self._contact.answered()
             held.heartbeat_answered(sent_at)
             for token in reply.invalid:
-                if (task := held.lose(token)) is not None:
-                    self._holder.stop(task, True)
+                task = held.lose(token)
+                if task is not None:
+                    self._holder.stop(task, LEASE_LOST)
             for token in reply.cancel:
                 self.cancel(token)
             if reply.stop:
                 self._dismiss()
 
     def cancel(self, token: int) -> None:
-        """The cluster asks to cancel a run: in an answer, or by a message of its own."""
-        if (task := self._held.cancel(token)) is not None:
-            self._holder.stop(task, False)
+        """Handles a cancellation, which came in a heartbeat's reply or was pushed by a node."""
+        task = self._held.cancel(token)
+        if task is not None:
+            self._holder.stop(task, CANCEL_REQUESTED)

@@ -1,11 +1,14 @@
-"""The leases that a worker holds, and when its next heartbeat is due; without a clock or I/O.
+"""Tracks the leases that a worker holds, and calculates when its next heartbeat is due.
 
-    claimed --> OPEN <--> SENDING --> (answered: gone)
+A worker gets a lease on each task that it claims. A token identifies the lease, and heartbeats
+extend it. The worker ends the lease with a report, which either states the task's outcome or gives
+the task back. A lease goes through these phases:
+
+    claimed --> OPEN <--> SENDING --> removed when the report is answered
                   |
-                  +--> LOST --> (its run has ended: gone)
+                  +--> LOST --> removed when the run has ended
 
-OPEN: the task waits or runs. SENDING: its outcome or release is not answered yet. LOST: the token
-is no longer valid. Times are seconds of any monotonic clock.
+This module has no clock and does no I/O. Callers pass in times, as seconds on a monotonic clock.
 """
 
 from __future__ import annotations
@@ -18,66 +21,76 @@ from taskq.client.worker_session import HEARTBEAT_SECONDS
 from taskq.limits import HEARTBEAT_TOKEN_COUNT_MAX
 from taskq.results import ClaimedTask
 
-# A run is checked this long after its time-out: the cluster's clock decides, not ours.
+# The cluster's clock decides when a run has timed out, so the worker asks this much later.
 TIMEOUT_MARGIN_SECS = 0.25
+# At least this many heartbeats are sent within the length of a lease.
+_HEARTBEATS_PER_LEASE = 3
 
 
 class LeasePhase(Enum):
     """Whether a lease is in use, being given up, or no longer valid."""
 
-    OPEN = auto()
-    SENDING = auto()
-    LOST = auto()
+    OPEN = auto()  # The task is running, or waiting in the worker.
+    SENDING = auto()  # The report has not been answered yet.
+    LOST = auto()  # The token is no longer valid.
 
 
 @dataclass(slots=True)
 class Holding:
-    """A claimed task."""
+    """A claimed task, and the state of its lease."""
 
     task: ClaimedTask
     phase: LeasePhase
-    # When to ask whether the run has timed out; None without a limit.
+    # When to ask the cluster whether the run has timed out. None if the run has no time limit.
     timeout_at: float | None
     cancel_requested: bool = False
-    # Whether its report was sent again, so that an earlier attempt may have been carried out.
+    # Whether the report was retried. If so, an earlier attempt may have been carried out.
     was_repeated: bool = False
-    # How long the run took, if the holder has measured it.
+    # How long the run took, if the worker has measured it.
     run_secs: float = 0.0
-    # Whether its run has sent a request about its steps.
+    # Whether the run has sent a request about its workflow steps.
     has_asked: bool = False
 
 
 class Held(dict[int, Holding]):
-    """The tasks of one worker by token. `interval_secs`: the longest time between heartbeats."""
+    """Maps tokens to the tasks that one worker holds.
+
+    `interval_secs` is the longest time between two heartbeats.
+    """
 
     def __init__(self, interval_secs: float, now: float) -> None:
-        self.sending_count = 0
+        self.sending_count = 0  # The number of holdings in the phase SENDING.
         self._interval_secs = interval_secs
-        self._limited_count = 0  # of holdings with a time-out
-        self._heartbeat_at = now + interval_secs
+        self._limited_count = 0  # The number of holdings whose run has a time limit.
+        self._heartbeat_at = now + interval_secs  # When the next regular heartbeat is due.
 
     def unfinished(self) -> list[Holding]:
-        """The holdings whose run has not ended, lost ones included."""
-        return [held for held in self.values() if held.phase is not LeasePhase.SENDING]
+        """Returns the holdings whose runs have not ended, even if their leases are lost."""
+        return [holding for holding in self.values() if holding.phase is not LeasePhase.SENDING]
 
     def unfinished_count(self) -> int:
-        """How many those are."""
+        """Returns the length of `unfinished()` without building the list."""
         return len(self) - self.sending_count
 
     def claimed(self, tasks: Iterable[ClaimedTask], now: float) -> list[ClaimedTask]:
-        """Records the answer to a claim. Returns the tasks that are new."""
+        """Adds the tasks from a claim. Returns the tasks that were not already held."""
         new = [task for task in tasks if task.token not in self]
         for task in new:
-            timeout = None if task.timeout_ms is None else now + task.timeout_ms / 1000
-            self._limited_count += timeout is not None
-            self[task.token] = Holding(task, LeasePhase.OPEN, timeout)
-            # A shorter lease than any before makes the next heartbeat due earlier.
-            self._heartbeat_at = min(self._heartbeat_at, now + task.lease_ms / 3000)
+            timeout_at = None
+            if task.timeout_ms is not None:
+                timeout_at = now + task.timeout_ms / 1000
+                self._limited_count += 1
+            self[task.token] = Holding(task, LeasePhase.OPEN, timeout_at)
+            # A short lease may need a heartbeat earlier than planned.
+            extend_at = now + task.lease_ms / (1000 * _HEARTBEATS_PER_LEASE)
+            self._heartbeat_at = min(self._heartbeat_at, extend_at)
         return new
 
     def ended(self, token: int) -> bool:
-        """A run has ended, or was not started. Returns whether that is to be reported. A lost
-        task is forgotten."""
+        """Records that the worker is done with a task, and returns whether to send a report.
+
+        If the lease is lost, the task is removed and needs no report.
+        """
         holding = self.get(token)
         if holding is None or holding.phase is LeasePhase.SENDING:
             return False
@@ -89,63 +102,74 @@ class Held(dict[int, Holding]):
         return True
 
     def resume(self, token: int) -> Holding:
-        """A report was refused, and the run goes on."""
+        """Reopens a lease because its report was refused and the run continues."""
         holding = self[token]
-        holding.phase, holding.was_repeated = LeasePhase.OPEN, False
+        holding.phase = LeasePhase.OPEN
+        holding.was_repeated = False
         self.sending_count -= 1
         return holding
 
     def forget(self, token: int) -> None:
-        """The task is no longer the worker's. If its lease is still valid, it will expire."""
+        """Removes a task. If its lease is still valid, the lease will expire."""
         holding = self.pop(token, None)
-        if holding is not None:
-            self.sending_count -= holding.phase is LeasePhase.SENDING
-            self._limited_count -= holding.timeout_at is not None
+        if holding is None:
+            return
+        if holding.phase is LeasePhase.SENDING:
+            self.sending_count -= 1
+        if holding.timeout_at is not None:
+            self._limited_count -= 1
 
     def tokens(self) -> list[int]:
-        """The tokens for a heartbeat: all but the lost ones."""
-        tokens = [token for token, held in self.items() if held.phase is not LeasePhase.LOST]
+        """Returns the tokens to send in a heartbeat. Lost leases are left out."""
+        tokens = [token for token, holding in self.items() if holding.phase is not LeasePhase.LOST]
         return tokens[:HEARTBEAT_TOKEN_COUNT_MAX]
 
     def interval_secs(self) -> float:
-        """The time between heartbeats: as configured, or a third of the shortest lease held."""
-        return min([self._interval_secs, *(held.task.lease_ms / 3000 for held in self.values())])
+        """Returns the time between heartbeats, which is at most a third of the shortest lease."""
+        if not self:
+            return self._interval_secs
+        shortest_lease_ms = min(holding.task.lease_ms for holding in self.values())
+        return min(self._interval_secs, shortest_lease_ms / (1000 * _HEARTBEATS_PER_LEASE))
 
     def heartbeat_due(self) -> float:
-        """When the next heartbeat must be sent: also right after a run's time-out, so that a hung
-        run is noticed then and not an interval later."""
+        """Returns the time at which the next heartbeat must be sent.
+
+        An extra heartbeat is due just after a run's timeout, so that a hung run is noticed
+        promptly.
+        """
         if not self._limited_count:
             return self._heartbeat_at
         timeouts = [
-            held.timeout_at + TIMEOUT_MARGIN_SECS
-            for held in self.values()
-            if held.timeout_at is not None and held.phase is LeasePhase.OPEN
+            holding.timeout_at + TIMEOUT_MARGIN_SECS
+            for holding in self.values()
+            if holding.timeout_at is not None and holding.phase is LeasePhase.OPEN
         ]
         return min([self._heartbeat_at, *timeouts])
 
     def heartbeat_sent(self, now: float) -> None:
-        """A heartbeat is sent now; unless it is answered, the next one follows soon."""
+        """Records a sent heartbeat, and schedules a retry in case it is not answered."""
         self._heartbeat_at = now + min(HEARTBEAT_SECONDS, self.interval_secs())
-        for held in self.values():
-            if held.timeout_at is not None and held.timeout_at + TIMEOUT_MARGIN_SECS <= now:
-                held.timeout_at = now + HEARTBEAT_SECONDS
+        for holding in self.values():
+            if holding.timeout_at is not None and holding.timeout_at + TIMEOUT_MARGIN_SECS <= now:
+                # This heartbeat checks the run. Check again later if its lease is still valid.
+                holding.timeout_at = now + HEARTBEAT_SECONDS
 
     def heartbeat_answered(self, sent_at: float) -> None:
-        """The heartbeat of that time was answered."""
+        """Schedules the next regular heartbeat, after the heartbeat from `sent_at` was answered."""
         self._heartbeat_at = sent_at + self.interval_secs()
 
     def lose(self, token: int) -> ClaimedTask | None:
-        """Marks a token as invalid. Returns its task the first time, if the run goes on."""
+        """Marks a lease as lost. Returns the task if its run must now be stopped, or else None."""
         holding = self.get(token)
-        # The report of a SENDING task may have been accepted already, which also ends the token.
-        # Its own answer says what became of it.
+        # In the phase SENDING, the token may be invalid just because the report was accepted.
+        # The answer to the report will show what happened.
         if holding is None or holding.phase is not LeasePhase.OPEN:
             return None
         holding.phase = LeasePhase.LOST
         return holding.task
 
     def cancel(self, token: int) -> ClaimedTask | None:
-        """Notes a request to cancel. Returns its task the first time, if the run goes on."""
+        """Records a cancellation. Returns the task if its run must now be stopped, or else None."""
         holding = self.get(token)
         if holding is None or holding.cancel_requested:
             return None

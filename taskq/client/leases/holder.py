@@ -1,4 +1,8 @@
-"""What the user of a `Keeper` tells it, and is told."""
+"""The callbacks through which a `Keeper` talks to the component that runs tasks.
+
+The keeper claims tasks from the cluster and keeps their leases alive. The component that runs the
+tasks, such as a worker or a gRPC stream, is called the holder.
+"""
 
 from __future__ import annotations
 
@@ -13,34 +17,42 @@ from taskq.errors import TaskqError
 from taskq.messages.flow import RetryAfter
 from taskq.results import ClaimedTask, TaskState
 
-# What ends a lease: an outcome, or a release.
+# A report ends a lease. It either states the outcome of the run, or gives the task back.
 Report = TaskResult | RetryAfter | Release
+# The cluster's answer to a report is the task's new state, or an error.
 Answer = TaskState | TaskqError
+
+# The two reasons for `Holder.stop`.
+LEASE_LOST = True
+CANCEL_REQUESTED = False
 
 
 class Holder(NamedTuple):
     """Callbacks of the component that runs the tasks. They run on the keeper's event loop."""
 
-    # How many more tasks it can take. It sets `Keeper.changed` when that may have grown.
+    # Returns how many more tasks the holder can accept. The holder must set `Keeper.changed`
+    # whenever this number may have grown.
     room: Callable[[], int]
-    # Takes claimed tasks. For each it later calls `Keeper.report` or `Keeper.forget`.
+    # Receives claimed tasks. Each must later be passed to `Keeper.report` or `Keeper.forget`.
     take: Callable[[list[ClaimedTask]], None]
-    # A run should stop, because its lease is lost (True) or its cancellation is requested (False).
+    # Stops the run of a task. The second argument is `LEASE_LOST` or `CANCEL_REQUESTED`.
     stop: Callable[[ClaimedTask, bool], None]
-    # Hears the final answer to a report. After a refusal it may return another report to send.
+    # Receives the final answer to a report. After a refusal it may return another report to send.
     answered: Callable[[Holding, Report, Answer], Report | None]
-    # Claims or heartbeats were refused for good, or the cluster is silent for too long.
+    # Called if claims or heartbeats are refused permanently, or the cluster is silent for too long.
     failed: Callable[[TaskqError], None]
-    # Takes a sentence about an outage, for the log.
+    # Logs a warning, for example about an outage.
     warn: Callable[[str], object]
-    # See `Claims`.
+    # Returns whether the holder is about to run out of tasks, so that even a small claim is
+    # worthwhile. The argument is the number of tasks that have already been requested.
     hungry: Callable[[int], bool] | None = None
-    # Processor use in thousandths of a core, and bytes of memory, for the list of workers.
+    # Returns the processor use in thousandths of a core, and the memory use in bytes.
     usage: Callable[[], tuple[int, int]] = lambda: (0, 0)
-    # An operator has stopped the worker (`StopWorker`). The keeper claims no more, and keeps the
-    # leases. The holder should finish its tasks and end. Without this it only gets a warning.
+    # Called when an operator has stopped the worker. The keeper stops claiming, but keeps the
+    # leases. The holder should finish its tasks and exit. The default only logs a warning.
     dismissed: Callable[[], None] | None = None
-    # Chooses the order of the queues and the size of each claim; see `Claims`.
+    # Chooses the order of the queues and the size of the next claim. The arguments are the maximum
+    # number of tasks, and the seconds for which the claim will wait.
     plan: Callable[[int, float], ClaimPlan] | None = None
-    # Called right before `take` if a stall or an outage may have delayed the answer to the claim.
+    # Called just before `take` if a stall or an outage may have delayed the claimed tasks.
     delayed: Callable[[], None] = lambda: None

@@ -1,10 +1,14 @@
-"""Claims tasks for a holder, keeps their leases, and reports how they ended.
+"""`Keeper` claims tasks, keeps their leases alive, and reports how they ended.
 
-    claims --take--> holder --report--> reports --> cluster
-                       ^                               |
-                       +-- stop: lost, cancelled <-- heartbeats
+A lease is the time for which a claimed task belongs to one worker, and a token identifies it. The
+keeper does not run tasks. It works for a holder, such as a worker or a gRPC stream, and coordinates
+three parts:
 
-`docs/internals/leases.md` says what happens in each kind of failure.
+- `Claims` fetches tasks while the holder has capacity.
+- `Heartbeats` extends the leases, and stops runs that were cancelled or have lost their leases.
+- `Reports` ends the leases, by sending each task's outcome or by releasing the task.
+
+`docs/internals/leases.md` describes what happens in each kind of failure.
 """
 
 from __future__ import annotations
@@ -22,7 +26,7 @@ from taskq.client.leases.claims import WAIT_SECS, ClaimPlan, Claims
 from taskq.client.leases.contact import FAILURES, Contact, is_dismissal
 from taskq.client.leases.heartbeats import Heartbeats
 from taskq.client.leases.held import Held
-from taskq.client.leases.holder import Holder, Report
+from taskq.client.leases.holder import CANCEL_REQUESTED, LEASE_LOST, Holder, Report
 from taskq.client.leases.link import WorkerLink
 from taskq.client.leases.reports import Reports
 from taskq.client.worker_session import CLAIM_SIZE_DEFAULT, HEARTBEAT_SECONDS
@@ -30,8 +34,8 @@ from taskq.commands import Nack
 from taskq.errors import TaskqError
 from taskq.results import ClaimedTask
 
-# So many unanswered reports stop further claims: a cluster that accepts none must not fill the
-# worker's memory.
+# Claiming pauses while this many reports are unanswered. Otherwise they would fill the worker's
+# memory if the cluster stopped accepting them.
 REPORTS_AHEAD_MAX = 1_000
 
 Queues = tuple[str, ...]
@@ -41,10 +45,13 @@ _log = logging.getLogger("taskq.client")
 
 
 class Keeper:
-    """The leases of one worker, from its making until `close` or `abandon`, on one event loop.
+    """Manages the leases of one worker. It runs on the current loop until `close` or `abandon`.
 
-    `interval_secs`: the longest time between heartbeats. After `silence_secs_max` without an
-    answer the holder gets WorkerLost. `name` is the worker's, for traces.
+    - `link`: sends the requests to the cluster.
+    - `holder`: the callbacks of the component that runs the tasks.
+    - `name`: the worker's name, for traces.
+    - `interval_secs`: the longest time between two heartbeats.
+    - `silence_secs_max`: if the cluster is silent for longer, `holder.failed` gets WorkerLost.
     """
 
     def __init__(
@@ -56,11 +63,12 @@ class Keeper:
         silence_secs_max: float = math.inf,
     ) -> None:
         now = asyncio.get_running_loop().time
-        self._contact = contact = Contact(now, holder.warn, interval_secs + HEARTBEAT_SECONDS)
-        # For the holder to read.
+        contact = Contact(now, holder.warn, gap_secs=interval_secs + HEARTBEAT_SECONDS)
+        self._contact = contact
+        # The claimed tasks by token. The holder may read this.
         self.held = Held(interval_secs, contact.now())
         self.registered = asyncio.Event()
-        # Set when there may be more room, or a report was answered.
+        # Set when the holder may have more capacity, or when a report has been answered.
         self.changed = asyncio.Event()
         self._link = link
         self._holder = holder
@@ -68,11 +76,13 @@ class Keeper:
         self._registering = asyncio.Lock()
         self._heartbeats = Heartbeats(link, holder, self.held, contact, self._dismiss)
         self._reports = Reports(link, holder, self.held, contact, self.changed, self.spawn, name)
+        # For each list of queues, its claim loop and the asyncio task that runs the loop.
         self._claims: dict[Queues, tuple[Claims, asyncio.Task[None]]] = {}
-        self._withdrawal_count = 0  # of those that the cluster has not been told of
-        self._tasks: dict[asyncio.Task[None], None] = {}
+        # How many groups of cancelled claims the cluster may not know about yet.
+        self._withdrawal_count = 0
+        self._tasks: dict[asyncio.Task[None], None] = {}  # The background tasks, as an ordered set.
         self._is_closed = False
-        self._is_dismissed = False
+        self._is_dismissed = False  # Whether an operator has stopped the worker.
         link.on_cancel = self._heartbeats.cancel
         self.spawn(self._heartbeats.send_all(silence_secs_max))
         self.spawn(self._reports.send_outcomes())
@@ -83,13 +93,16 @@ class Keeper:
         return self.registered.is_set() and not self._contact.is_lost
 
     async def is_cut_off(self) -> bool:
-        """Whether the cluster leaves a heartbeat unanswered now."""
-        contact, now = self._contact, self._contact.now()
+        """Sends a heartbeat now, and returns True if the cluster does not answer."""
+        sent_at = self._contact.now()
         await self._heartbeats.send_one()
-        return contact.answered_at < now
+        return self._contact.answered_at < sent_at
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Runs a coroutine until the keeper ends. If it raises, the holder's `failed` is called."""
+        """Runs a coroutine in the background, and cancels it when the keeper closes.
+
+        If it raises an error, the error is passed to `holder.failed`.
+        """
         task = asyncio.create_task(work)
         self._tasks[task] = None
         task.add_done_callback(self._task_ended)
@@ -97,7 +110,10 @@ class Keeper:
 
     def _task_ended(self, task: asyncio.Task[None]) -> None:
         del self._tasks[task]
-        if task.cancelled() or (error := task.exception()) is None:
+        if task.cancelled():
+            return
+        error = task.exception()
+        if error is None:
             return
         if not isinstance(error, TaskqError):
             _log.error("Internal error in a worker.", exc_info=error)
@@ -105,7 +121,7 @@ class Keeper:
         self._holder.failed(error)
 
     async def until(self, done: Callable[[], bool], timeout_secs: float | None) -> None:
-        """Waits until `done()`, which is checked whenever `changed` is set, or the time-out."""
+        """Waits until `done()` is true, or the timeout passes. Checks whenever `changed` is set."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_secs):
                 while not done():
@@ -115,29 +131,33 @@ class Keeper:
     # --- claims -----------------------------------------------------------------------------------
 
     async def register(self) -> None:
-        """Registers the worker unless it is registered. Raises TaskqError, temporary ones too."""
+        """Registers the worker if necessary. Raises TaskqError even if the error is temporary."""
         async with self._registering:
             if not self.registered.is_set():
                 await self._link.register()
                 self.registered.set()
 
     def claim_from(self, *groups: Queues, rotate: bool = False) -> None:
-        """From now on claims from these lists of queues, and from no others, while the holder has
-        room. Each list asks for all of the room. With `rotate`, its queues take turns to be first.
+        """Sets the queues to claim from, replacing the previous setting.
 
-        If a claim is refused for good, its list rests until the next call.
+        Each group of queues gets its own claim loop, which may ask for the holder's whole capacity.
+        Without groups, claiming stops. With `rotate`, the queues of a group take turns at being
+        first.
+
+        If a claim is refused permanently, its loop stops until this method is called again.
         """
         cancelled: list[asyncio.Task[None]] = []
-        for queues, (claims, loop) in tuple(self._claims.items()):
-            if queues not in groups or loop.done():
+        for queues, (claims, loop_task) in tuple(self._claims.items()):
+            if queues not in groups or loop_task.done():
                 del self._claims[queues]
-                loop.cancel()
+                loop_task.cancel()
                 cancelled += claims.cancel()
         self._withdraw(cancelled)
         for queues in groups:
             if queues not in self._claims and not self._is_closed:
                 claims = self._new_claims(queues, rotate=rotate)
-                self._claims[queues] = claims, self.spawn(self._claim_all(claims))
+                loop_task = self.spawn(self._claim_all(claims))
+                self._claims[queues] = (claims, loop_task)
         self.changed.set()
 
     def _new_claims(self, queues: Queues, *, rotate: bool) -> Claims:
@@ -150,21 +170,30 @@ class Keeper:
 
         # A link that was written for version 0.1.0 has no such method.
         size = getattr(self._link, "claim_size", lambda: CLAIM_SIZE_DEFAULT)
-        hungry, plan = self._holder.hungry, self._holder.plan or in_order
         return Claims(
-            self._claim, self._take, self._room, hungry, self.changed, self._wait_secs, size, plan
+            claim=self._claim,
+            take=self._take,
+            room=self._capacity,
+            hungry=self._holder.hungry,
+            changed=self.changed,
+            wait_secs=self._wait_secs,
+            size=size,
+            plan=self._holder.plan or in_order,
         )
 
     async def _claim(self, queues: list[str], count: int, wait_secs: float) -> list[ClaimedTask]:
         return await self._valid_tasks(partial(self._link.claim, queues, count, wait_secs))
 
     async def claim_with(self, claim: SendClaim) -> list[ClaimedTask]:
-        """Sends a claim of the caller's, whatever the holder's room, and keeps the leases of its
-        tasks. Repeats it after temporary errors, and raises the others."""
+        """Claims tasks with the caller's own function, and keeps their leases.
+
+        This ignores the holder's capacity. Temporary errors are retried, and other errors are
+        raised.
+        """
         return self._hold(await self._valid_tasks(claim))
 
     async def _valid_tasks(self, claim: SendClaim) -> list[ClaimedTask]:
-        """The tasks that a claim brings, without those whose leases have ended on the way."""
+        """Sends a claim, and returns the tasks whose leases are still valid on arrival."""
         began = self._contact.now()
         try:
             tasks = await self._contact.repeat(claim)
@@ -175,7 +204,8 @@ class Keeper:
             return []
         if not tasks or began >= self._contact.resumed_at:
             return tasks
-        # The answer may be old, and its tasks with other workers. A heartbeat tells.
+        # Contact was interrupted during the claim. The leases may have expired since, and the
+        # tasks may have gone to other workers. Check them with a heartbeat.
         tokens = [task.token for task in tasks]
         try:
             reply = await self._contact.repeat(self._link.heartbeat, tokens, *self._holder.usage())
@@ -200,13 +230,16 @@ class Keeper:
     async def claim_once(
         self, queue: str, wait_secs: float, timeout_secs: float
     ) -> ClaimedTask | None:
-        """Claims one task, whatever the holder's room. Raises TaskqError, temporary ones too."""
+        """Claims a single task regardless of the holder's capacity. Returns None if none is ready.
+
+        Raises TaskqError even if the error is temporary.
+        """
         await self.register()
         tasks = self._hold(await self._link.claim([queue], 1, wait_secs, timeout_secs))
         return tasks[0] if tasks else None
 
     def _dismiss(self) -> None:
-        """An operator has stopped the worker. The holder is told once."""
+        """Stops claiming because an operator has stopped the worker, and tells the holder once."""
         if self._is_dismissed:
             return
         self._is_dismissed = True
@@ -217,10 +250,15 @@ class Keeper:
 
     @property
     def is_releasing(self) -> bool:
-        """Whether the cluster has yet to confirm the pause of a limit, or the return of a task."""
+        """Whether claiming is on hold until the cluster has answered a report.
+
+        This applies to reports that pause a limit or return an unstarted task. A newly claimed
+        task must not overtake such a report.
+        """
         return self._reports.barrier_count > 0
 
-    def _room(self) -> int:
+    def _capacity(self) -> int:
+        """Returns how many more tasks may be claimed now."""
         is_behind = self.held.sending_count >= REPORTS_AHEAD_MAX
         if is_behind or self.is_releasing or self._is_dismissed:
             return 0
@@ -230,6 +268,7 @@ class Keeper:
         self._holder.take(self._hold(tasks))
 
     def _hold(self, tasks: list[ClaimedTask]) -> list[ClaimedTask]:
+        """Starts keeping the leases of claimed tasks. Returns the tasks that were not yet held."""
         due = self.held.heartbeat_due()
         new = self.held.claimed(tasks, self._contact.now())
         if self.held.heartbeat_due() < due:
@@ -239,26 +278,37 @@ class Keeper:
         return new
 
     def _release_clashing(self, tasks: list[ClaimedTask]) -> None:
-        """A new cluster at the old address counts its tokens from the start. If one is that of an
-        old lease, the old lease is lost, and the new task goes back to get another token."""
+        """Handles claimed tasks whose tokens are already in use for other tasks.
+
+        This happens if a new cluster has replaced the old one, and numbers its tokens from the
+        start. The old lease is treated as lost. The new task is released, so that it gets another
+        token.
+        """
         for task in tasks:
             if self.held[task.token].task.task_id != task.task_id:
-                if (old := self.held.lose(task.token)) is not None:
-                    self._holder.stop(old, True)
+                old_task = self.held.lose(task.token)
+                if old_task is not None:
+                    self._holder.stop(old_task, LEASE_LOST)
                 self.spawn(self._release_unseen(task))
 
     def withdraw_if_full(self) -> None:
-        """Withdraws the claims that wait, if the holder has no room for their tasks any more."""
-        self._withdraw([one for claims, _ in self._claims.values() for one in claims.withdraw()])
+        """Cancels the claims that wait at the broker, if the holder has no capacity left."""
+        cancelled: list[asyncio.Task[None]] = []
+        for claims, _ in self._claims.values():
+            cancelled += claims.withdraw()
+        self._withdraw(cancelled)
 
     def _withdraw(self, cancelled: list[asyncio.Task[None]]) -> None:
         if cancelled:
             self._withdrawal_count += 1
-            self.spawn(self._tell_withdrawn(cancelled))
+            self.spawn(self._confirm_withdrawal(cancelled))
 
-    async def _tell_withdrawn(self, cancelled: list[asyncio.Task[None]]) -> None:
-        """The session withdraws cancelled claims. The node has read that when it answers the
-        heartbeat that follows."""
+    async def _confirm_withdrawal(self, cancelled: list[asyncio.Task[None]]) -> None:
+        """Waits until the node knows that some claims were cancelled.
+
+        Cancelling a claim sends a withdrawal to the node. Once the node has answered a later
+        heartbeat, it must also have read the withdrawal.
+        """
         try:
             await asyncio.wait(cancelled)
             await self._heartbeats.send_one()
@@ -269,10 +319,10 @@ class Keeper:
     # --- the end of a lease -----------------------------------------------------------------------
 
     def report(self, report: Report, after: asyncio.Future[None] | None = None) -> bool:
-        """Ends a lease. The holder's `answered` is called when the cluster has decided. The report
-        is not sent before `after` is done.
+        """Sends the report that ends a lease. `holder.answered` later receives the answer.
 
-        Returns False, and sends nothing, if the lease is lost, unknown or already reported.
+        If `after` is set, the report is delayed until that future is done. Returns False, and sends
+        nothing, if the lease is lost, unknown or already reported.
         """
         self.changed.set()
         if self._is_closed or not self.held.ended(report.token):
@@ -282,10 +332,12 @@ class Keeper:
 
     def resume(self, token: int) -> None:
         """Keeps the lease of a task whose report was refused, so that the holder can report again.
-        Only the holder's `answered` may call it."""
+
+        Call this only from `holder.answered`.
+        """
         holding = self.held.resume(token)
         if holding.cancel_requested:
-            self._holder.stop(holding.task, False)
+            self._holder.stop(holding.task, CANCEL_REQUESTED)
 
     def forget(self, token: int) -> None:
         """Drops an unreported task. If its lease is still valid, it will expire."""
@@ -293,22 +345,28 @@ class Keeper:
         self.changed.set()
 
     async def flush(self, timeout_secs: float | None) -> None:
-        """Waits until all reports are answered and withdrawn claims can get nothing more."""
-        await self.until(
-            lambda: self._is_closed or not (self.held.sending_count or self._withdrawal_count),
-            timeout_secs,
-        )
+        """Waits until all reports are answered, and cancelled claims can get no more tasks."""
+
+        def is_flushed() -> bool:
+            pending_count = self.held.sending_count + self._withdrawal_count
+            return self._is_closed or pending_count == 0
+
+        await self.until(is_flushed, timeout_secs)
 
     async def close(self, flush_secs: float, deregister_secs: float) -> None:
-        """Stops claiming, waits for the answers to reports, and deregisters the worker, which
-        releases all other tasks. Each step has its time-out. The link stays open."""
+        """Stops claiming, and shuts down in an orderly way. The link stays open.
+
+        It waits up to `flush_secs` for the answers to reports. Then it waits up to
+        `deregister_secs` to deregister the worker, which releases the remaining tasks.
+        """
         try:
-            self.claim_from()
+            self.claim_from()  # Stops claiming.
             await self.until(lambda: not self.held.sending_count, flush_secs)
         finally:
-            # First: a claim or heartbeat after the deregistration would register the worker again.
+            # Stop sending first. A later claim or heartbeat would register the worker again.
             await self.abandon()
-        if count := self.held.sending_count:
+        count = self.held.sending_count
+        if count:
             self._holder.warn(f"{count} outcome(s) or release(s) were not confirmed in time.")
         try:
             async with asyncio.timeout(deregister_secs):
@@ -318,9 +376,9 @@ class Keeper:
             self._holder.warn(f"The worker could not deregister; its leases will expire: {reason}")
 
     async def abandon(self) -> None:
-        """Sends nothing more. The leases that are left will expire."""
+        """Stops all requests immediately. The remaining leases will expire."""
         self._is_closed = True
         self._link.on_cancel = None
-        self.claim_from()
+        self.claim_from()  # Stops claiming.
         tasks = [task for task in tuple(self._tasks) if task.cancel()]
         await asyncio.gather(*tasks, return_exceptions=True)

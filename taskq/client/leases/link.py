@@ -1,4 +1,8 @@
-"""The requests of one worker, and their implementation on a client."""
+"""The interface through which a worker sends its requests to the cluster.
+
+`WorkerLink` declares the requests that a `Keeper` needs to claim tasks and keep their leases. A
+token identifies each lease. `SessionLink` implements the interface with a client.
+"""
 
 from __future__ import annotations
 
@@ -14,33 +18,36 @@ from taskq.messages.flow import PauseRun, RetryAfter, ReturnTasks
 from taskq.messages.steps import Restart, Wait, without_children
 from taskq.results import ClaimedTask, HeartbeatReply, TaskState
 
-# Nearly as long as the cluster recognises repeats. Until then the client repeats a claim under its
-# number, and so gets the tasks of an answer that was lost with the leader.
+# The client retries a claim for this long, which is nearly as long as the cluster remembers it.
+# If a reply is lost in a failover, the retry therefore gets the same tasks.
 CLAIM_TIMEOUT_SECS = 500.0
 
 
 class Unstarted(NamedTuple):
-    """A task for `ReturnTasks`. It is released together with others of its kind only."""
+    """A claimed task that the worker gives back without having started it.
+
+    A call of `WorkerLink.release` must not mix these with other kinds of release.
+    """
 
     task_id: bytes
     token: int
 
 
-# Ends a lease without an outcome.
+# A release ends a lease without completing or failing the task.
 Release = Nack | PauseRun | Wait | Restart | Unstarted
 
 
 class WorkerLink(Protocol):
-    """What a `Keeper` asks of the cluster. Every request may raise TaskqError.
+    """The requests that a `Keeper` sends to the cluster. Each may raise TaskqError.
 
-    The shape is released: `Worker(link=...)` accepts it.
+    This interface must stay compatible, because users can pass their own link to `Worker`.
     """
 
     # Called with the token of a run whose cancellation is requested.
     on_cancel: Callable[[int], None] | None
 
     async def register(self) -> None:
-        """Makes the worker known."""
+        """Registers the worker with the cluster."""
 
     async def claim(
         self, queues: Sequence[str], max_tasks: int, wait_secs: float, timeout_secs: float = ...
@@ -48,7 +55,7 @@ class WorkerLink(Protocol):
         """Claims up to `max_tasks` tasks; waits up to `wait_secs` for the first."""
 
     def claim_size(self) -> int:
-        """How many tasks one claim can return, as far as is known."""
+        """Returns the maximum number of tasks per claim, as far as the link knows it."""
 
     async def heartbeat(
         self, tokens: list[int], cpu_permille: int, memory_size: int
@@ -56,19 +63,22 @@ class WorkerLink(Protocol):
         """Extends the leases of these tokens."""
 
     async def send(self, outcomes: list[TaskResult]) -> list[TaskqError | TaskState]:
-        """Reports outcomes. Returns, for each, the task's state or an error."""
+        """Reports outcomes. Returns the task's new state, or an error, for each outcome."""
 
     async def retry_after(self, failure: RetryAfter) -> TaskState:
         """Reports a failure with the delay of its retry. Returns the task's state."""
 
     async def release(self, releases: Sequence[Release]) -> list[TaskState] | None:
-        """Releases tasks. Returns their states, if it knows them."""
+        """Gives tasks back. Returns their new states, or None if the link does not know them."""
 
     async def extend(self, task: ClaimedTask, lease_ms: int | None) -> int:
-        """Extends a lease, by default by its usual length. Returns the milliseconds granted."""
+        """Extends a lease, and returns its new length in milliseconds.
+
+        If `lease_ms` is None, the lease gets its usual length.
+        """
 
     def request(self, command: Any) -> asyncio.Future[Any]:
-        """Sends a request of a run. Only workers with workflows or with output call it."""
+        """Sends a command on behalf of a running task. Only workflows and task output need this."""
 
     async def deregister(self) -> None:
         """Removes the worker, which releases the tasks that it still holds."""
@@ -78,7 +88,7 @@ class WorkerLink(Protocol):
 
 
 class SessionClient(Protocol):
-    """What a `SessionLink` needs of a client, such as `AsyncClient`."""
+    """The part of `AsyncClient` that a `SessionLink` uses."""
 
     def send(self, command: Any) -> asyncio.Future[Any]: ...
 
@@ -90,11 +100,14 @@ class SessionClient(Protocol):
 
 
 class SessionLink:
-    """A `WorkerLink` on a client, which reconnects, and a session, which numbers claims and
-    registers again after a silence.
+    """Implements `WorkerLink` with a client and a worker session.
 
-    After twice `interval_secs` without contact the cluster declares the worker dead. `lease_secs`:
-    None for the lease of the queue.
+    The client reconnects after failures. The session numbers the claims, and registers the worker
+    again after a long silence.
+
+    - `interval_secs`: the heartbeat interval. The cluster declares the worker dead after twice this
+      time without contact.
+    - `lease_secs`: the length of leases, or None to use each queue's setting.
     """
 
     def __init__(
@@ -132,7 +145,7 @@ class SessionLink:
         )
 
     async def claim_by_id(self, queues: Sequence[str], task_id: bytes) -> list[ClaimedTask]:
-        """Claims one task out of turn. A link that a program gives to its worker lacks this."""
+        """Claims a specific task. This is not part of `WorkerLink`, so users' links lack it."""
         return await self.session.claim_by_id(
             queues, task_id, lease=self._lease_secs, timeout=CLAIM_TIMEOUT_SECS
         )
@@ -143,7 +156,7 @@ class SessionLink:
     async def heartbeat(
         self, tokens: list[int], cpu_permille: int, memory_size: int
     ) -> HeartbeatReply:
-        # Ends just before the keeper's own time-out, because the client's error names the cause.
+        # Time out just before the keeper does, because the client's error explains the cause.
         timeout_secs = HEARTBEAT_SECONDS - 0.1
         return await self.session.heartbeat(tokens, cpu_permille, memory_size, timeout_secs)
 
@@ -155,7 +168,8 @@ class SessionLink:
         return state_of((await self._client.send(failure)).state)
 
     async def release(self, releases: Sequence[Release]) -> list[TaskState]:
-        if tokens := [one.token for one in releases if isinstance(one, Unstarted)]:
+        tokens = [release.token for release in releases if isinstance(release, Unstarted)]
+        if tokens:
             await self._client.send(ReturnTasks(self.session.worker_id, tokens))
             return [TaskState.READY] * len(tokens)
         return [await self._release(release) for release in releases]
@@ -166,6 +180,7 @@ class SessionLink:
         except QueueFull:
             if not (isinstance(release, Wait) and release.children):
                 raise
+            # A workflow tried to submit children along with its wait, but their queue is full.
             return await self._release(without_children(release))
 
     def request(self, command: Any) -> asyncio.Future[Any]:

@@ -1,8 +1,13 @@
-"""Sends outcomes and releases until the cluster has answered each.
+"""Sends a worker's reports, and retries each until the cluster has answered it.
 
-One frame of outcomes is under way at a time. What ends meanwhile goes into the next one, so load
-makes frames larger. The other reports are sent at once, unstarted tasks together. A token
-stays in the heartbeats until its report is answered.
+A report ends the lease on a task. Until it is answered, heartbeats continue to extend the lease.
+The answer goes to the holder, which is the component that runs the tasks. Reports are sent in three
+ways:
+
+- Outcomes (`TaskResult`) are sent in batches, one batch at a time. Outcomes that arrive in the
+  meantime go into the next batch, so batches grow with the load.
+- Tasks that are given back unstarted are sent together, without waiting for other batches.
+- All other reports are sent immediately, each in its own request.
 """
 
 from __future__ import annotations
@@ -28,8 +33,12 @@ from taskq.telemetry.points import settling
 
 
 class Reports:
-    """The reports that are not answered yet. `changed` is set whenever one has been. `spawn` runs
-    a coroutine in the background. `name` is the worker's."""
+    """The unanswered reports of one worker.
+
+    - `changed`: is set whenever a report has been answered.
+    - `spawn`: runs a coroutine in the background.
+    - `name`: the worker's name, for traces.
+    """
 
     def __init__(
         self,
@@ -41,7 +50,8 @@ class Reports:
         spawn: Callable[[Coroutine[Any, Any, None]], object],
         name: str,
     ) -> None:
-        # How many of them close a limit or return a task. No other task may overtake those.
+        # The number of unanswered barriers. A barrier is a report that pauses a limit or returns an
+        # unstarted task. The keeper claims nothing meanwhile, so that no task overtakes a barrier.
         self.barrier_count = 0
         self._link = link
         self._holder = holder
@@ -55,14 +65,16 @@ class Reports:
         self._has_outcomes = asyncio.Event()
 
     def put(self, report: Report, after: asyncio.Future[None] | None = None) -> None:
-        """Sends the report of a held task, once `after` is done."""
+        """Queues a report for sending. If `after` is set, the report waits for that future."""
         if isinstance(report, Unstarted):
             self.barrier_count += 1
             self._unstarted.append(report)
-            if len(self._unstarted) % BATCH_COUNT_MAX == 1:
+            starts_batch = len(self._unstarted) % BATCH_COUNT_MAX == 1
+            if starts_batch:
                 self._spawn(self._send_unstarted())
         elif not isinstance(report, TaskResult):
-            self.barrier_count += isinstance(report, PauseRun)
+            if isinstance(report, PauseRun):
+                self.barrier_count += 1
             self._spawn(self._send_alone(report, after))
         elif after is None:
             self._outcomes.append(report)
@@ -71,7 +83,7 @@ class Reports:
             after.add_done_callback(lambda _: self.put(report))
 
     async def send_outcomes(self) -> None:
-        """Sends outcomes for ever. Raises nothing that the cluster can cause."""
+        """Sends batches of outcomes until it is cancelled. Failed requests do not end the loop."""
         while True:
             if not self._outcomes:
                 self._has_outcomes.clear()
@@ -79,9 +91,10 @@ class Reports:
             batch = outcome_batches(islice(self._outcomes, BATCH_COUNT_MAX))[0]
             for _ in batch:
                 self._outcomes.popleft()
-            await self._send_frame(batch)
+            await self._send_batch(batch)
 
-    async def _send_frame(self, batch: list[TaskResult]) -> None:
+    async def _send_batch(self, batch: list[TaskResult]) -> None:
+        """Sends a batch. If the whole batch is refused, sends its outcomes one by one."""
         tasks = (self._held[outcome.token].task for outcome in batch)
         answers: list[Any]
         try:
@@ -89,9 +102,9 @@ class Reports:
                 answers = observed(await self._link.send(batch))
             self._contact.answered()
         except FAILURES as error:
-            if len(batch) > 1 and _may_concern_one(error):
+            if len(batch) > 1 and _may_be_one_bad_outcome(error):
                 for outcome in batch:
-                    await self._send_frame([outcome])
+                    await self._send_batch([outcome])
                 return
             answers = [error] * len(batch)
         await self._take_answers(batch, answers)
@@ -107,7 +120,8 @@ class Reports:
                 with settling([self._held[report.token].task], self._name) as observed:
                     (answer,) = observed([await self._link.retry_after(report)])
             else:
-                (answer,) = await self._link.release([report]) or [TaskState.READY]
+                states = await self._link.release([report])
+                (answer,) = states or [TaskState.READY]  # A link need not return the states.
             self._contact.answered()
         except FAILURES as error:
             answer = error
@@ -128,34 +142,37 @@ class Reports:
         await self._lift_barriers(len(batch))
 
     async def _lift_barriers(self, count: int) -> None:
-        # The answers to earlier claims may have come in the same read. They are shielded, and so
-        # need one more round of the loop to reach the holder.
+        # Replies to earlier claims may have arrived together with this answer. They need one more
+        # iteration of the event loop, and must reach the holder while the barrier is still up.
         await real_sleep_async(0)
         self.barrier_count -= count
         self._changed.set()
 
     async def _take_answers(self, reports: Sequence[Report], answers: list[Answer]) -> None:
-        """Tells the holder of final answers. After a pause, sends the other reports again."""
-        held, answered = self._held, self._holder.answered
+        """Passes final answers to the holder, and retries reports that failed temporarily."""
+        held = self._held
         repeats: list[tuple[Report, TaskqError]] = []
         for report, answer in zip(reports, answers, strict=True):
             holding = held[report.token]
             if isinstance(answer, FAILURES) and is_temporary(answer):
                 holding.was_repeated = True
                 repeats.append((report, answer))
-            elif (instead := answered(holding, report, answer)) is not None:
-                self.put(instead)
-            elif holding.phase is LeasePhase.SENDING:  # otherwise the holder has resumed the run
+                continue
+            replacement = self._holder.answered(holding, report, answer)
+            if replacement is not None:
+                self.put(replacement)
+            elif holding.phase is LeasePhase.SENDING:  # Otherwise the holder has resumed the run.
                 held.forget(report.token)
         self._changed.set()
         if repeats:
-            await self._contact.pause(repeats[0][1])
+            _, first_error = repeats[0]
+            await self._contact.pause(first_error)
             for report, _ in repeats:
                 self.put(report)
 
 
-def _may_concern_one(error: BaseException) -> bool:
-    """Whether a single outcome may have caused the refusal of a frame."""
+def _may_be_one_bad_outcome(error: BaseException) -> bool:
+    """Returns whether a single bad outcome may have caused the refusal of a whole batch."""
     if not isinstance(error, RequestRefused) or is_temporary(error):
         return False
     return error.code != ErrorCode.UNAUTHENTICATED

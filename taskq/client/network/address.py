@@ -1,6 +1,9 @@
-"""Where the nodes are: `taskq://KEY@host1:6379,host2:6379`. Never shows the key.
+"""Parses the URL of a cluster, such as `taskq://KEY@host1:6379,host2:6379`.
 
-With TLS it is `taskqs://`, and files may follow: `?ca_file=ca.pem&cert_file=a.pem&key_file=a.key`.
+The scheme `taskqs://` selects TLS. Such a URL may end with the paths of certificate files, as in
+`?ca_file=ca.pem&cert_file=a.pem&key_file=a.key`.
+
+`KEY` is an optional API key. It never appears in an error message or a `repr`.
 """
 
 from __future__ import annotations
@@ -15,15 +18,17 @@ from taskq.text.spelling import plain, trimmed
 PORT_DEFAULT = 6379
 URL_DEFAULT = "taskq://127.0.0.1:6379"
 URL_VARIABLE = "TASKQ_URL"
-# Overrides the URL that an app names itself, so that tests and `taskq dev` never reach that one.
+# This variable overrides the URL in an app's code. Tests and `taskq dev` set it, so that they never
+# connect to the app's real cluster.
 APP_URL_VARIABLE = "TASKQ_APP_URL"
 
+# Maps each scheme to whether it uses TLS.
 _SCHEMES = {"taskq": False, "taskqs": True}
 
 
 @dataclass(frozen=True)
 class Address:
-    """One node's address for clients."""
+    """The host and port at which a node accepts clients."""
 
     host: str
     port: int
@@ -34,8 +39,7 @@ class Address:
 
 @dataclass(frozen=True)
 class ClusterUrl:
-    """A parsed url: the nodes in the order given, the key, whether to use TLS, and the certificate
-    files."""
+    """A parsed URL. The addresses are in the same order as in the URL."""
 
     addresses: tuple[Address, ...]
     key: str | None = field(default=None, repr=False)
@@ -44,16 +48,15 @@ class ClusterUrl:
 
 
 def parse_url(url: str) -> ClusterUrl:
-    """The target that a url names.
+    """Parses a cluster's URL. Raises ValueError if it is invalid.
 
-    Raises ValueError, which says what part is wrong and never shows the key. The key stands before
-    the last `@` and may be percent-encoded.
+    The API key is the text before the last `@`, and may be percent-encoded.
     """
     scheme, separator, rest = trimmed(url).partition("://")
     if not separator or scheme.lower() not in _SCHEMES:
         raise ValueError("url: must start with taskq:// or taskqs://")
-    credential, at, hosts = rest.rpartition("@")
-    if at and not credential:
+    credential, at_sign, hosts = rest.rpartition("@")
+    if at_sign and not credential:
         raise ValueError("url: the key before '@' is empty")
     if "://" in credential:
         raise ValueError("url: specify the key once, before the first host")
@@ -65,54 +68,61 @@ def parse_url(url: str) -> ClusterUrl:
     if any(files) and not tls:
         raise ValueError("url: certificate files require taskqs:// instead of taskq://")
     hosts = plain(hosts).removesuffix("/")
-    addresses = tuple(
-        _parse_part(part.strip().removeprefix(f"{scheme}://"), f"url: host {number}")
-        for number, part in enumerate(hosts.split(","), 1)
-    )
-    # A key that was read from a file may have brought the end of its line along.
-    return ClusterUrl(addresses, trimmed(unquote(credential)) if at else None, tls, files)
+    addresses = []
+    for number, part in enumerate(hosts.split(","), start=1):
+        host_and_port = part.strip().removeprefix(f"{scheme}://")  # The scheme may be repeated.
+        addresses.append(_parse_part(host_and_port, f"url: host {number}"))
+    # Trim the key, because it may have been read from a file together with its newline.
+    key = trimmed(unquote(credential)) if at_sign else None
+    return ClusterUrl(tuple(addresses), key, tls, files)
 
 
 def _parse_files(query: str) -> TlsFiles:
-    given: dict[str, str] = {}
-    for part in query.split("&") if query else ():
+    if not query:
+        return NO_FILES
+    paths: dict[str, str] = {}
+    for part in query.split("&"):
         name, _, path = part.partition("=")
-        if name not in TlsFiles._fields or not path or name in given:
+        if name not in TlsFiles._fields or not path or name in paths:
             allowed = ", ".join(f"{name}=FILE" for name in TlsFiles._fields)
             raise ValueError(f"url: after '?' only {allowed} are allowed, each once, joined by '&'")
-        given[name] = unquote(path)
-    return TlsFiles(**given)
+        paths[name] = unquote(path)
+    return TlsFiles(**paths)
 
 
 def parse_address(text: str) -> Address:
-    """Parses `host`, `host:port`, `[IPv6]` or `[IPv6]:port`. Raises ValueError, which says what is
-    wrong."""
+    """Parses `host`, `host:port`, `[IPv6]` or `[IPv6]:port`. Raises ValueError if it is invalid."""
     return _parse_part(text, "address")
 
 
-def _parse_part(text: str, where: str) -> Address:
-    if any(sign in text for sign in "/?#"):
-        raise ValueError(f"{where}: nothing may follow the hosts (after a key, put '@')")
+def _parse_part(text: str, label: str) -> Address:
+    """Parses one address. Error messages begin with `label`."""
+    if any(character in text for character in "/?#"):
+        raise ValueError(f"{label}: nothing may follow the hosts (after a key, put '@')")
     if text.startswith("["):
         host, bracket, tail = text[1:].partition("]")
         if not bracket or (tail and not tail.startswith(":")):
-            raise ValueError(f"{where}: write an IPv6 address as [::1]:6379, not {text!r}")
+            raise ValueError(f"{label}: write an IPv6 address as [::1]:6379, not {text!r}")
         port_text = tail[1:] if tail else None
     elif text.count(":") > 1:
-        raise ValueError(f"{where}: an IPv6 address needs brackets: [{text}]")
+        raise ValueError(f"{label}: an IPv6 address needs brackets: [{text}]")
     else:
         host, colon, tail = text.partition(":")
         port_text = tail if colon else None
-    if not host or any(sign.isspace() for sign in host):
-        raise ValueError(f"{where}: the host name is {'empty' if not host else 'not one word'}")
-    if flaw := flaw_of(host):
-        raise ValueError(f"{where}: {flaw}")
-    return Address(host, _parse_port(port_text, where))
+    if not host:
+        raise ValueError(f"{label}: the host name is empty")
+    if any(character.isspace() for character in host):
+        raise ValueError(f"{label}: the host name is not one word")
+    flaw = flaw_of(host)
+    if flaw:
+        raise ValueError(f"{label}: {flaw}")
+    return Address(host, _parse_port(port_text, label))
 
 
-def _parse_port(text: str | None, where: str) -> int:
+def _parse_port(text: str | None, label: str) -> int:
     if text is None:
         return PORT_DEFAULT
-    if not (text.isascii() and text.isdigit() and len(text) <= 5 and 0 < int(text) <= 65_535):
-        raise ValueError(f"{where}: port {text[:20]!r} is not a number from 1 to 65535")
+    is_short_number = text.isascii() and text.isdigit() and len(text) <= 5
+    if not (is_short_number and 0 < int(text) <= 65_535):
+        raise ValueError(f"{label}: port {text[:20]!r} is not a number from 1 to 65535")
     return int(text)

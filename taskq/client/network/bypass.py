@@ -1,12 +1,14 @@
-"""A further connection of a link, on which a worker's heartbeats pass a large value.
+"""An extra connection that lets a worker's heartbeats overtake a large value.
 
-Requests and replies share one connection. On a slow link, a large result or payload occupies it for
-seconds, and a worker would lose its leases while its heartbeats wait behind that value.
+A client's `Link` normally sends all requests over one main connection. On a slow network, a large
+result or payload can occupy that connection for seconds. The worker would lose the leases on its
+tasks while its heartbeats wait behind that value.
 
-    closed --a heartbeat has waited for a moment--> open --one finds the main one free--> closed
+The bypass opens when a heartbeat has waited for `PATIENCE_SECONDS`. It closes when a later
+heartbeat finds the main connection free.
 
-Like `Overflow`, it does not look for the leader: it goes where the main connection is, and ends
-with it. Whatever fails here is sent on the main connection.
+The bypass always connects to the same node as the main connection, and closes with it. If the
+bypass fails, its calls are sent over the main connection.
 """
 
 from __future__ import annotations
@@ -21,17 +23,18 @@ from taskq.client.runtime.real_sleep import real_sleep_async
 from taskq.commands import ExtendLease, Heartbeat
 from taskq.errors import TaskqError
 
-# The commands that keep leases.
+# The commands that extend leases.
 URGENT_COMMANDS = (Heartbeat, ExtendLease)
-# On a fast link the large value has passed after this time, and no connection is opened.
+# On a fast network the large value is transferred within this time, so no bypass is needed.
 PATIENCE_SECONDS = 0.1
 
 
 class Bypass:
     """Carries heartbeats while the main connection carries a large value.
 
-    - `connect(main, unsent)`: opens a connection to the same node, which sends from `unsent`.
-    - `send_on_main(call)`: gives a call back to the link.
+    - `connect(main, unsent)`: opens another connection to the node of `main`. The new connection
+      takes its calls from the queue `unsent`.
+    - `send_on_main(call)`: sends a call over the main connection.
     """
 
     def __init__(
@@ -48,10 +51,10 @@ class Bypass:
         self.opening: asyncio.Task[None] | None = None
 
     def take(self, call: Call, main: Connection) -> bool:
-        """Takes an urgent call if it would wait on the main connection. Returns whether it did."""
+        """Takes over an urgent call if the main connection is busy. Returns whether it did."""
         if not main.carries_large_value:
-            # The node pushes cancellations to the connection of the last heartbeat, so this one
-            # had to stay open until now.
+            # Close the bypass. It had to stay open until this heartbeat, because the node pushes
+            # cancellations to the connection that carried the latest heartbeat.
             if self._connection is not None:
                 self._connection.drain()
             return False
@@ -63,7 +66,7 @@ class Bypass:
         return True
 
     def abort(self, error: TaskqError) -> None:
-        """Closes the connection. Its calls go back to the link."""
+        """Closes the bypass, and hands its calls back to the link."""
         if self.opening is not None:
             self.opening.cancel()
             self.opening = None
@@ -77,7 +80,8 @@ class Bypass:
         await real_sleep_async(PATIENCE_SECONDS)
         self._connection = None
         if main.carries_large_value:
-            with suppress(TaskqError):  # the node may be full; the next heartbeat tries again
+            # The node may have too many connections. The next heartbeat then tries again.
+            with suppress(TaskqError):
                 self._connection = await self._connect(main, self._unsent)
         self.opening = None
         if self._connection is not None and self._connection.usable:

@@ -1,7 +1,10 @@
-"""A client's channel to its cluster. It makes a link for the event loop and process that send.
+"""`Channel` holds a client's connection settings, and passes its requests to a `Link`.
 
-A link belongs to one loop. After a fork, or in a second `asyncio.run`, the channel makes a new
-link. It never uses the connection of the parent process.
+The link does the actual work of connecting and retrying, but it belongs to one event loop in one
+process. The channel therefore creates a new link after a fork, or in a second `asyncio.run`. A
+forked child never uses its parent's connection.
+
+A long poll is a read that the node holds until it has something to return, such as a result.
 """
 
 from __future__ import annotations
@@ -17,13 +20,13 @@ from dataclasses import replace
 from typing import Any, ClassVar
 from weakref import WeakSet
 
-from taskq.client.calls.refusals import Earlier, doubted, is_passing
+from taskq.client.calls.refusals import Earlier, doubted, is_retryable
 from taskq.client.network.address import URL_DEFAULT, URL_VARIABLE, Address, parse_url
 from taskq.client.network.credential import Credential
 from taskq.client.network.dial import Reach
 from taskq.client.network.direct import Direct, Miss
 from taskq.client.network.known_cluster import KnownCluster
-from taskq.client.network.link import Link, PushListener
+from taskq.client.network.link import CLIENT_NAME_LENGTH_MAX, Link, PushListener
 from taskq.client.network.tls import ClientTls, TlsFiles
 from taskq.client.runtime.loop_thread import is_shared, loop_thread
 from taskq.client.runtime.watch import StallTimeout
@@ -32,19 +35,27 @@ from taskq.limits import WAIT_MS_MAX
 from taskq.primitives.tracebacks import hides_variables
 from taskq.registry import MESSAGE_OF, Sort
 
-# However many reads are idle, a client renews between so many and twice as many in a second.
+# The target for how many long polls a client renews per second. The real rate can be twice this.
 RENEWAL_RATE = 50
 
-# Links of a parent process. They are kept, because a finaliser would close the parent's sockets.
+# Links inherited from a parent process. They are kept alive, because garbage collection would close
+# the parent's sockets.
 _inherited: list[Link] = []
 
 
 class Channel:
-    """Where to send, and the link in use. `timeout`: default deadline of a call, in seconds.
-    `only`: send to this node alone, whichever node leads. `reach`: see `Dialer`."""
+    """Sends a client's requests to its cluster.
 
-    # If set, it sees each command of the process first. It raises, returns a reply in place of the
-    # cluster's, or returns None to let the command pass.
+    - `url`: the cluster's URL. The default comes from the environment.
+    - `timeout`: the default timeout of a call, in seconds.
+    - `name`: the client's name in the nodes' logs.
+    - `tls`: certificate files, or a TLS context.
+    - `only`: send every request to this node, even if it is not the leader.
+    - `reach`: a function that connects to the node, to use instead of TCP.
+    """
+
+    # An optional hook that sees every command of this process before it is sent. It may raise an
+    # error, return a reply of its own, or return None to let the command through.
     guard: ClassVar[Callable[[Any], Any] | None] = None
 
     def __init__(
@@ -64,30 +75,32 @@ class Channel:
         self._closed = False
         self._target = parse_url(url or os.environ.get(URL_VARIABLE) or URL_DEFAULT)
         tls = tls or TlsFiles()
-        self._given = url, name, tls
+        self._arguments = (url, name, tls)
         if self._target.tls:
             self._tls = ClientTls(tls, self._target.files, os.environ)
         elif isinstance(tls, ssl.SSLContext) or any(tls):
             raise ValueError("url: certificates require taskqs:// instead of taskq://")
         self._key = Credential(self._target.key, os.environ)
-        self._stays = only is not None
+        self._is_pinned = only is not None
         if only is not None:
             self._target = replace(self._target, addresses=(only,))
-        # What cannot be encoded would break the greeting, not the call.
-        self.name = (name or f"pid {self._pid}")[:200].encode("utf-8", "replace").decode()
+        name = (name or f"pid {self._pid}")[:CLIENT_NAME_LENGTH_MAX]
+        # Replace characters that UTF-8 cannot encode, because they would break the handshake.
+        self.name = name.encode("utf-8", "replace").decode()
         self.timeout = timeout
-        # Weak: a link lives until it is closed and must not keep its users alive.
+        # The receivers of messages that nodes push. The set is weak, because a link lives until it
+        # is closed and must not keep its users alive.
         self.listeners: WeakSet[PushListener] = WeakSet()
 
     @hides_variables
     def to_node(self, address: Address, timeout: float) -> Channel:
-        """A channel to this node alone, with the same key and certificates."""
-        url, name, tls = self._given
+        """Returns a new channel to a single node, with the same API key and certificates."""
+        url, name, tls = self._arguments
         return Channel(url, timeout, name, tls, only=address)
 
     @property
     def addresses(self) -> tuple[Address, ...]:
-        """The nodes that the url names."""
+        """The addresses of the nodes in the URL."""
         return self._target.addresses
 
     def __str__(self) -> str:
@@ -104,15 +117,17 @@ class Channel:
         earlier: Earlier | None = None,
         withdrawal: asyncio.Future[None] | None = None,
     ) -> asyncio.Future[Any]:
-        """The future of the reply to a command; see `Link.send`.
+        """Sends a command, and returns a future for the reply.
 
-        `wait`: how many seconds the node may hold the request back. The deadline is that much
-        later.
+        `wait` is the number of seconds for which the node may hold the request. It is added to the
+        timeout. `Link.send` explains the other arguments.
         """
-        if Channel.guard is not None and (reply := Channel.guard(command)) is not None:
-            answered = asyncio.get_running_loop().create_future()
-            answered.set_result(reply)
-            return answered
+        if Channel.guard is not None:
+            reply = Channel.guard(command)
+            if reply is not None:
+                answered = asyncio.get_running_loop().create_future()
+                answered.set_result(reply)
+                return answered
         link = self._link
         if link is None or link.loop is not asyncio.get_running_loop() or self._pid != os.getpid():
             link = self._new_link()
@@ -127,19 +142,23 @@ class Channel:
         )
 
     def wait_seconds(self, least: float, subject: bytes) -> float:
-        """How long a read that is renewed again and again should wait at the node.
+        """Returns how long the next long poll should wait, in seconds. `least` is the minimum.
 
-        A node answers as soon as it has news, so a longer wait delays nothing. It grows with the
-        number of reads, or their renewals would keep both sides busy. It varies with `subject`,
-        such as a task's id, so that reads which began together are not renewed together.
+        The wait grows with the number of open polls, so that renewing them does not keep the client
+        and the node busy. This delays nothing, because a node answers as soon as it can.
+
+        The wait also varies with a hash of `subject`, such as a task's id. Polls that began
+        together are therefore not renewed together.
         """
         link = self._link
-        longest = 0.0 if link is None else min(link.read_count / RENEWAL_RATE, WAIT_MS_MAX / 1000)
-        return max(least, longest * (1 - zlib.crc32(subject) / 2**33))
+        read_count = 0 if link is None else link.read_count
+        longest = min(read_count / RENEWAL_RATE, WAIT_MS_MAX / 1000)
+        fraction = 1 - zlib.crc32(subject) / 2**33  # Between 0.5 and 1.
+        return max(least, longest * fraction)
 
     @property
     def is_full(self) -> bool:
-        """Whether a read that may wait would be sent only when others have ended."""
+        """Whether a new long poll would have to wait for other polls to end before it is sent."""
         return self._link is not None and self._link.overflow.has_failed
 
     def request(
@@ -150,18 +169,27 @@ class Channel:
         wait: float = 0.0,
         retry_full: bool = False,
     ) -> Any:
-        """`send` for a blocking caller: in its own thread if that succeeds, else on the loop. Not
-        for the commands of a worker session: a node pushes to the connection on which they came."""
+        """Sends a command, blocks until it is answered, and returns the reply.
+
+        It first tries the direct connection, which the calling thread uses without the event loop.
+        If that gives no final answer, the event loop takes over.
+
+        Do not use this for a worker's commands. A node pushes messages to the connection that
+        carried those commands, and the direct connection does not deliver such messages.
+        """
         seconds = (self.timeout if timeout is None else timeout) + wait
-        began, cluster_id = time.monotonic(), self.cluster_id
+        began = time.monotonic()
+        cluster_id = self.cluster_id
         answer = self.ask_directly(command, seconds)
         earlier: Earlier | None
         if type(answer) is Refusal:
-            if not answer.unknown and not is_passing(answer, retry_full=retry_full):
+            if not answer.unknown and not is_retryable(answer, retry_full=retry_full):
                 raise as_exception(doubted(answer, unknown=False, command=command))
             earlier = Earlier(began, cluster_id, answer.unknown)
-        elif type(answer) is Miss:
-            earlier = Earlier(began, cluster_id, unknown=True) if answer is Miss.LOST else None
+        elif answer is Miss.LOST:
+            earlier = Earlier(began, cluster_id, unknown=True)
+        elif answer is Miss.NOT_SENT:
+            earlier = None
         else:
             return answer
 
@@ -177,9 +205,11 @@ class Channel:
             raise
 
     def ask_directly(self, command: Any, seconds: float) -> Any:
-        """For a blocking caller; see `Direct.ask`."""
-        if Channel.guard is not None and (reply := Channel.guard(command)) is not None:
-            return reply
+        """Tries a command on the direct connection. Returns a reply, a `Refusal` or a `Miss`."""
+        if Channel.guard is not None:
+            reply = Channel.guard(command)
+            if reply is not None:
+                return reply
         link = self._link
         if link is None or not loop_thread().runs_elsewhere(link.loop):
             return Miss.NOT_SENT
@@ -187,13 +217,13 @@ class Channel:
 
     @property
     def direct(self) -> Direct | None:
-        """The link's second connection, for threads of this process that may block."""
+        """The link's direct connection for blocking callers, or None if there is no link."""
         link = self._link
         return None if link is None else link.direct
 
     @property
     def cluster_id(self) -> str:
-        """The id of the cluster that this client works with; empty before its first answer."""
+        """The id of the cluster. It is empty until a node has answered."""
         return self._cluster.id
 
     @property
@@ -203,23 +233,24 @@ class Channel:
 
     @property
     def payload_size_max(self) -> int | None:
-        """The largest payload that the cluster takes, in bytes; None if not connected."""
+        """The largest payload that the cluster accepts, in bytes, or None if not connected."""
         link = self._link
         hello = None if link is None else link.hello
         return None if hello is None else hello.payload_size_max
 
     async def close(self) -> None:
-        """Ends open calls and the connection. A second close does nothing."""
+        """Closes the connection, and fails the calls in progress. It is safe to call this twice."""
         link = self.end()
         if link is not None and link.loop is asyncio.get_running_loop():
             await link.close()
         elif link is not None:
-            link.end()  # its loop does not run now
+            link.end()  # The link's own loop is not running, so there is nothing to await.
 
     def end(self) -> Link | None:
-        """Stops sending. Returns the link that is left to close on its own loop, if any."""
+        """Marks the channel as closed. Returns the link if the caller still has to close it."""
         self._closed = True
-        link, self._link = self._link, None
+        link = self._link
+        self._link = None
         if link is None or self._pid != os.getpid() or link.loop.is_closed():
             return None
         return link
@@ -235,10 +266,12 @@ class Channel:
         if self._closed:
             raise ConnectionFailed("the client is closed")
         loop = asyncio.get_running_loop()
-        old, pid = self._link, os.getpid()
+        old = self._link
+        pid = os.getpid()
         if old is not None:
             self._leave(old, loop)
-        if self._pid != pid and not self._given[1]:
+        _, custom_name, _ = self._arguments
+        if self._pid != pid and not custom_name:
             self.name = f"pid {pid}"
         self._pid = pid
         self._link = Link(
@@ -249,19 +282,20 @@ class Channel:
             tls=self._tls,
             listeners=self.listeners,
             cluster=self._cluster,
-            stays=self._stays,
+            stays=self._is_pinned,
             reach=self._reach,
         )
         return self._link
 
     def _leave(self, old: Link, loop: asyncio.AbstractEventLoop) -> None:
-        """Gives up a link, because the calls come from another process or from `loop` now."""
+        """Abandons a link, because calls now come from another process or another loop."""
         if self._pid != os.getpid():
             _inherited.append(old)
             if old.loop is loop:
-                old.end()  # the child runs its parent's loop, and would read the parent's replies
+                old.end()  # The child runs its parent's loop, and would read the parent's replies.
         elif is_shared(old.loop) and is_shared(loop):
-            if not old.loop.is_closed():  # gevent or eventlet has patched the process since
+            # The background loop was replaced, because gevent or eventlet has patched the process.
+            if not old.loop.is_closed():
                 old.loop.call_soon_threadsafe(old.end)
         elif old.loop.is_running():
             raise RuntimeError("this AsyncClient is in use on another event loop")

@@ -1,23 +1,30 @@
-"""One connection to one node: pipelined requests, coalesced writes, flow control, pings.
+"""One connection from a client to a node.
 
-    connecting --HelloReply--> open --drain()--> draining --see `drain`--> closed
-         \\______________________ lost (error, silence, end) ______________/
+The connection takes calls from a queue that it shares with its owner, a `Link`. It sends them
+without waiting for earlier replies, for as long as the socket and the node accept more. It also
+pings the node to detect failures. It never retries a call. When it closes, it hands the unanswered
+calls back to its owner.
 
-It takes unsent calls while the socket accepts bytes and the node accepts requests. It
-knows nothing of other connections or of repeats: `Link` gets unanswered calls back.
+    connecting --HelloReply--> open --drain()--> draining --all answered--> closed
+
+An error, or a long silence of the node, closes the connection from any state.
+
+There are two kinds of request. An urgent request is answered immediately. A long poll is held
+("parked") by the node until there is something to return. A long poll is either a worker's claim
+for tasks, or a read, such as a wait for a result.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import Any, Protocol, cast
+from typing import Any, Final, Protocol, cast
 
 from taskq.client.calls.call import Call, Unsent
 from taskq.client.calls.joining import join, split
-from taskq.client.calls.refusals import NOT_KNOWN, not_known
+from taskq.client.calls.refusals import NOT_KNOWN, unsupported_commands
 from taskq.client.network.address import Address
-from taskq.client.network.tls import TLS_ALERT, UNHEARD, WANTS_TLS, TlsRefused, failure
+from taskq.client.network.tls import EARLY_CLOSE_HINT, TLS_ALERT, WANTS_TLS, TlsRefused, failure
 from taskq.commands import Ping, Withdraw
 from taskq.errors import (
     ConnectionFailed,
@@ -35,39 +42,51 @@ from taskq.protocol.connection import ClientConnection
 from taskq.protocol.foreign import MET_HTTP, MET_REDIS, REDIS_REFUSALS
 from taskq.results import HelloReply, PingReply
 
-# Frames are joined into writes of this size. Above the high-water mark no call is encoded: calls
-# that wait for a slow node stay small objects, without a second copy of their payloads.
+# Frames are joined into writes of about this many bytes.
 WRITE_SIZE = 128 * KIB
+# No calls are encoded while the write buffer is larger than this. Calls that wait for a slow node
+# therefore need no second copy of their payloads.
 HIGH_WATER_SIZE = 256 * KIB
-# So many calls are written at once. Then the node works on them while the program makes the next.
+# Once this many calls are queued, they are written immediately. The node can then work on them
+# while the program produces more.
 EARLY_COUNT = 64
-# The client's own limit, beside the node's `requests_in_flight_max`.
+# The client's own limit on unanswered requests. The node may announce a lower limit.
 IN_FLIGHT_MAX = 10_000
-# Ticks in one idle time-out. An idle connection gets a ping every 3 ticks. An unanswered request is
-# followed by a ping after 2 ticks. After 4 ticks without a byte the node counts as dead: the whole
-# idle time-out is as long as the default deadline, and would leave no time to ask another node.
+
+# The connection checks its health once per tick. A tick is the node's idle timeout / TICKS.
 TICKS = 12
-# For requests that a node answers at once. After PROBE_SECONDS without a byte the client sends a
-# ping. After SUSPECT_SECONDS it asks other nodes for the leader: a leader whose machine hangs
-# closes no connection.
+# A ping is sent at least once in this many ticks, to keep the connection open.
+_KEEPALIVE_TICKS: Final = 3
+# If requests are unanswered and the node is silent for this many ticks, a ping is sent.
+_PING_AFTER_TICKS: Final = 2
+# After this many ticks of such silence, the node counts as dead. The whole idle timeout is as long
+# as a call's default timeout, so waiting for it would leave no time to try another node.
+_DEAD_AFTER_TICKS: Final = 4
+
+# If an urgent request is unanswered and the node is silent for this long, a ping is sent.
 PROBE_SECONDS = 0.3
+# After this much silence, other nodes are asked who the leader is. That is necessary because a
+# machine that hangs does not close its connections.
 SUSPECT_SECONDS = 0.6
-# How often the connection is checked while there are such requests, and for LIVELY_SECONDS after.
-LOOK_SECONDS = 0.15
-LIVELY_SECONDS = 1.0
-# A connection that the link has left keeps its waiting calls this long, for answers on their way.
+# The time between health checks while urgent requests are in flight.
+FAST_TICK_SECONDS = 0.15
+# The faster checks continue for at least this long, even if those requests are answered.
+FAST_PERIOD_SECONDS = 1.0
+# A draining connection keeps its long polls for this long, in case their replies are on the way.
 HAND_OVER_SECONDS = 0.5
-# A ping waits behind a request of this size, and buffers on the way hide how far that has come.
-# So the node may be silent for as long as the request takes at SLOWEST_RATE, in bytes per second.
+
+# A frame of this size counts as large. A ping has to wait behind it, and network buffers hide how
+# much of it has arrived.
 LARGE_SIZE = 256 * KIB
+# The node may be silent for as long as large requests take at this rate, in bytes per second.
 SLOWEST_RATE = 32 * KIB
 
-# Raised for fields that no frame can carry.
+# The errors that encoding raises if a command is invalid or too large.
 _UNPACKABLE = (ProtocolError, TypeError, ValueError, OverflowError)
 
 
 class ConnectionOwner(Protocol):
-    """Gets the events of a connection."""
+    """Receives the events of a connection. `Link` implements and documents these methods."""
 
     def lost(self, connection: Connection, calls: list[Call], error: TaskqError) -> None: ...
     def refused(self, connection: Connection, call: Call, refusal: Refusal) -> None: ...
@@ -79,8 +98,14 @@ class ConnectionOwner(Protocol):
 
 
 class Connection(asyncio.Protocol):
-    """The client's shell around `ClientConnection`. With `is_overflow` it takes only reads that
-    may wait, and closes when it has none."""
+    """The asyncio protocol for a connection to one node.
+
+    - `unsent`: the queue from which it takes calls.
+    - `owner`: receives its events.
+    - `client`, `key`: the client's name and API key, for the handshake.
+    - `is_overflow`: makes it an extra connection that sends only long-polling reads, and closes
+      when it has none.
+    """
 
     def __init__(
         self,
@@ -93,60 +118,75 @@ class Connection(asyncio.Protocol):
         is_overflow: bool = False,
     ) -> None:
         self.is_overflow = is_overflow
-        self.opened: asyncio.Future[HelloReply] = loop.create_future()
-        self.hello: HelloReply | None = None
-        self.address: Address | None = None  # the address that was dialled; set by `Dialer`
-        self.place: Address | None = None  # its IP address and port
-        self.productive = False  # true after the first answer to a call
         self._loop = loop
         self._unsent = unsent
         self._owner = owner
         self._client = client
         self._key = key
-        self._wire = ClientConnection()
+
+        # The node at the other end.
+        self.address: Address | None = None  # The address that was dialled. `Dialer` sets it.
+        self.place: Address | None = None  # The IP address and port that `address` resolved to.
+        self.opened: asyncio.Future[HelloReply] = loop.create_future()  # The handshake's result.
+        self.hello: HelloReply | None = None  # The node's latest description of the cluster.
+        self.has_answered = False  # Whether the node has answered any call.
+        self._can_withdraw = True  # Becomes false if the node is too old to support `Withdraw`.
+
+        # Writing.
+        self._wire = ClientConnection()  # Encodes and decodes frames.
         self._transport: asyncio.Transport | None = None
-        self._in_flight: dict[int, list[Call]] = {}  # the calls of each request; a ping has none
+        self._paused = False  # Whether the transport's write buffer is full.
+        self._pump_handle: asyncio.Handle | None = None  # The scheduled call of `_pump`.
+        self._withdrawals: list[bytes] = []  # `Withdraw` frames that have not been written yet.
+
+        # Unanswered requests, by id. A batch has several calls, and a ping or withdrawal has none.
+        self._in_flight: dict[int, list[Call]] = {}
         self._in_flight_max = 1
-        self._parked = 0  # requests in flight that the node may hold back
-        self._large_sizes: dict[int, int] = {}  # the bytes of each large request in flight
-        self._withdrawals: list[bytes] = []  # frames that are not written yet
-        self._can_withdraw = True  # false once the node has said that it lacks the message
-        self._paused = False
-        self._draining = False
-        self._hands_over = False  # whether it is draining, and no longer keeps waiting calls
-        self._ended = False
-        self._pump_handle: asyncio.Handle | None = None
+        self._parked_count = 0  # The number of long polls in flight.
+        self._large_sizes: dict[int, int] = {}  # The size of each large request in flight.
+
+        # Health checks. The times are on the loop's clock.
         self._tick_handle: asyncio.TimerHandle | None = None
+        self._tick_at = 0.0  # When the next check is due.
+        self._received_at = 0.0  # When the node last showed a sign of life.
+        self._awaiting_since = 0.0  # Since when requests have been in flight without a break.
+        self._urgent_since = 0.0  # The same for urgent requests.
+        self._pinged_at = 0.0  # When the last ping was sent.
+        self._buffered_size = 0  # The size of the write buffer at the last check.
+
+        # Closing.
+        self._draining = False
         self._hand_over_handle: asyncio.TimerHandle | None = None
-        self._received = self._awaiting_since = self._urgent_since = self._pinged = 0.0
-        self._tick_at = 0.0
-        self._buffered = 0
+        self._hands_over = False  # Whether it has been draining for `HAND_OVER_SECONDS`.
+        self._ended = False
 
     # --- for the owner -----------------------------------------------------------------------
 
     @property
     def usable(self) -> bool:
+        """Whether the connection is open and accepts new calls."""
         return self.hello is not None and not self._draining and not self._ended
 
     @property
     def has_waiting_calls(self) -> bool:
-        """Whether a claim or read is in flight that the node may hold back."""
-        return self._parked > 0
+        """Whether any long poll is in flight."""
+        return self._parked_count > 0
 
     @property
     def carries_large_value(self) -> bool:
-        """Whether a request that is sent now, or its answer, may have to wait behind a large
-        one."""
+        """Whether a large request or reply is in transit, which may delay other requests."""
         return bool(self._large_sizes) or self._wire.arriving_size >= LARGE_SIZE
 
     @property
     def may_be_uploading(self) -> bool:
-        """Whether a large request can explain the node's silence."""
+        """Whether the node may be silent only because it is still receiving a large request."""
         return self._quiet_seconds(self._loop.time()) < self._upload_seconds()
 
     def wake(self) -> None:
-        """Called when a call is unsent. The calls of one round of the loop go into one write,
-        unless they are many."""
+        """Schedules the sending of unsent calls. Call this after adding a call to the queue.
+
+        The calls from one iteration of the event loop are written together, unless there are many.
+        """
         if not self.usable:
             return
         if self._pump_handle is None:
@@ -156,10 +196,10 @@ class Connection(asyncio.Protocol):
             self._pump()
 
     def drain(self) -> None:
-        """Sends nothing more, and closes when every call is answered.
+        """Stops sending new calls, and closes the connection once all calls are answered.
 
-        Waiting calls get only a moment for that, and then go back to the owner. The node may be
-        cut off from the leader, and would hold them until their deadlines.
+        Long polls keep it open only for `HAND_OVER_SECONDS`, and then go back to the owner. The
+        node may be cut off from the leader, and would otherwise hold them until their deadlines.
         """
         if not self._draining and not self._ended:
             self._hand_over_handle = self._loop.call_later(HAND_OVER_SECONDS, self._hand_over)
@@ -167,31 +207,32 @@ class Connection(asyncio.Protocol):
         self._end_if_drained()
 
     def ping(self) -> None:
-        """Asks whether the node is there, and who leads, unless a ping is under way."""
-        if not self._ended and all(self._in_flight.values()) and self._transport:
-            self._pinged = self._loop.time()
+        """Sends a ping, unless a ping or withdrawal is in flight. The reply names the leader."""
+        carries_only_calls = all(self._in_flight.values())
+        if not self._ended and carries_only_calls and self._transport:
+            self._pinged_at = self._loop.time()
             request_id, frame = self._wire.request(Ping())
-            self._enter(request_id, [])
+            self._track_request(request_id, [])
             self._transport.write(frame)
 
     def withdraw(self, call: Call) -> None:
-        """Asks the node to end the wait of a call that is in flight here."""
+        """Asks the node to end a long poll early."""
         if not self._can_withdraw or call.request_id not in self._in_flight:
             return
         request_id, frame = self._wire.request(Withdraw(call.request_id))
-        self._enter(request_id, [])
+        self._track_request(request_id, [])
         self._withdrawals.append(frame)
         if call.changes_state:
-            self._write_withdrawals()  # until then the claim may take a task
+            self._write_withdrawals()  # Write now, before the claim can take a task.
         elif len(self._withdrawals) == 1:
             self._loop.call_soon(self._write_withdrawals)
 
     def send_reads(self) -> None:
-        """Sends the unsent reads that may wait, as far as it has places for them."""
+        """Sends as many long-polling reads as the connection has capacity for."""
         self._send(self._unsent.reads, self._in_flight_max // 2)
 
     def abort(self, error: TaskqError) -> None:
-        """Closes at once; unanswered calls go back to the owner."""
+        """Closes the connection immediately, and hands its unanswered calls back to the owner."""
         if self._ended:
             return
         self._ended = True
@@ -200,40 +241,47 @@ class Connection(asyncio.Protocol):
                 handle.cancel()
         if self._transport is not None:
             self._transport.abort()
-        calls = [call for some in self._in_flight.values() for call in some]
+        calls = [call for batch in self._in_flight.values() for call in batch]
         self._in_flight.clear()
         self._large_sizes.clear()
         if not self.opened.done():
             self.opened.set_exception(error)
-            self.opened.exception()  # retrieved here, in case no caller waits for it any more
+            self.opened.exception()  # Stops asyncio from logging the error if nobody awaits it.
         self._owner.lost(self, [call for call in calls if not call.future.done()], error)
 
     # --- from the loop -----------------------------------------------------------------------
 
     def connection_made(self, base: asyncio.BaseTransport) -> None:
-        # uvloop's transports are no subclasses of asyncio's: told to the type checker only.
-        transport = self._transport = cast("asyncio.Transport", base)
+        # This is only a cast, because uvloop's transports do not inherit from asyncio's.
+        transport = cast("asyncio.Transport", base)
+        self._transport = transport
         if self._ended:
             transport.abort()
             return
         transport.set_write_buffer_limits(high=HIGH_WATER_SIZE)
-        self._received = self._awaiting_since = self._loop.time()
+        now = self._loop.time()
+        self._received_at = now
+        self._awaiting_since = now
         transport.write(self._wire.greet(self._client, self._key))
 
     def connection_lost(self, exc: Exception | None) -> None:
         if isinstance(exc, OSError) and self.hello is None and self.address is not None:
-            self.abort(failure(exc, self.address.host))  # TLS 1.3: a node may refuse us this late
+            # With TLS 1.3, a node may reject our certificate after the connection was made.
+            self.abort(failure(exc, self.address.host))
             return
-        closed = f"closed by the node{self._unheard()}"
+        closed = f"closed by the node{self._certificate_hint()}"
         self.abort(ConnectionFailed(f"connection lost: {exc or closed}"))
 
-    def _unheard(self) -> str:
-        """A hint for a TLS connection that the node closed before its first answer. With TLS 1.3
-        most nodes close it without an alert if they require a client certificate."""
+    def _certificate_hint(self) -> str:
+        """Returns a hint if the node closed a TLS connection before its first reply, or else "".
+
+        With TLS 1.3, a node that requires a client certificate usually closes the connection
+        without saying why.
+        """
         transport = self._transport
         if self.hello is not None or not (transport and transport.get_extra_info("ssl_object")):
             return ""
-        return UNHEARD
+        return EARLY_CLOSE_HINT
 
     def pause_writing(self) -> None:
         self._paused = True
@@ -243,7 +291,7 @@ class Connection(asyncio.Protocol):
         self.wake()
 
     def data_received(self, data: bytes) -> None:
-        self._received = self._loop.time()
+        self._received_at = self._loop.time()
         if self.hello is None and data.startswith(TLS_ALERT):
             self.abort(TlsRefused(WANTS_TLS))
             return
@@ -258,7 +306,7 @@ class Connection(asyncio.Protocol):
                     self._owner.pushed(event.command)
                 else:
                     assert isinstance(event, Reply)
-                    self._answered(event)
+                    self._on_reply(event)
         except ProtocolError as error:
             self.abort(error)
             return
@@ -269,10 +317,10 @@ class Connection(asyncio.Protocol):
 
     # --- answers -----------------------------------------------------------------------------
 
-    def _answered(self, reply: Reply) -> None:
+    def _on_reply(self, reply: Reply) -> None:
         request_id, value = reply
         if self.hello is None:
-            self._greeted(value)
+            self._on_hello(value)
             return
         if request_id == NO_REQUEST:
             self._on_notice(value)
@@ -293,26 +341,31 @@ class Connection(asyncio.Protocol):
             self._settle(call, answers[position])
 
     def _settle(self, call: Call, value: Any) -> None:
-        shape = type(value)
-        self._parked -= call.parks
+        """Delivers a reply or refusal to its call."""
+        value_type = type(value)
+        if call.is_long_poll:
+            self._parked_count -= 1
         call.connection = None
-        self.productive = True
+        self.has_answered = True
         if call.future.done():
-            if call.late is not None and shape is not Refusal:
+            if call.late is not None and value_type is not Refusal:
                 self._loop.call_soon(call.late, value)
-        elif shape is Refusal:
+        elif value_type is Refusal:
             self._owner.refused(self, call, value)
         else:
             call.succeed(value)
 
     def _on_notice(self, value: Any) -> None:
-        """Handles a message without a request: the node closes the connection, or names the new
-        leader."""
+        """Handles a reply that belongs to no request.
+
+        A `Refusal` means that the node is closing the connection. A `HelloReply` announces a new
+        leader.
+        """
         if isinstance(value, Refusal):
-            calls = [call for some in self._in_flight.values() for call in some]
-            shapes = not_known(value, [call.command for call in calls])
+            calls = [call for batch in self._in_flight.values() for call in batch]
+            unsupported_types = unsupported_commands(value, [call.command for call in calls])
             for call in calls:
-                if type(call.command) in shapes:
+                if type(call.command) in unsupported_types:
                     call.refuse(NOT_KNOWN)
             self.abort(as_exception(value))
         elif isinstance(value, HelloReply):
@@ -321,38 +374,42 @@ class Connection(asyncio.Protocol):
         else:
             raise ProtocolError("a reply without a request")
 
-    def _greeted(self, value: Any) -> None:
+    def _on_hello(self, value: Any) -> None:
+        """Handles the node's reply to the handshake."""
         if isinstance(value, Refusal):
             self.abort(as_exception(value))
             return
         if not isinstance(value, HelloReply):
             raise ProtocolError("the first reply must be the reply to Hello")
         self.hello = value
-        # One place is kept for the ping: a node without a leader holds all other requests back.
+        # Reserve capacity for one ping, because a node without a leader holds all other requests.
         self._in_flight_max = max(2, min(IN_FLIGHT_MAX, value.requests_in_flight_max - 1))
-        self._pinged = self._loop.time()
-        self._tick_seconds = max(value.idle_timeout_ms, 1_000) / 1000 / TICKS
-        self._tick_in(self._tick_seconds)
+        self._pinged_at = self._loop.time()
+        idle_timeout_seconds = max(value.idle_timeout_ms, 1_000) / 1000
+        self._tick_seconds = idle_timeout_seconds / TICKS
+        self._schedule_tick(self._tick_seconds)
         if not self.opened.done():
             self.opened.set_result(value)
 
     # --- sending -----------------------------------------------------------------------------
 
     def _pump(self) -> None:
+        """Sends as many unsent calls as possible, beginning with the urgent calls."""
         self._pump_handle = None
         unsent = self._unsent
-        # Reads that wait take at most half of the places, and with claims three quarters. So reads
-        # never hold up a claim, and neither holds up a submit or a heartbeat.
+        # Reads may use half of the capacity, and reads and claims together three quarters. So reads
+        # never block a claim, and long polls never block an urgent request.
         if not self.is_overflow:
             self._send(unsent.calls, self._in_flight_max)
             if unsent.claims:
                 self._send(unsent.claims, self._in_flight_max * 3 // 4)
         if unsent.reads:
             self.send_reads()
-            if unsent.reads and self._parked >= self._in_flight_max // 2:
+            if unsent.reads and self._parked_count >= self._in_flight_max // 2:
                 self._owner.overflowed(self)
 
     def _send(self, calls: deque[Call], parked_max: int) -> None:
+        """Writes calls from a queue. Stops once `parked_max` long polls are in flight."""
         while calls and not self._paused and not self._ended:
             chunks = self._encode(calls, parked_max)
             if not chunks:
@@ -366,7 +423,7 @@ class Connection(asyncio.Protocol):
         self._withdrawals.clear()
 
     def _encode(self, calls: deque[Call], parked_max: int) -> list[bytes]:
-        """Frames of the next calls, up to the size of one write and the node's limit."""
+        """Takes calls from a queue, and returns enough frames for one write."""
         chunks: list[bytes] = []
         size = 0
         now = self._loop.time()
@@ -374,18 +431,18 @@ class Connection(asyncio.Protocol):
         assert self.hello is not None
         cluster_id = self.hello.cluster_id
         while calls and size < WRITE_SIZE and len(in_flight) < self._in_flight_max:
-            if self._parked >= parked_max:
+            if self._parked_count >= parked_max:
                 break
-            frame = self._encode_joined(calls, now, cluster_id) or self._encode_one(
-                calls.popleft(), now, cluster_id
-            )
+            frame = self._encode_joined(calls, now, cluster_id)
+            if not frame:
+                frame = self._encode_one(calls.popleft(), now, cluster_id)
             if frame:
                 chunks.append(frame)
                 size += len(frame)
         return chunks
 
     def _encode_one(self, call: Call, now: float, cluster_id: str) -> bytes:
-        """The frame of a call; empty if the call has ended, or ends here."""
+        """Returns the frame for one call, or b"" if the call has ended or cannot be sent."""
         if call.future.done():
             return b""
         try:
@@ -397,7 +454,7 @@ class Connection(asyncio.Protocol):
         return b""
 
     def _encode_joined(self, waiting: deque[Call], now: float, cluster_id: str) -> bytes:
-        """The frame of the first calls together; empty if the first one has to go alone."""
+        """Returns one frame for a batch of the first calls, or b"" if they cannot be joined."""
         joined = join(waiting)
         if joined is None:
             return b""
@@ -407,72 +464,86 @@ class Connection(asyncio.Protocol):
         try:
             return self._request(batch, calls, now)
         except _UNPACKABLE:
-            waiting.extendleft(reversed(calls))  # as repeats they go alone, and only one fails
+            # The calls now count as retries, which are sent alone. So only the bad call will fail.
+            waiting.extendleft(reversed(calls))
             return b""
 
     def _request(self, command: Any, calls: list[Call], now: float) -> bytes:
-        wait_ms = max(1, min(int((calls[0].deadline - now) * 1000), DURATION_MS_MAX))
-        request_id, frame = self._wire.request(command, wait_ms)
-        self._enter(request_id, calls)
+        """Encodes a command, records it as in flight, and returns its frame."""
+        remaining_ms = int((calls[0].deadline - now) * 1000)
+        timeout_ms = max(1, min(remaining_ms, DURATION_MS_MAX))
+        request_id, frame = self._wire.request(command, timeout_ms)
+        self._track_request(request_id, calls)
         if len(frame) >= LARGE_SIZE:
             self._large_sizes[request_id] = len(frame)
         return frame
 
-    def _enter(self, request_id: int, calls: list[Call]) -> None:
-        parks = bool(calls) and calls[0].parks
+    def _track_request(self, request_id: int, calls: list[Call]) -> None:
+        """Records a request as in flight. An urgent request also speeds up the health checks."""
+        is_long_poll = bool(calls) and calls[0].is_long_poll
         if not self._in_flight:
             self._awaiting_since = self._loop.time()
-        if not parks and len(self._in_flight) == self._parked and self.hello is not None:
-            self._urgent_since = now = self._loop.time()
-            if self._tick_at - now > LOOK_SECONDS:
-                self._tick_in(LOOK_SECONDS)
-        self._parked += parks
+        is_first_urgent = not is_long_poll and len(self._in_flight) == self._parked_count
+        if is_first_urgent and self.hello is not None:
+            now = self._loop.time()
+            self._urgent_since = now
+            if self._tick_at - now > FAST_TICK_SECONDS:
+                self._schedule_tick(FAST_TICK_SECONDS)
+        if is_long_poll:
+            self._parked_count += 1
         self._in_flight[request_id] = calls
         for call in calls:
-            call.connection, call.request_id = self, request_id
+            call.connection = self
+            call.request_id = request_id
 
-    # --- life --------------------------------------------------------------------------------
+    # --- health checks and closing -----------------------------------------------------------
 
     def _tick(self) -> None:
+        """Checks whether the node is still responding, and schedules the next check."""
         assert self._transport is not None
         now = self._loop.time()
         buffered = self._transport.get_write_buffer_size()
-        if buffered < self._buffered:  # the node is reading a large frame
-            self._received = now
-        self._buffered = buffered
+        if buffered < self._buffered_size:  # the node is reading a large frame
+            self._received_at = now
+        self._buffered_size = buffered
         quiet = self._quiet_seconds(now)
-        if quiet >= 4 * self._tick_seconds and not self.may_be_uploading:
+        if quiet >= _DEAD_AFTER_TICKS * self._tick_seconds and not self.may_be_uploading:
             self.abort(ConnectionFailed(f"the node was silent for {quiet:.1f} s"))
             return
-        urgent = len(self._in_flight) > self._parked
-        unanswered = now - max(self._received, self._urgent_since) if urgent else 0.0
-        idle = now - self._pinged >= 3 * self._tick_seconds
-        if unanswered >= PROBE_SECONDS or quiet >= 2 * self._tick_seconds or idle:
+        has_urgent = len(self._in_flight) > self._parked_count
+        urgent_quiet = 0.0  # How long the node has been silent with urgent requests in flight.
+        if has_urgent:
+            urgent_quiet = now - max(self._received_at, self._urgent_since)
+        is_slow = urgent_quiet >= PROBE_SECONDS or quiet >= _PING_AFTER_TICKS * self._tick_seconds
+        needs_keepalive = now - self._pinged_at >= _KEEPALIVE_TICKS * self._tick_seconds
+        if is_slow or needs_keepalive:
             self.ping()
-        if unanswered >= SUSPECT_SECONDS:
+        if urgent_quiet >= SUSPECT_SECONDS:
             self._owner.suspected(self)
             if self._ended:
                 return
-        lively = urgent or now - self._urgent_since < LIVELY_SECONDS
-        self._tick_in(min(LOOK_SECONDS, self._tick_seconds) if lively else self._tick_seconds)
+        if has_urgent or now - self._urgent_since < FAST_PERIOD_SECONDS:
+            self._schedule_tick(min(FAST_TICK_SECONDS, self._tick_seconds))
+        else:
+            self._schedule_tick(self._tick_seconds)
         if self.is_overflow:
             self._end_if_drained()
 
     def _quiet_seconds(self, now: float) -> float:
-        """How long the node has been silent although it owes answers."""
+        """Returns how long the node has been silent while requests were in flight."""
         if not self._in_flight:
             return 0.0
-        return now - max(self._received, self._awaiting_since)
+        return now - max(self._received_at, self._awaiting_since)
 
     def _upload_seconds(self) -> float:
-        """How long the large requests that somebody still waits for may take on a slow link."""
+        """Returns how long a slow network may need to upload the pending large requests."""
         size = 0
         for request_id, request_size in self._large_sizes.items():
             if not all(call.future.done() for call in self._in_flight[request_id]):
                 size += request_size
         return size / SLOWEST_RATE
 
-    def _tick_in(self, seconds: float) -> None:
+    def _schedule_tick(self, seconds: float) -> None:
         if self._tick_handle is not None:
             self._tick_handle.cancel()
         self._tick_at = self._loop.time() + seconds
@@ -483,17 +554,18 @@ class Connection(asyncio.Protocol):
         self._end_if_drained()
 
     def _end_if_drained(self) -> None:
-        # A large reply that has begun to arrive is not asked for a second time.
+        """Closes the connection unless a call still needs it."""
+        # If a large reply has begun to arrive, let it finish instead of requesting it again.
         keeps_waiting_calls = not self._hands_over or self._wire.arriving_size >= LARGE_SIZE
         for calls in self._in_flight.values():
             for call in calls:
-                if not call.future.done() and (keeps_waiting_calls or not call.parks):
+                if not call.future.done() and (keeps_waiting_calls or not call.is_long_poll):
                     return
         self.abort(ConnectionFailed("closed"))
 
 
 def _cannot_be_sent(call: Call, error: Exception) -> InvalidRequest:
-    """The caller's error if its fields do not fit a frame."""
+    """Returns the error for a call whose command cannot be encoded."""
     code = ErrorCode.INVALID_REQUEST
     if isinstance(error, ProtocolError):
         code = ErrorCode.PAYLOAD_TOO_LARGE

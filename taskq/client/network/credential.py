@@ -1,7 +1,10 @@
-"""The API key of a client: in the url, else in `TASKQ_API_KEY`, which may name a file (`@FILE`).
+"""Finds the API key with which a client authenticates.
 
-The file is read for each connection, so that a key can be replaced while a worker runs.
-No message, log or `repr` shows a key.
+A key in the cluster's URL takes precedence over the variable `TASKQ_API_KEY`. The variable holds
+either the key itself, or `@FILE` to read it from a file. The file is read again for each
+connection, so that the key can be replaced while a worker runs.
+
+The key never appears in an error message, a log or a `repr`.
 """
 
 from __future__ import annotations
@@ -16,33 +19,39 @@ from taskq.text.encoding import NotText, decode
 from taskq.text.spelling import trimmed
 
 KEY_VARIABLE = "TASKQ_API_KEY"
-# The key that `taskq up` makes for the outbox relay of its worker, and gives to its nodes too.
+# `taskq up` generates a key for the outbox relay, which submits tasks from a database table. It
+# passes that key to its worker and its nodes in this variable.
 RELAY_KEY_VARIABLE = "TASKQ_UP_RELAY_KEY"
 # The longest key that the protocol allows, in characters.
 KEY_LENGTH_MAX = 500
-# Twice the longest key in UTF-32: a larger file holds something else. Bytes.
+# At most this many bytes of a key file are read. That is twice the longest key in UTF-32.
 FILE_SIZE_MAX = 8 * KEY_LENGTH_MAX
 
 
 class Credential:
-    """Gives the key for each new connection. Raises ValueError if the variable holds neither a key
-    nor the name of a file with one."""
+    """Supplies the API key for each new connection.
+
+    The constructor raises ValueError if `TASKQ_API_KEY`, or the file that it names, is invalid.
+    """
 
     def __init__(self, url_key: str | None, environment: Mapping[str, str]) -> None:
         self._key = url_key
         self._file = ""
-        given = trimmed(environment.get(KEY_VARIABLE, ""))
-        if url_key is not None or not given:
+        setting = trimmed(environment.get(KEY_VARIABLE, ""))
+        if url_key is not None or not setting:
             return
-        if given.startswith("@"):
-            self._file = os.path.expanduser(trimmed(given[1:]))
-            self._read()
+        if setting.startswith("@"):
+            self._file = os.path.expanduser(trimmed(setting[1:]))
+            self._read()  # Report an unusable file now, and not at the first connection.
         else:
-            self._key = _checked(given, KEY_VARIABLE)
+            self._key = _checked(setting, KEY_VARIABLE)
 
     @hides_variables
     def now(self) -> str | None:
-        """The key to connect with, or None. Raises ConnectionFailed if the file has none."""
+        """Returns the current key, or None if none is configured.
+
+        Raises ConnectionFailed if the key file has become unusable.
+        """
         if not self._file:
             return self._key
         try:
@@ -51,35 +60,39 @@ class Credential:
             raise ConnectionFailed(str(error)) from None
 
     def _read(self) -> str:
-        name = "tq_..." if self._file.startswith("tq_") else self._file  # a key, behind a stray @
-        where = f"{KEY_VARIABLE}: the file {name}"
+        # A file name that looks like a key may be a key with a stray "@", so do not show it.
+        name = "tq_..." if self._file.startswith("tq_") else self._file
+        label = f"{KEY_VARIABLE}: the file {name}"
         try:
             with open(self._file, "rb") as file:
                 key = trimmed(decode(file.read(FILE_SIZE_MAX)))
         except OSError as error:
-            raise ValueError(f"{where} cannot be read: {error.strerror or error}") from None
+            raise ValueError(f"{label} cannot be read: {error.strerror or error}") from None
         except NotText:
-            raise ValueError(f"{where} contains no key") from None
+            raise ValueError(f"{label} contains no key") from None
         if not key.isascii():
-            raise ValueError(f"{where} contains no key")
-        return _checked(key, where)
+            raise ValueError(f"{label} contains no key")
+        return _checked(key, label)
 
 
 def hash_of(key: str) -> str:
-    """The hash of a key, as it stands in the configuration."""
+    """Returns the hash of a key, in the format of a node's configuration."""
     return f"sha256:{sha256(key.encode()).hexdigest()}"
 
 
-def _checked(key: str, where: str) -> str:
-    """Checks that it is one word, so that the content of a wrong file is never sent."""
-    if any(sign.isspace() for sign in key):
-        what = "lines" if len(key.splitlines()) > 1 else "words"
+def _checked(key: str, label: str) -> str:
+    """Returns the key if it is a single word of a valid length, and otherwise raises ValueError.
+
+    This keeps the client from sending the contents of an unrelated file to the cluster.
+    """
+    if any(character.isspace() for character in key):
+        unit = "lines" if len(key.splitlines()) > 1 else "words"
         raise ValueError(
-            f"{where} contains several {what} instead of a key: it must contain only the key, as"
+            f"{label} contains several {unit} instead of a key: it must contain only the key, as"
             " one word"
         )
     if not key or len(key) > KEY_LENGTH_MAX:
         raise ValueError(
-            f"{where} contains no key (one word of at most {KEY_LENGTH_MAX} characters)"
+            f"{label} contains no key (one word of at most {KEY_LENGTH_MAX} characters)"
         )
     return key

@@ -1,7 +1,11 @@
-"""Opens a connection to one of several nodes.
+"""Opens a connection to any reachable node of a cluster.
 
-Each `Link` has one `Dialer`. It remembers the last good address and the members that the cluster
-named.
+Each `Link` has one `Dialer`. The dialer knows two sets of addresses: the configured addresses from
+the client's URL, and the addresses of the members that a node lists in its handshake
+(`HelloReply`). A round is one attempt at each of these addresses.
+
+A host name may resolve to several IP addresses. In this package, a resolved IP address with its
+port is called a place.
 """
 
 from __future__ import annotations
@@ -25,24 +29,33 @@ from taskq.errors import ConnectionFailed, PermissionDenied, RequestRefused, Tas
 from taskq.protocol.foreign import BEGINNING_SIZE, MET_REDIS, REDIS_PROBE, REDIS_REFUSALS
 from taskq.results import HelloReply
 
-# Time-out for one node. It is short in the first round over all nodes, so that a silent node costs
-# little, and grows in later rounds, so that a slow node can answer.
+# The timeout for one node in the first round. It is short, so that a silent node costs little time.
 CONNECT_SECONDS = 1.0
+# The timeout doubles with each round up to this limit, so that a slow node can answer.
 CONNECT_SECONDS_MAX = 10.0
-# While a round waits for silent addresses, the configured ones are tried again after about this
-# long: one of them may be a load balancer that has a node again.
-AGAIN_SECONDS = 0.4
-# A client that has never reached its cluster asks a port that is silent this long if it is a Redis.
+# While a round waits for silent nodes, the configured addresses are retried about this often. One
+# of them may be a load balancer that has found a working node in the meantime.
+REDIAL_SECONDS = 0.4
+# taskq and Redis have the same default port. If a client's first handshake is unanswered for this
+# long, the client checks whether it has connected to Redis.
 REDIS_SECONDS = 0.3
 
 _log = logging.getLogger("taskq.client")
 
-# Connects a protocol to the one node that it knows.
+# Replaces `loop.create_connection` for a node without a TCP address. It takes a protocol factory.
 Reach = Callable[[Callable[[], asyncio.BaseProtocol]], Awaitable[object]]
 
 
 class Dialer:
-    """Knows the nodes; makes open connections."""
+    """Keeps track of the nodes' addresses, and opens connections to them.
+
+    - `target`: the client's parsed URL.
+    - `make`: creates a `Connection` that is not connected yet.
+    - `tls`: supplies the TLS context, or is None for plain TCP.
+    - `cluster`: rejects nodes that belong to a different cluster.
+    - `stays`: use only the configured addresses, and ignore the list of members.
+    - `reach`: connects to the node, instead of TCP.
+    """
 
     def __init__(
         self,
@@ -54,112 +67,132 @@ class Dialer:
         stays: bool = False,
         reach: Reach | None = None,
     ) -> None:
-        """`stays`: use the addresses in `target` alone, not those that the cluster names. `reach`:
-        connects in another way than by address."""
         self._reach_node = reach
         self._target = target
         self._stays = stays
         self._make = make
         self._tls = tls
         self._cluster = cluster
-        self._first = 0  # position of the configured address to try first
-        self._members: dict[str, Address] = {}
+        self._first_index = 0  # The index of the configured address to try first.
+        self._members: dict[str, Address] = {}  # The members' addresses, by node id.
         self._names = Names()
-        self._shared: set[Address] = set()  # host names with several IP addresses
-        self._greeted: set[Connection] = set()  # connected, and waiting for the node's Hello
+        self._shared_names: set[Address] = set()  # Host names that resolve to several IP addresses.
+        self._handshaking: set[Connection] = set()  # Connections whose handshake is in progress.
 
     def learn(self, hello: HelloReply) -> None:
-        """Takes over the members that a node named, except those with an invalid address."""
+        """Stores the members that a node has listed. Members with invalid addresses are ignored."""
         self._cluster.met(hello.cluster_id)
         members: dict[str, Address] = {}
-        for node_id, text in () if self._stays else hello.members:
+        listed = () if self._stays else hello.members
+        for node_id, text in listed:
             try:
                 members[node_id] = parse_address(text)
             except ValueError:
                 continue
         self._members = members
-        self._shared &= {*self._target.addresses, *members.values()}
+        # Forget the names that are no longer in use.
+        self._shared_names &= {*self._target.addresses, *members.values()}
 
     def address_of(self, node_id: str) -> Address | None:
-        """The address of a member, if the cluster named it."""
+        """Returns the address of a member, or None if it is unknown."""
         return self._members.get(node_id)
 
     def turn(self) -> None:
-        """From now on the next configured address is tried first."""
-        self._first = (self._first + 1) % len(self._target.addresses)
+        """Makes later rounds begin with the next configured address."""
+        self._first_index = (self._first_index + 1) % len(self._target.addresses)
 
     def candidates(self, avoided: Collection[Address] = ()) -> list[Address]:
-        """All addresses to try: the configured ones, beginning with the last good one, then the
-        members. Those in `avoided` come last."""
+        """Returns all addresses in the order in which to try them.
+
+        The configured addresses come first, beginning with the last that worked. The members
+        follow. Addresses in `avoided` are moved to the end.
+        """
         configured = self._target.addresses
-        turned = [*configured[self._first :], *configured[: self._first]]
-        known = dict.fromkeys([*turned, *self._members.values()])
-        return [*(one for one in known if one not in avoided), *(set(avoided) & known.keys())]
+        rotated = [*configured[self._first_index :], *configured[: self._first_index]]
+        known = dict.fromkeys([*rotated, *self._members.values()])
+        preferred = [address for address in known if address not in avoided]
+        last_resort = set(avoided) & known.keys()
+        return [*preferred, *last_resort]
 
     def addresses_of(self, connection: Connection) -> set[Address]:
-        """The addresses of the node at the other end, without host names that several nodes
-        share."""
-        member = connection.hello and self._members.get(connection.hello.node_id)
-        known = (connection.address, connection.place, member)
-        return {address for address in known if address} - self._shared
+        """Returns the addresses of a connection's node, except names shared by several nodes."""
+        known = [connection.address, connection.place]
+        if connection.hello is not None:
+            known.append(self._members.get(connection.hello.node_id))
+        return {address for address in known if address} - self._shared_names
 
     def others(self, connection: Connection) -> list[Address]:
-        """All candidates except the node at the other end. A name that led to it, and is not the
-        node's own, stays: it may be a load balancer, and the only way to the other nodes."""
-        own, name = self.addresses_of(connection), connection.address
-        others = [one for one in self.candidates() if one not in own]
-        is_alias = name in own and name not in self._members.values()
-        if others and name is not None and is_alias and may_move(name.host):
-            others.append(name)
+        """Returns the addresses that may lead to a different node than this connection does."""
+        same_node = self.addresses_of(connection)
+        others = [address for address in self.candidates() if address not in same_node]
+        # If the dialled host name is not a member's own address, it may be a load balancer. It is
+        # then included, because it may be the only way to reach the other nodes.
+        dialled = connection.address
+        is_alias = dialled in same_node and dialled not in self._members.values()
+        if others and dialled is not None and is_alias and may_move(dialled.host):
+            others.append(dialled)
         return others
 
     async def round(self, number: int, avoided: Collection[Address] = ()) -> Connection:
-        """Tries each node once, until a connection opens. `number` counts rounds from 0.
+        """Tries each node, and returns the first connection that opens.
 
-        Raises PermissionDenied if the key is wrong. Otherwise, if no connection opened: the refusal
-        of a node, if one refused; TlsRefused, if TLS failed with all of them; else
-        ConnectionFailed.
+        `number` counts the rounds from 0. If no connection opens, the first error that applies is
+        raised:
+
+        - PermissionDenied if the API key is wrong.
+        - RequestRefused if a node refused the handshake.
+        - TlsRefused if TLS failed with every node.
+        - ConnectionFailed.
         """
         seconds = doubled(CONNECT_SECONDS, number, CONNECT_SECONDS_MAX)
-        once = partial(self.race, self.candidates(avoided), seconds, avoided)
+        try_all = partial(self.race, self.candidates(avoided), seconds, avoided)
         try:
-            connection = await race([once, self._keep_trying], _call_off, lambda _: True)
+            # `_keep_trying` never gives up, so any error from `try_all` must end the race.
+            connection = await race([try_all, self._keep_trying], _discard, is_final=lambda _: True)
         except ConnectionFailed:
             now = asyncio.get_running_loop().time()
             if not self._cluster.move(self._target.addresses, now):
                 raise
+            # The client has switched to a different cluster, whose nodes it rejected before.
             connection = await self.race(self.candidates(avoided), seconds, avoided)
         if connection.address in self._target.addresses:
-            self._first = self._target.addresses.index(connection.address)
+            self._first_index = self._target.addresses.index(connection.address)
         return connection
 
     async def _keep_trying(self) -> Connection:
-        """Tries the configured addresses until one opens, but for those of nodes that are only
-        slow to answer."""
+        """Retries the configured addresses until a connection opens.
+
+        It skips addresses at which a handshake is already in progress.
+        """
         while True:
-            await real_sleep_async(jitter().uniform(0.5, 1.5) * AGAIN_SECONDS)
-            slow = {one.address for one in self._greeted}
-            addresses = [one for one in self._target.addresses if one not in slow]
+            await real_sleep_async(jitter().uniform(0.5, 1.5) * REDIAL_SECONDS)
+            slow = {connection.address for connection in self._handshaking}
+            addresses = [address for address in self._target.addresses if address not in slow]
             with contextlib.suppress(TaskqError):
                 return await self.race(addresses, CONNECT_SECONDS)
 
     async def race(
         self, addresses: Sequence[Address], seconds: float, avoided: Collection[Address] = ()
     ) -> Connection:
-        """The first connection that opens, of one to each address. The next address is tried when
-        the last one has failed or has not answered for a moment: a machine that is gone does not
-        refuse a connection, it stays silent. Raises what `round` raises."""
+        """Tries several addresses, and returns the first connection that opens.
+
+        A machine that is down stays silent instead of refusing the connection. So each attempt
+        starts shortly after the previous attempt, without waiting for it to fail. Raises the same
+        errors as `round`.
+        """
         attempts = [partial(self.connect, address, seconds, avoided) for address in addresses]
         return await self._winner(attempts, addresses, "no other node is known")
 
     async def connect(
         self, address: Address, seconds: float, avoided: Collection[Address] = ()
     ) -> Connection:
-        """An open connection to one of the IP addresses of a host; those in `avoided` are tried
-        last. Raises ConnectionFailed, or the refusal with which the node answered Hello."""
+        """Opens a connection to one host. IP addresses in `avoided` are tried last.
+
+        Raises ConnectionFailed, or RequestRefused if the node refuses the handshake.
+        """
         try:
             async with asyncio.timeout(seconds):
-                connection = await self._reach(address, avoided)
+                connection = await self._resolve_and_open(address, avoided)
         except TimeoutError:
             raise ConnectionFailed(f"no answer within {seconds:g} s") from None
         except OSError as cause:
@@ -169,8 +202,10 @@ class Dialer:
         return connection
 
     async def connect_beside(self, other: Connection, connection: Connection) -> Connection:
-        """Opens `connection` to the IP address and port of `other`. Raises what `connect`
-        raises."""
+        """Opens `connection` to the same IP address and port as `other`.
+
+        Raises the same errors as `connect`.
+        """
         assert other.address is not None
         try:
             async with asyncio.timeout(CONNECT_SECONDS_MAX):
@@ -178,28 +213,35 @@ class Dialer:
         except TimeoutError:
             raise ConnectionFailed(f"no answer within {CONNECT_SECONDS_MAX:g} s") from None
 
-    async def _reach(self, address: Address, avoided: Collection[Address]) -> Connection:
+    async def _resolve_and_open(self, address: Address, avoided: Collection[Address]) -> Connection:
+        """Resolves a host name, and connects to the first of its IP addresses that answers."""
         if self._reach_node is not None:
-            return await self._open(address, None)
+            return await self._open(address, place=None)
         if is_number(address.host):
-            return await self._open(address, address)
-        found = await self._names.places(address.host, address.port)
-        places = list(dict.fromkeys(Address(*place[:2]) for _, place in found))
-        places.sort(key=lambda place: place in avoided)  # else the order stays
+            return await self._open(address, place=address)
+        resolved = await self._names.places(address.host, address.port)
+        places = [Address(host, port) for _family, (host, port, *_) in resolved]
+        places = list(dict.fromkeys(places))  # Removes duplicates.
+        places.sort(key=lambda place: place in avoided)  # Moves the avoided places to the end.
         if len(places) == 1:
-            self._shared.discard(address)
+            self._shared_names.discard(address)
             return await self._open(address, places[0])
-        self._shared.add(address)
+        self._shared_names.add(address)
         attempts = [partial(self._open, address, place) for place in places]
         return await self._winner(attempts, places, "the name has no address")
 
     async def _open(
-        self, address: Address, place: Address | None, given: Connection | None = None
+        self, address: Address, place: Address | None, unopened: Connection | None = None
     ) -> Connection:
-        """`place`: the IP address and port of `address`; None if the node is reached otherwise."""
+        """Connects to one place, and completes the handshake.
+
+        `place` is None if the dialer uses `reach`. If `unopened` is None, a new `Connection` is
+        created.
+        """
         loop = asyncio.get_running_loop()
-        connection = given or self._make()
-        connection.address, connection.place = address, place
+        connection = unopened or self._make()
+        connection.address = address
+        connection.place = place
         try:
             if self._reach_node is not None:
                 await self._reach_node(lambda: connection)
@@ -213,7 +255,7 @@ class Dialer:
                     ssl=context,
                     server_hostname=address.host if context else None,
                 )
-            await self._greet(connection, address)
+            await self._await_handshake(connection, address)
         except TaskqError as error:
             connection.abort(error)
             raise
@@ -222,7 +264,7 @@ class Dialer:
             connection.abort(failed)
             raise failed from cause
         except Exception as cause:
-            # An unexpected error is a failure of this node alone: others may still be reached.
+            # Treat this as a failure of one node, because other nodes may still be reachable.
             _log.exception("connecting to %s failed unexpectedly", address)
             failed = ConnectionFailed(f"{type(cause).__name__}: {cause}")
             connection.abort(failed)
@@ -232,31 +274,33 @@ class Dialer:
             raise
         return connection
 
-    async def _greet(self, connection: Connection, address: Address) -> None:
-        """Waits for the node's Hello. Raises TaskqError.
+    async def _await_handshake(self, connection: Connection, address: Address) -> None:
+        """Waits for the handshake, and checks that the node is in the right cluster.
 
-        A name server may still give a member's former address, where a node of another cluster runs
-        now. That node's refusal ends no call, and the client never moves to its cluster. With TLS
-        the node has proved the name."""
-        doubted = (
+        DNS may still return a member's former IP address, where a node of another cluster now runs.
+        Such a node is simply treated as unreachable, even if it rejects the API key. The client
+        never switches to its cluster. TLS rules this case out, because the certificate proves the
+        node's name.
+        """
+        may_be_stale = (
             self._tls is None and may_move(address.host) and address not in self._target.addresses
         )
-        self._greeted.add(connection)
+        self._handshaking.add(connection)
         probe = None
         if self._tls is None and connection.place is not None and not self._cluster.id:
             probe = asyncio.create_task(_abort_if_redis(connection, connection.place))
         try:
             hello = await connection.opened
         except PermissionDenied as error:
-            if doubted:
+            if may_be_stale:
                 raise ConnectionFailed(str(error)) from error
             raise
         finally:
-            self._greeted.discard(connection)
+            self._handshaking.discard(connection)
             if probe is not None:
                 probe.cancel()
-        has_name = dict(hello.members).get(hello.node_id) == str(address)
-        if doubted and not has_name and self._cluster.is_other(hello.cluster_id):
+        owns_address = dict(hello.members).get(hello.node_id) == str(address)
+        if may_be_stale and not owns_address and self._cluster.is_other(hello.cluster_id):
             raise ConnectionFailed("a node of another cluster answered")
         self._cluster.check(address, hello.cluster_id, asyncio.get_running_loop().time())
 
@@ -264,24 +308,29 @@ class Dialer:
         self,
         attempts: Sequence[Callable[[], Awaitable[Connection]]],
         addresses: Sequence[Address],
-        nowhere: str,
+        no_address_text: str,
     ) -> Connection:
-        """The connection of the first attempt that succeeds. Raises what `Dialer.round` raises."""
+        """Races the attempts, and returns the first connection. Raises the errors of `round`."""
         try:
-            return await race(attempts, _call_off, self._is_final)
+            return await race(attempts, _discard, self._is_final)
         except NoneWon as failed:
             errors = failed.errors
         for error in errors:
             if isinstance(error, RequestRefused):
                 raise error
         failures = zip(addresses, errors, strict=True)
-        text = "; ".join(f"{address}: {error}" for address, error in failures) or nowhere
-        hopeless = bool(errors) and all(isinstance(error, TlsRefused) for error in errors)
-        raise TlsRefused(text) if hopeless else ConnectionFailed(text)
+        text = "; ".join(f"{address}: {error}" for address, error in failures) or no_address_text
+        all_failed_tls = bool(errors) and all(isinstance(error, TlsRefused) for error in errors)
+        if all_failed_tls:
+            raise TlsRefused(text)
+        raise ConnectionFailed(text)
 
     def _is_final(self, error: BaseException) -> bool:
-        """Whether a refused key ends the search at once. If the key was accepted before, the node
-        may belong to another cluster, and the search goes on."""
+        """Returns whether one node's error makes it pointless to try the other nodes.
+
+        A rejected API key is final if the client has never connected. If the key has worked
+        before, the node may belong to another cluster, so the other nodes are still tried.
+        """
         return isinstance(error, PermissionDenied) and not self._cluster.id
 
     def stop(self) -> None:
@@ -290,6 +339,7 @@ class Dialer:
 
 
 async def _abort_if_redis(connection: Connection, place: Address) -> None:
+    """Probes a silent server, and aborts the connection with a clear error if it is Redis."""
     await real_sleep_async(REDIS_SECONDS)
     with contextlib.suppress(OSError):
         reader, writer = await asyncio.open_connection(place.host, place.port)
@@ -299,5 +349,5 @@ async def _abort_if_redis(connection: Connection, place: Address) -> None:
                 connection.abort(ConnectionFailed(MET_REDIS))
 
 
-def _call_off(late: Connection) -> None:
-    late.abort(ConnectionFailed("another node answered first"))
+def _discard(connection: Connection) -> None:
+    connection.abort(ConnectionFailed("another node answered first"))

@@ -1,25 +1,29 @@
-"""A second connection, which the thread of a busy blocking client uses by itself.
+"""The direct connection, which lets a busy blocking client skip the event loop.
 
-A blocking call normally hands its request to the event loop's thread, and sleeps until that thread
-wakes it with the answer. For a small request, these two switches cost more than all the rest. So a
-client that makes many calls in a row opens a plain socket to the node that its link is connected
-to, and one thread at a time sends its request there and reads the answer.
+A blocking call normally hands its request to a `Link` in the event loop's thread, and sleeps until
+that thread wakes it with the answer. For a small request, these two thread switches cost more than
+everything else. So a client that makes many calls opens a plain socket to the node that its link is
+connected to. One thread at a time sends a request on that socket and reads the answer.
 
-    closed --many calls--> opening --> open --idle, no answer, or the link has moved--> closed
+The socket closes when it is idle, when an answer is missing, or when the link changes its
+connection. A node with too many connections may also close it.
 
-The socket is only a shortcut. It looks for no leader, repeats nothing, and sends no pings, so the
-link remains the only place that knows how to recover. An attempt has one of four outcomes, and
-`Channel.request` goes on accordingly:
+The socket is only a shortcut. It does not search for the leader, retry or ping, so all recovery is
+left to the link. `Channel.request` handles the four possible results of an attempt:
 
-    a reply         the call is done
-    a refusal       raised, unless it is temporary: then the link tries again
-    Miss.NOT_SENT   the socket is closed or in use, or the request is large: the link sends it
-    Miss.LOST       the node may have it: the link sends it as a repeat, which the cluster knows
+- A reply completes the call.
+- A `Refusal` is raised. If it is temporary, the link retries instead.
+- `Miss.NOT_SENT` means that the socket is closed or in use, or that the request is too large. The
+  link sends the request.
+- `Miss.LOST` means that the node may have received the request. The link resends it, and the
+  cluster recognizes the duplicate.
 
-Two rules keep it safe. Neither a caller nor the loop ever waits for the socket's lock, so a thread
-that hangs in a call delays nobody. And after any exception the socket is closed, because a signal
-handler may have raised it between a request and its answer. A node that is full may also close the
-connection to make room for another client.
+Two rules keep this safe:
+
+- Callers and the loop never wait for the socket's lock, so a thread that hangs in a call delays
+  nobody.
+- The socket is closed after any exception, because a signal handler may have raised it between a
+  request and its answer.
 """
 
 from __future__ import annotations
@@ -48,38 +52,39 @@ from taskq.protocol.connection import ClientConnection
 from taskq.registry import MESSAGE_OF
 from taskq.results import HelloReply
 
-# The connection is opened after so many calls within so many seconds.
+# The socket is opened after BUSY_COUNT calls within BUSY_SECONDS.
 BUSY_COUNT = 16
 BUSY_SECONDS = 1.0
-# It is closed if no call has used it for so long.
+# The socket is closed if no call has used it for this long.
 IDLE_SECONDS = 2.0
-# How long a caller waits for an answer before the link takes over. If the node hangs, the link must
-# find that out before the others have elected a leader.
+# How long a caller waits for an answer before the link takes over. This is short, so that the link
+# notices a hung leader by the time the other nodes have elected a new one.
 ANSWER_SECONDS = 0.2
-# A call with less time would have too little left for the link.
+# A call with a shorter timeout skips the socket. A miss would leave the link too little time.
 DEADLINE_SECONDS_MIN = 1.0
-# The least time between two attempts to open it.
+# The minimum time between two attempts to open the socket.
 REOPEN_SECONDS = 5.0
 
-_select: Any = select  # Windows has no `poll`, and uses no such connection
+# Typed as Any, because `select.poll` does not exist on Windows. The socket is never opened there.
+_select: Any = select
 
-# A frame of this size fits into the empty buffer of a socket.
+# The largest request. It fits into a socket's empty send buffer, so sending never has to wait.
 FRAME_SIZE_MAX = 16 * KIB
-# More than a record of TLS, so that nothing stays where `poll` does not see it.
+# This exceeds a TLS record, so no data stays in OpenSSL's buffer, where `poll` cannot see it.
 _READ_SIZE = 64 * KIB
 
 
 class Miss(Enum):
-    """Why there is no answer."""
+    """The reason why an attempt on the direct connection got no answer."""
 
     NOT_SENT = auto()
     LOST = auto()  # the request may have been carried out
 
 
 class Direct:
-    """Opens the second connection when calls are frequent, and closes it when they stop.
+    """Opens the direct connection when calls are frequent, and closes it when they stop.
 
-    `current()` returns the link's connection. `ask` is for any thread.
+    `current()` returns the link's main connection. Any thread may call `ask`.
     """
 
     def __init__(
@@ -96,19 +101,18 @@ class Direct:
         self._key = key
         self._tls = tls
         # Held while the socket is used or replaced. Callers and the loop never wait for it.
-        self._using = threading.Lock()
+        self._lock = threading.Lock()
         self._socket: DirectSocket | None = None
-        self._beside: Connection | None = None  # the link's connection to the same node
-        self._was_used = False  # since the last look for idleness
-        # Calls that have found no socket, and since when they are counted. A time in the future
-        # keeps the socket closed until then.
-        self._call_count = 0
+        self._main: Connection | None = None  # The main connection when the socket was opened.
+        self._was_used = False  # Whether a call has used the socket since the last idle check.
+        self._call_count = 0  # The number of recent calls that found the socket closed.
+        # When that count began. A time in the future keeps the socket closed until then.
         self._counted_since = 0.0
         self._is_stopped = False
 
     def ask(self, command: Any, seconds: float) -> Any:
-        """The reply to a command with this deadline, a `Refusal` or a `Miss`."""
-        if seconds < DEADLINE_SECONDS_MIN or not self._using.acquire(blocking=False):
+        """Sends a command whose timeout is `seconds`. Returns a reply, a `Refusal` or a `Miss`."""
+        if seconds < DEADLINE_SECONDS_MIN or not self._lock.acquire(blocking=False):
             return Miss.NOT_SENT
         try:
             return self._ask(command, seconds)
@@ -116,7 +120,7 @@ class Direct:
             self._close()
             raise
         finally:
-            self._using.release()
+            self._lock.release()
             if self._is_stopped:
                 self._close_unless_used()
 
@@ -125,7 +129,7 @@ class Direct:
         if direct is None:
             self._count_call()
             return Miss.NOT_SENT
-        if self._current() is not self._beside or direct.has_news():
+        if self._current() is not self._main or direct.has_news():
             self._close()
             return Miss.NOT_SENT
         self._was_used = True
@@ -135,82 +139,98 @@ class Direct:
         return answer
 
     def stop(self) -> None:
-        """Closes the connection for good; after the call that uses it now, if any."""
+        """Closes the socket permanently. If a call is using it, it closes after that call."""
         self._is_stopped = True
         self._close_unless_used()
 
     # --- opening ----------------------------------------------------------------------------------
 
     def _count_call(self) -> None:
+        """Counts a call that found the socket closed, and opens it if calls are frequent."""
         now = time.monotonic()
         if now < self._counted_since or self._is_stopped:
             return
         if now > self._counted_since + BUSY_SECONDS:
-            self._call_count, self._counted_since = 0, now
+            self._call_count = 0
+            self._counted_since = now
         self._call_count += 1
         connection = self._current()
         if self._call_count >= BUSY_COUNT and connection is not None and _is_possible():
-            self._call_count, self._counted_since = 0, now + REOPEN_SECONDS
-            with suppress(RuntimeError):
+            self._call_count = 0
+            self._counted_since = now + REOPEN_SECONDS
+            with suppress(RuntimeError):  # No thread can be started.
                 start_thread(lambda: self._open(connection), "taskq-connect")
 
-    def _open(self, beside: Connection) -> None:
-        address, place, hello = beside.address, beside.place, beside.hello
+    def _open(self, main: Connection) -> None:
+        """Opens the socket to the node of the main connection. This runs in its own thread."""
+        address = main.address
+        place = main.place
+        hello = main.hello
         if address is None or place is None or hello is None:
             return
         try:
             tls = None if self._tls is None else self._tls.context()
             direct = DirectSocket(place, address.host, tls, self._client, self._key.now())
         except (OSError, TaskqError):
-            return  # the link serves all calls
-        with self._using:
+            return  # The link continues to send all calls.
+        with self._lock:
             self._close()
-            self._socket, self._beside = direct, beside
+            self._socket = direct
+            self._main = main
             if direct.hello.cluster_id != hello.cluster_id:
                 self._close()
         if self._is_stopped or self._loop.is_closed():
             self._close_unless_used()
         else:
-            self._loop.call_soon_threadsafe(self._look_later, direct)
+            self._loop.call_soon_threadsafe(self._schedule_idle_check, direct)
 
     # --- closing ----------------------------------------------------------------------------------
 
-    def _look_later(self, direct: DirectSocket) -> None:
-        """It sends no pings, and must be gone before the node's idle time-out."""
+    def _schedule_idle_check(self, direct: DirectSocket) -> None:
+        """Schedules the next check for idleness.
+
+        The socket sends no pings, so it must be closed before the node's idle timeout expires.
+        """
         self._was_used = False
         seconds = min(IDLE_SECONDS, direct.hello.idle_timeout_ms / 1000 / 3)
-        self._loop.call_later(seconds, self._look, direct)
+        self._loop.call_later(seconds, self._close_if_idle, direct)
 
-    def _look(self, direct: DirectSocket) -> None:
+    def _close_if_idle(self, direct: DirectSocket) -> None:
         if self._socket is direct and not self._was_used:
             self._close_unless_used()
-            self._counted_since = 0.0  # it has not failed, and may be opened again at once
+            self._counted_since = 0.0  # The socket has not failed, so it may reopen without delay.
         if self._socket is direct:
-            self._look_later(direct)
+            self._schedule_idle_check(direct)
 
     def _close_unless_used(self) -> None:
-        if self._using.acquire(blocking=False):
+        if self._lock.acquire(blocking=False):
             try:
                 self._close()
             finally:
-                self._using.release()
+                self._lock.release()
 
     def _close(self) -> None:
-        direct, self._socket, self._beside = self._socket, None, None
+        direct = self._socket
+        self._socket = None
+        self._main = None
         if direct is not None:
             direct.close()
 
 
 def _is_possible() -> bool:
-    """Windows has no `poll`. Greenlets switch cheaply, and their sockets belong to one thread."""
+    """Returns whether this process can use a direct connection.
+
+    Windows cannot, because it lacks `poll`. With gevent or eventlet, a socket belongs to one
+    thread, and switching is cheap anyway.
+    """
     return hasattr(select, "poll") and not has_green_sockets()
 
 
 class DirectSocket:
-    """The socket, for one request at a time.
+    """A socket that carries one request at a time.
 
-    Making it blocks until the node at `place` has accepted it, and raises OSError or TaskqError.
-    `host` is the name in the node's certificate.
+    `place` is the node's IP address and port, and `host` is the name in its certificate. The
+    constructor blocks until the handshake is complete. It raises OSError or TaskqError on failure.
     """
 
     def __init__(
@@ -234,22 +254,31 @@ class DirectSocket:
 
     def _greet(self, client: str, key: str | None) -> HelloReply:
         self._socket.sendall(self._wire.greet(client, key))
-        while (data := self._socket.recv(_READ_SIZE)) and not self._wire.receive(data):
-            pass
+        while True:
+            data = self._socket.recv(_READ_SIZE)
+            if not data:
+                break
+            events = self._wire.receive(data)
+            if events:
+                break
         if self._wire.hello is None:
             raise ConnectionFailed("the node did not accept the connection")
         return self._wire.hello
 
     def close(self) -> None:
-        """Closes the socket. The node drops a request that waits."""
+        """Closes the socket. The node discards any request that it is still holding."""
         self._socket.close()
 
     def has_news(self) -> bool:
-        """Whether the node has closed the connection, or announced a leader."""
+        """Returns whether the node has closed the connection or announced a new leader."""
         return bool(self._poll.poll(0))
 
     def ask(self, command: Any, deadline_seconds: float, wait_seconds: float) -> Any:
-        """The reply, a `Refusal` or a `Miss`. Waits at most `wait_seconds` for it."""
+        """Sends a command, and returns a reply, a `Refusal` or a `Miss`.
+
+        `deadline_seconds` is the timeout that the node is told. This method itself waits for at
+        most `wait_seconds`.
+        """
         try:
             deadline_ms = min(int(deadline_seconds * 1000), DURATION_MS_MAX)
             request_id, frame = self._wire.request(command, deadline_ms)
@@ -265,12 +294,13 @@ class DirectSocket:
             return Miss.LOST
         except OSError as error:
             if error.errno is None:
-                raise  # a signal handler's, such as TimeoutError
+                raise  # It came from a signal handler, which may raise TimeoutError, for example.
             return Miss.LOST
-        return answer if type(answer) in (MESSAGE_OF[type(command)].reply, Refusal) else Miss.LOST
+        expected_types = (MESSAGE_OF[type(command)].reply, Refusal)
+        return answer if type(answer) in expected_types else Miss.LOST
 
     def _answer(self, request_id: int, seconds: float) -> Any:
-        """None if none comes."""
+        """Reads the answer to a request. Returns None if it does not arrive within `seconds`."""
         until = time.monotonic() + seconds
         while seconds > 0 and self._poll.poll(seconds * 1000):
             try:

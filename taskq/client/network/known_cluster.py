@@ -1,10 +1,11 @@
-"""Which cluster a client works with. An address alone does not tell.
+"""Remembers which cluster a client belongs to, and rejects the nodes of other clusters.
 
-    none known --first answer--> A --A is gone, only B answers--> B: a warning names both
+An address does not identify a cluster. Another cluster may take over the port. A cluster also gets
+a new id when it is restored from a backup or restarted with empty disks.
 
-Another cluster may take over a port. A node may also come back from a backup or with an empty disk:
-then its cluster has a new id. While any node of the known cluster answers, the client ignores nodes
-of other clusters.
+The client adopts the cluster of the first node that answers. It ignores other clusters for as long
+as any node of that cluster is reachable. If only another cluster answers, the client eventually
+switches to it and logs a warning.
 """
 
 from __future__ import annotations
@@ -17,37 +18,42 @@ from taskq.errors import ConnectionFailed
 
 _log = logging.getLogger("taskq.client")
 
-# If a configured address does not answer, a node of the known cluster may come back there. The
-# client waits this long for it: a restart takes less, and a call has 30 s by default.
+# How long the client waits for its cluster to return before it switches to another. This is longer
+# than a restart, and shorter than a call's default timeout of 30 s.
 LOYAL_SECONDS = 10.0
 
 
 class OtherCluster(ConnectionFailed):
-    """A node answered that belongs to another cluster than this client's."""
+    """The node that answered belongs to a different cluster."""
 
 
 class KnownCluster:
-    """Accepts or rejects a node by its cluster. `id` is empty until a node has named one."""
+    """Accepts or rejects nodes by their cluster id."""
 
     def __init__(self) -> None:
-        self.id = ""
-        self._others: dict[Address, str] = {}  # address -> the other cluster that answered there
+        self.id = ""  # The id of the client's cluster. It is empty until a node has reported it.
+        # The id of each other cluster that has answered, by address.
+        self._others: dict[Address, str] = {}
+        # Since when only other clusters have answered.
         self._others_since: float | None = None
+        # The pairs of address and cluster id for which a warning has been logged.
         self._reported: set[tuple[Address, str]] = set()
 
     def met(self, cluster_id: str) -> None:
-        """A node of the known cluster has answered, or the first node ever. `cluster_id` is empty
-        while the node's cluster is being founded."""
+        """Records contact with the client's cluster. The first contact sets `id`.
+
+        `cluster_id` is empty if the node's cluster is still being formed.
+        """
         self.id = self.id or cluster_id
         self._others.clear()
         self._others_since = None
 
     def is_other(self, cluster_id: str) -> bool:
-        """Whether a node that names this id belongs to another cluster than the known one."""
+        """Returns whether an id is known to belong to a different cluster."""
         return bool(cluster_id and self.id and cluster_id != self.id)
 
     def check(self, address: Address, cluster_id: str, now: float) -> None:
-        """A node at `address` named its cluster. Raises OtherCluster if it is another one."""
+        """Raises OtherCluster if the node at `address` has reported a different cluster id."""
         if not self.is_other(cluster_id):
             self._others.pop(address, None)
             return
@@ -66,25 +72,29 @@ class KnownCluster:
         raise OtherCluster(f"belongs to cluster {cluster_id}, not to {self.id}")
 
     def move(self, configured: Sequence[Address], now: float) -> bool:
-        """Called if no node of the known cluster answers. Returns whether the client changes to
-        another cluster: at once if all configured addresses belong to others, else after
-        `LOYAL_SECONDS`."""
+        """Switches to another cluster if it is time to, and returns whether it did.
+
+        Call this when no node of the client's cluster answers. If other clusters answer at all
+        configured addresses, the switch is immediate. Otherwise it happens after `LOYAL_SECONDS`.
+        """
         if self._others_since is None or not self._others:
             return False
-        everywhere = all(address in self._others for address in configured)
-        if not everywhere and now - self._others_since < LOYAL_SECONDS:
+        all_replaced = all(address in self._others for address in configured)
+        if not all_replaced and now - self._others_since < LOYAL_SECONDS:
             return False
-        found = [address for address in configured if address in self._others]
-        address = next(iter(found or self._others))
-        before, self.id = self.id, self._others[address]
+        # Prefer a cluster that answered at a configured address.
+        preferred = [address for address in configured if address in self._others]
+        address = preferred[0] if preferred else next(iter(self._others))
+        old_id = self.id
+        self.id = self._others[address]
         _log.warning(
             "No node of cluster %s is reachable. This client now uses cluster %s at %s: it may be"
             " the same cluster, restored from a backup, or another one. Requests that cluster %s"
             " did not answer are not resent.",
-            before,
+            old_id,
             self.id,
             address,
-            before,
+            old_id,
         )
         self._reported.clear()
         self.met(self.id)

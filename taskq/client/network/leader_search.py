@@ -1,11 +1,16 @@
-"""Keeps a link connected to the leader.
+"""Keeps a client's `Link` connected to the leader of the cluster.
 
-- If a node names another node as the leader, the link moves there.
-- If a node names no leader that can be reached, it is asked again later.
-- If a node is silent, or knows no leader for long, the other nodes are asked.
-- While calls wait at a node, it is asked regularly. Their silence shows nothing by itself.
+A node names the leader in its handshake, and in its reply to each ping. The search follows these
+rules:
 
-A node that does not lead forwards requests. So this only saves time, unless the node is cut off.
+- If the connected node names another node as the leader, the link moves to that node.
+- If that leader is unreachable, the connected node is pinged again later.
+- If the connected node is silent, or knows no leader for a while, the other nodes are asked.
+- While long polls are waiting, the node is pinged regularly. It is normal for a long poll to go
+  unanswered, so only a ping can reveal a failure.
+
+Followers forward requests to the leader. Moving therefore only saves time, unless the connected
+node is cut off from the cluster.
 """
 
 from __future__ import annotations
@@ -24,26 +29,29 @@ from taskq.results import HelloReply
 
 _log = logging.getLogger("taskq.client")
 
-# A node that names no leader that can be reached is asked again after this long. The time doubles.
-# When another node leads, nodes announce it by themselves.
-SEEK_SECONDS = 0.5
-SEEK_SECONDS_MAX = 10.0
-# If a node knows no leader, the others are asked after this long: most elections are over by then.
-# The time doubles as well; while calls wait, only up to WATCH_SECONDS.
+# If the leader is unreachable, the connected node is pinged again after this long. The delay
+# doubles each time. A long delay does no harm, because nodes announce a new leader without a ping.
+RETRY_SECONDS = 0.5
+RETRY_SECONDS_MAX = 10.0
+# If a node knows no leader, the other nodes are asked after this long. Most elections are over by
+# then. This delay also doubles, but is limited to WATCH_SECONDS while long polls are waiting.
 LEADERLESS_SECONDS = 0.25
-# While claims or reads wait at a node, it is asked this often who leads. So they reach a new leader
-# within three seconds, even if their node hangs or never learns of the election.
+# The time between pings while long polls are waiting. The polls then reach a new leader within
+# three seconds, even if their node hangs or never learns of the election.
 WATCH_SECONDS = 1.0
-# Clients that hear of a new leader at the same moment move there at random moments within this
-# time.
+# The longest random delay before a move. It keeps clients from all connecting at the same moment.
 MOVE_SECONDS = 0.1
-# Time-out for another node that is asked whether a silent one still leads.
+# The timeout for asking another node who the leader is.
 ASK_SECONDS = 0.5
 
 
 class LeaderSearch:
-    """Asks nodes for the leader, and connects to it. `current()` returns the connection in use;
-    `adopt(connection)` replaces it. `has_waiting_calls()`: whether any claim or read waits."""
+    """Finds the leader, and connects to it.
+
+    - `current()`: returns the link's main connection.
+    - `adopt(connection)`: replaces the main connection.
+    - `has_waiting_calls()`: returns whether any long poll is waiting.
+    """
 
     def __init__(
         self,
@@ -58,100 +66,105 @@ class LeaderSearch:
         self._current = current
         self._adopt = adopt
         self._has_waiting_calls = has_waiting_calls
-        self._watching: asyncio.TimerHandle | None = None
-        self._moving: asyncio.Task[None] | None = None
-        self._looking: asyncio.Task[None] | None = None
-        self._seeking: asyncio.TimerHandle | None = None
-        self._seek_seconds = SEEK_SECONDS
+        self._watch_timer: asyncio.TimerHandle | None = None  # The next regular ping.
+        self._moving: asyncio.Task[None] | None = None  # Connects to the leader.
+        self._asking: asyncio.Task[None] | None = None  # Asks the other nodes.
+        self._retry_timer: asyncio.TimerHandle | None = None  # The next ping after a failed move.
+        self._retry_seconds = RETRY_SECONDS
+        # A connection whose node knows no leader, and the timer for asking the other nodes.
         self._leaderless: tuple[Connection, asyncio.TimerHandle] | None = None
         self._leaderless_seconds = LEADERLESS_SECONDS
         self._stopped = False
-        self._has_warned = False
+        self._has_warned = False  # Whether a TLS failure with the leader has been logged.
 
     @property
     def tasks(self) -> list[asyncio.Task[None]]:
-        """What is under way."""
-        return [task for task in (self._moving, self._looking) if task is not None]
+        """The background tasks that are in progress."""
+        return [task for task in (self._moving, self._asking) if task is not None]
 
     def stop(self) -> None:
-        """Ends the search; no new one begins."""
+        """Stops the search permanently."""
         self._stopped = True
         for task in self.tasks:
             task.cancel()
-        if self._seeking is not None:
-            self._seeking.cancel()
-        if self._watching is not None:
-            self._watching.cancel()
-        self._forget_leaderless()
+        if self._retry_timer is not None:
+            self._retry_timer.cancel()
+        if self._watch_timer is not None:
+            self._watch_timer.cancel()
+        self._cancel_leaderless_timer()
 
     def watch(self) -> None:
-        """Asks the connected node regularly who leads, for as long as calls wait."""
-        if self._watching is None and not self._stopped:
-            self._watching = self._loop.call_later(WATCH_SECONDS, self._ask_again)
+        """Starts pinging the connected node regularly, until no long poll is waiting."""
+        if self._watch_timer is None and not self._stopped:
+            self._watch_timer = self._loop.call_later(WATCH_SECONDS, self._on_watch_timer)
 
-    def _ask_again(self) -> None:
-        self._watching = None
+    def _on_watch_timer(self) -> None:
+        self._watch_timer = None
         if not self._has_waiting_calls():
             return
         self.watch()
         connection = self._current()
         if connection is not None and connection.usable and self._dialer.others(connection):
-            connection.ping()  # its answer names the leader, and without one the node is suspected
+            connection.ping()  # A reply leads to `seen`, and silence leads to `suspected`.
 
-    # --- what nodes tell ---------------------------------------------------------------------
+    # --- events from connections -------------------------------------------------------------
 
     def seen(self, connection: Connection, leader: str) -> None:
-        """Called when a node names the leader. If that is another node, the link moves there."""
+        """Handles a node's report of who leads. `leader` is empty if the node does not know."""
         hello = connection.hello
         if connection is not self._current() or hello is None or self._stopped:
             return
         if not leader:
-            self._look_soon(connection)
+            self._start_leaderless_timer(connection)
             return
-        self._forget_leaderless()
+        self._cancel_leaderless_timer()
         self._leaderless_seconds = LEADERLESS_SECONDS
         if leader == hello.node_id:
-            self._seek_seconds = SEEK_SECONDS
+            self._retry_seconds = RETRY_SECONDS
         elif self._moving is None:
             self._moving = self._loop.create_task(self._move(connection, leader))
 
     def announced(self, connection: Connection, hello: HelloReply) -> None:
-        """Called when a node announces a new leader."""
+        """Handles the announcement of a new leader, after a short random delay."""
         self._dialer.learn(hello)
         pause = jitter().uniform(0, MOVE_SECONDS)
         self._loop.call_later(pause, self.seen, connection, hello.leader)
 
     def suspected(self, connection: Connection) -> None:
-        """Called when a node that owes answers is silent: asks other nodes who leads."""
-        self._look(connection, "the node was silent, and another node answered")
+        """Asks the other nodes who the leader is, because the connected node has gone silent."""
+        self._start_asking_others(connection, "the node was silent, and another node answered")
 
-    def _look(self, connection: Connection, why: str, *, leaderless: bool = False) -> None:
-        if connection is self._current() and self._looking is None and not self._stopped:
+    def _start_asking_others(
+        self, connection: Connection, reason: str, *, leaderless: bool = False
+    ) -> None:
+        if connection is self._current() and self._asking is None and not self._stopped:
             others = self._dialer.others(connection)
             if others:
-                jitter().shuffle(others)  # the first may be cut off together with this one
-                look = self._look_around(connection, others, why, leaderless=leaderless)
-                self._looking = self._loop.create_task(look)
+                # Vary the order, because the first node may also be cut off from the cluster.
+                jitter().shuffle(others)
+                search = self._ask_others(connection, others, reason, leaderless=leaderless)
+                self._asking = self._loop.create_task(search)
 
-    # --- going there -------------------------------------------------------------------------
+    # --- moving to the leader ----------------------------------------------------------------
 
     async def _move(self, connection: Connection, leader: str) -> None:
+        """Connects to the leader, and makes that the main connection. Retries later on failure."""
         try:
             address = await self._address_of(connection, leader)
             if address is None:
-                self._seek(connection)
+                self._schedule_retry(connection)
                 return
-            better = await self._dialer.connect(address, CONNECT_SECONDS)
+            new_connection = await self._dialer.connect(address, CONNECT_SECONDS)
             if self._current() in (connection, None):
-                self._adopt(better)
-                assert better.hello is not None
-                self.seen(better, better.hello.leader)
-                if better.hello.leader != better.hello.node_id:
-                    self._seek(better)
+                self._adopt(new_connection)
+                assert new_connection.hello is not None
+                self.seen(new_connection, new_connection.hello.leader)
+                if new_connection.hello.leader != new_connection.hello.node_id:
+                    self._schedule_retry(new_connection)
             else:
-                better.drain()
+                new_connection.drain()
         except TaskqError as error:
-            self._seek(connection)  # meanwhile the connected node forwards requests
+            self._schedule_retry(connection)  # meanwhile the connected node forwards requests
             if isinstance(error, TlsRefused) and not self._has_warned:
                 self._has_warned = True
                 _log.warning("the leader, %s, is unreachable: %s", leader, error)
@@ -161,74 +174,99 @@ class LeaderSearch:
     async def _address_of(self, connection: Connection, leader: str) -> Address | None:
         address = self._dialer.address_of(leader)
         if address is None and connection.address is not None:
-            # When the connection opened, its node did not yet know the leader's address for
-            # clients.
-            again = await self._dialer.connect(connection.address, CONNECT_SECONDS)
-            again.drain()
+            # The node did not know the leader's address at the time of the handshake. A new
+            # handshake fetches the current list of members.
+            temporary = await self._dialer.connect(connection.address, CONNECT_SECONDS)
+            temporary.drain()
             address = self._dialer.address_of(leader)
         return address
 
-    def _seek(self, connection: Connection) -> None:
-        if self._seeking is None and not self._stopped:
-            self._seeking = self._loop.call_later(self._seek_seconds, self._ask, connection)
-            self._seek_seconds = min(2 * self._seek_seconds, SEEK_SECONDS_MAX)
+    def _schedule_retry(self, connection: Connection) -> None:
+        if self._retry_timer is None and not self._stopped:
+            self._retry_timer = self._loop.call_later(
+                self._retry_seconds, self._on_retry_timer, connection
+            )
+            self._retry_seconds = min(2 * self._retry_seconds, RETRY_SECONDS_MAX)
 
-    def _ask(self, connection: Connection) -> None:
-        self._seeking = None
+    def _on_retry_timer(self, connection: Connection) -> None:
+        self._retry_timer = None
         if connection is self._current() and connection.usable:
-            connection.ping()  # its answer names the leader
+            connection.ping()  # The reply names the leader, and leads to `seen`.
 
-    # --- away from a node that knows of none -------------------------------------------------
+    # --- leaving a node that is silent or knows no leader ------------------------------------
 
-    def _look_soon(self, connection: Connection) -> None:
-        """The node knows no leader. If it is cut off from the others, it would hold requests back
-        as long as that lasts."""
+    def _start_leaderless_timer(self, connection: Connection) -> None:
+        """Schedules a query to the other nodes, because the connected node knows no leader.
+
+        The node may be cut off from the cluster, and would hold all requests while that lasts.
+        """
         if self._leaderless is not None:
-            if self._leaderless[0] is connection:
+            scheduled_for, _ = self._leaderless
+            if scheduled_for is connection:
                 return
-            self._forget_leaderless()
+            self._cancel_leaderless_timer()
         pause = self._leaderless_seconds
         if self._has_waiting_calls():
             pause = min(pause, WATCH_SECONDS)
         pause += jitter().uniform(0, MOVE_SECONDS)
-        timer = self._loop.call_later(pause, self._look_further, connection)
+        timer = self._loop.call_later(pause, self._on_leaderless_timer, connection)
         self._leaderless = connection, timer
-        self._leaderless_seconds = min(2 * self._leaderless_seconds, SEEK_SECONDS_MAX)
+        self._leaderless_seconds = min(2 * self._leaderless_seconds, RETRY_SECONDS_MAX)
 
-    def _look_further(self, connection: Connection) -> None:
+    def _on_leaderless_timer(self, connection: Connection) -> None:
         self._leaderless = None
         if connection is self._current() and connection.usable:
-            self._look(connection, "the node knew no leader, and another node did", leaderless=True)
-            self._look_soon(connection)  # until its ping's answer names one
+            self._start_asking_others(
+                connection, "the node knew no leader, and another node did", leaderless=True
+            )
+            # Repeat until the reply to a ping names a leader.
+            self._start_leaderless_timer(connection)
             connection.ping()
 
-    def _forget_leaderless(self) -> None:
+    def _cancel_leaderless_timer(self) -> None:
         if self._leaderless is not None:
-            self._leaderless[1].cancel()
+            _, timer = self._leaderless
+            timer.cancel()
             self._leaderless = None
 
-    async def _look_around(
-        self, left: Connection, others: list[Address], why: str, *, leaderless: bool
+    async def _ask_others(
+        self, suspect: Connection, others: list[Address], reason: str, *, leaderless: bool
     ) -> None:
-        """`leaderless`: the node answers; the link leaves it only for one that names a leader."""
+        """Connects to another node, and switches to it if it is better than the suspect node.
+
+        If `leaderless` is true, the suspect node answers but knows no leader. Otherwise it is
+        silent.
+        """
         try:
-            own = self._dialer.addresses_of(left)
-            other = await self._dialer.race(others, ASK_SECONDS, own)
+            avoided = self._dialer.addresses_of(suspect)
+            other = await self._dialer.race(others, ASK_SECONDS, avoided)
         except TaskqError:
             return
         finally:
-            self._looking = None
-        before, now = left.hello, other.hello
-        assert before is not None
-        assert now is not None
-        stays = before.node_id in (now.node_id, now.leader) or now.term < before.term
-        if leaderless and (not now.leader or self._leaderless is None):
-            stays = True  # the other node knows no leader either, or this one has found it
-        if not leaderless and now.term == before.term and left.may_be_uploading:
-            stays = True  # the upload would begin again, and that node would seem silent, too
-        if self._current() is not left or not left.usable or stays:
+            self._asking = None
+        is_in_use = self._current() is suspect and suspect.usable
+        if not is_in_use or not self._should_switch(suspect, other, leaderless=leaderless):
             other.drain()
             return
+        assert other.hello is not None
+        leader = other.hello.leader
         self._adopt(other)
-        left.abort(ConnectionFailed(why))
-        self.seen(other, now.leader)
+        suspect.abort(ConnectionFailed(reason))
+        self.seen(other, leader)
+
+    def _should_switch(self, suspect: Connection, other: Connection, *, leaderless: bool) -> bool:
+        assert suspect.hello is not None
+        assert other.hello is not None
+        if suspect.hello.node_id == other.hello.node_id:
+            return False  # Both connections lead to the same node.
+        if suspect.hello.node_id == other.hello.leader:
+            return False  # The suspect node is still the leader.
+        if other.hello.term < suspect.hello.term:
+            return False  # The other node has missed an election.
+        if leaderless:
+            is_still_leaderless = self._leaderless is not None
+            return is_still_leaderless and bool(other.hello.leader)
+        if other.hello.term > suspect.hello.term:
+            return True
+        # A large upload would start again after a switch, and make the other node seem silent, too.
+        return not suspect.may_be_uploading

@@ -1,12 +1,16 @@
-"""The client's way to the cluster on one event loop. It takes calls and delivers their replies.
+"""`Link` delivers a client's calls to the cluster, and reconnects and retries when necessary.
 
-    idle --first call--> dialing --open--> connected --lost--> dialing (while calls wait), else idle
-                            ^                  |
-                            +-- back-off       +-- leader elsewhere: a second connection takes over
+A link belongs to one event loop. It owns the queue of unsent calls and their deadlines. It connects
+at the first call. If the connection is lost, it reconnects with backoff for as long as calls are
+waiting. Each call has a future, but no asyncio task of its own.
 
-It owns unsent calls and the deadlines, reconnects, and repeats calls. Each call has one future.
-Its only tasks are those that connect. Waiting reads that do not fit on the connection go to
-`Overflow`, and heartbeats that would wait behind a large value to `Bypass`.
+Most calls use the main connection, which `LeaderSearch` moves to the leader. There are three kinds
+of extra connection:
+
+- `Overflow` carries long polls that do not fit on the main connection. A long poll is a request
+  that the node holds until it has something to return.
+- `Bypass` carries heartbeats that would have to wait behind a large value.
+- `Direct` lets blocking callers send requests from their own threads.
 """
 
 from __future__ import annotations
@@ -47,10 +51,12 @@ from taskq.errors import (
 )
 from taskq.results import HelloReply
 
-# Pause after all nodes were tried: random, up to a limit that doubles, so that the clients of a
-# restarted node do not all come back at the same moment.
+# After all nodes have failed, the link pauses for a random time, so that the clients of a restarted
+# node do not all return at once. The upper bound of the pause doubles between these two values.
 BACKOFF_SECONDS = 0.05
 BACKOFF_SECONDS_MAX = 1.0
+# The longest client name that the handshake allows.
+CLIENT_NAME_LENGTH_MAX = 200
 
 _CANNOT_SERVE = (ErrorCode.NO_LEADER.value, ErrorCode.UNAVAILABLE.value)
 
@@ -58,13 +64,17 @@ _log = logging.getLogger("taskq.client")
 
 
 class PushListener(Protocol):
-    """Gets messages that a node sends without a request."""
+    """Receives the messages that a node sends without a request."""
 
     def pushed(self, command: Any) -> None: ...
 
 
 class Link:
-    """Carries calls to the cluster. A link belongs to one event loop."""
+    """Carries calls to the cluster.
+
+    `client` is the client's name, and `listeners` receive the messages that nodes push. `Dialer`
+    explains the arguments that control connecting.
+    """
 
     def __init__(
         self,
@@ -79,14 +89,13 @@ class Link:
         stays: bool = False,
         reach: Reach | None = None,
     ) -> None:
-        """`stays`, `reach`: see `Dialer`."""
         self.loop = loop
         self.closed = False
-        self.read_count = 0  # open reads that may wait
+        self.read_count = 0  # The number of unfinished long polls that only read.
         self._listeners = listeners
         self._unsent = Unsent()
-        self._connection: Connection | None = None
-        self._draining: set[Connection] = set()
+        self._connection: Connection | None = None  # The main connection.
+        self._draining: set[Connection] = set()  # Former main connections with unanswered calls.
         self._dialer = Dialer(
             target,
             lambda: Connection(loop, self._unsent, self, client, key.now()),
@@ -100,28 +109,29 @@ class Link:
         self._search = LeaderSearch(
             loop, self._dialer, lambda: self._connection, self._adopt, self._has_waiting_calls
         )
-        # A node that is full closes connections with such a name to make room for other clients.
-        spare = (SPARE_PREFIX + client)[:200]  # the longest that Hello takes
+        # The prefix marks the extra connections. A node at its connection limit closes these to
+        # admit other clients.
+        spare_name = (SPARE_PREFIX + client)[:CLIENT_NAME_LENGTH_MAX]
         self.overflow = Overflow(
             loop,
             self._unsent,
             lambda main: self._dialer.connect_beside(
-                main, Connection(loop, self._unsent, self, spare, key.now(), is_overflow=True)
+                main, Connection(loop, self._unsent, self, spare_name, key.now(), is_overflow=True)
             ),
         )
         self._bypass = Bypass(
             loop,
             lambda main, unsent: self._dialer.connect_beside(
-                main, Connection(loop, unsent, self, spare, key.now())
+                main, Connection(loop, unsent, self, spare_name, key.now())
             ),
             self._send_again,
         )
-        self.direct = Direct(loop, lambda: self._connection, spare, key, tls)
+        self.direct = Direct(loop, lambda: self._connection, spare_name, key, tls)
         if reach is not None:
-            self.direct.stop()  # the node has no port
-        self._avoided: set[Address] = set()  # where we come from
-        self._reason = ""
-        self._failures = 0  # connections in a row that opened and answered nothing
+            self.direct.stop()  # The node has no TCP port.
+        self._avoided: set[Address] = set()  # The previous node's addresses, which are tried last.
+        self._reason = ""  # The last connection error, as a suffix for timeout messages.
+        self._failures = 0  # How many consecutive connections closed without answering a call.
 
     # --- calls -------------------------------------------------------------------------------
 
@@ -135,13 +145,17 @@ class Link:
         earlier: Earlier | None = None,
         withdrawal: asyncio.Future[None] | None = None,
     ) -> asyncio.Future[Any]:
-        """The future of the reply to a command, to come within `timeout` seconds.
+        """Sends a command, and returns a future for the reply.
 
-        It ends with the reply, or with RequestRefused, ConnectionFailed or OutcomeUnknown.
-        Cancelling it withdraws a read that waits, and leaves any other request as it is. `late`
-        gets a reply that comes after that.
-        After an `earlier` attempt, `timeout` counts from that. When `withdrawal` is done, the
-        command is withdrawn; see `send_withdrawable`.
+        - `timeout`: the time limit in seconds, including retries.
+        - `retry_full`: also retry if a queue or a disk is full.
+        - `late`: called with a reply that arrives after the future was cancelled or has timed out.
+        - `earlier`: an attempt that the caller has already made. The timeout is counted from that
+          attempt.
+        - `withdrawal`: when this future is done, the command is withdrawn; see `send_withdrawable`.
+
+        The future may fail with RequestRefused, ConnectionFailed or OutcomeUnknown. Cancelling it
+        withdraws a long-polling read. Other requests that were already sent are not affected.
         """
         call = self._start(command, timeout, bool(retry_full), late, earlier)
         if withdrawal is not None:
@@ -151,11 +165,13 @@ class Link:
     def send_withdrawable(
         self, command: Any, timeout: float
     ) -> tuple[asyncio.Future[Any], Callable[[], None]]:
-        """As `send`, with a function that ends the command's wait at the node. The future then ends
-        soon: with DEADLINE_EXCEEDED, or with the reply if there is one. It is cancelled if no node
-        can have carried the command out. Otherwise the command is still repeated, without a wait,
-        if its answer is lost."""
-        call = self._start(command, timeout, False, None, None)
+        """Sends a long poll. Returns a future for the reply, and a function to withdraw it.
+
+        If the command is unsent and no node can have carried it out, withdrawing cancels the
+        future. Otherwise the node stops waiting, and the future soon gets a reply or
+        DEADLINE_EXCEEDED. If that answer is lost, the command is still retried, but without a wait.
+        """
+        call = self._start(command, timeout, retry_full=False, late=None, earlier=None)
         return call.future, lambda: _withdraw(call)
 
     def _start(
@@ -167,19 +183,21 @@ class Link:
         earlier: Earlier | None,
     ) -> Call:
         if current_workflow.get(None) is not None:
-            # A workflow has its own clock and timers, but other callers share those of the link.
+            # Leave the workflow's context. A workflow has its own clock and timers, which must not
+            # affect the link, because other callers share it.
             return Context().run(self._start, command, timeout, retry_full, late, earlier)
         if self.closed:
             raise ConnectionFailed("the client is closed")
         loop = self.loop
-        deadline = (loop.time() if earlier is None else earlier.sent_at) + timeout
+        started_at = loop.time() if earlier is None else earlier.sent_at
+        deadline = started_at + timeout
         future: asyncio.Future[Any] = loop.create_future()
         call = Call(command, deadline, future, retry_full=retry_full, late=late)
         if earlier is not None:
             call.next_attempt(earlier.sent_at, earlier.cluster_id)
             if earlier.unknown:
                 call.lose()
-        if call.parks:
+        if call.is_long_poll:
             self._search.watch()
             if not call.changes_state:
                 self.read_count += 1
@@ -189,19 +207,24 @@ class Link:
         if connection is None or not connection.usable:
             self._unsent.add(call)
             self._dial()
-        elif type(command) not in URGENT_COMMANDS or not self._bypass.take(call, connection):
-            self._unsent.add(call)
-            connection.wake()
+            return call
+        if type(command) in URGENT_COMMANDS and self._bypass.take(call, connection):
+            return call
+        self._unsent.add(call)
+        connection.wake()
         return call
 
     def _has_waiting_calls(self) -> bool:
-        """Whether any claim or read waits, or is about to."""
+        """Returns whether any long poll is in flight or waiting to be sent."""
         if self.read_count or self._unsent.claims:
             return True
         return self._connection is not None and self._connection.has_waiting_calls
 
     def _read_ended(self, call: Call, future: asyncio.Future[Any]) -> None:
-        """Frees the place of a cancelled read. If its deadline has passed, the node does that."""
+        """Counts the end of a long-polling read, and withdraws the read if it was cancelled.
+
+        A read that has timed out needs no withdrawal, because the node knows its deadline.
+        """
         self.read_count -= 1
         if future.cancelled():
             self._deadlines.note_cancelled()
@@ -210,25 +233,25 @@ class Link:
 
     @property
     def connected(self) -> bool:
-        """Whether a node is listening to us now."""
+        """Whether the main connection is open and accepts calls."""
         return self._connection is not None and self._connection.usable
 
     @property
     def hello(self) -> HelloReply | None:
-        """What the node of the current connection has announced."""
+        """The connected node's description of itself and the cluster, or None if not connected."""
         connection = self._connection
         return None if connection is None else connection.hello
 
     async def close(self) -> None:
-        """Ends all calls and connections; nothing can be sent any more."""
+        """Fails all calls, closes all connections, and waits until they are closed."""
         tasks = (self._dialing, self.overflow.opening, self._bypass.opening)
         dialing = [task for task in tasks if task is not None]
         self.end()
         await asyncio.gather(*dialing, *self._search.tasks, return_exceptions=True)
-        await real_sleep_async(0)  # transports close their sockets in the next round
+        await real_sleep_async(0)  # Transports close their sockets in the loop's next iteration.
 
     def end(self) -> None:
-        """`close` without waiting; must run on the link's loop."""
+        """Closes the link like `close`, but does not wait. It must run on the link's loop."""
         if self.closed:
             return
         self.closed = True
@@ -245,38 +268,41 @@ class Link:
         self._give_up(error)
         self._deadlines.clear()
 
-    # --- what connections tell ---------------------------------------------------------------
+    # --- events from connections -------------------------------------------------------------
 
     def lost(self, connection: Connection, calls: list[Call], error: TaskqError) -> None:
-        """Called when a connection ended. Its unanswered calls are repeated on the next one."""
+        """Handles a closed connection, and queues its unanswered calls for a retry."""
         self._draining.discard(connection)
         self.overflow.forget(connection)
         if connection is self._connection:
-            self._forget(connection)
+            self._on_main_lost(connection)
         if calls:
             self._reason = f": {error}"
         for call in calls:
-            before = call.deadline
+            old_deadline = call.deadline
             call.lose()
-            if call.deadline < before:
-                self._deadlines.add(call, before - self.loop.time())
+            if call.deadline < old_deadline:  # `lose` limits how long a call may be retried.
+                self._deadlines.add(call, old_deadline - self.loop.time())
         self._unsent.give_back(calls)
         if self._unsent:
             self._resume()
 
-    def _forget(self, connection: Connection) -> None:
-        """The connection in use has ended."""
-        self._use(None)
+    def _on_main_lost(self, connection: Connection) -> None:
+        """Handles the loss of the main connection."""
+        self._set_main(None)
         self._avoided = self._dialer.addresses_of(connection)
-        self._failures = 0 if connection.productive else self._failures + 1
-        if not connection.productive:
-            self._dialer.turn()  # it accepts connections and answers no call: try the next
+        if connection.has_answered:
+            self._failures = 0
+        else:
+            # The node accepted the connection but answered no call, so try another address first.
+            self._failures += 1
+            self._dialer.turn()
 
     def refused(self, connection: Connection, call: Call, refusal: Refusal) -> None:
-        """Called when a node refused a call: sends it again, or ends it."""
+        """Handles a node's refusal of a call, by retrying or failing the call."""
         if connection is self._connection and connection.usable:
             if refusal.code == ErrorCode.NO_LEADER.value:
-                connection.ping()  # its answer names the leader
+                connection.ping()  # The reply names the leader, if there is one by then.
             elif refusal.code == ErrorCode.UNAVAILABLE.value and not refusal.unknown:
                 self._leave(connection)
         elif refusal.code in _CANNOT_SERVE and self._has_strayed(connection):
@@ -284,9 +310,11 @@ class Link:
         if not call.wants_another_attempt(refusal):
             call.refuse(refusal)
             return
-        # A new connection takes calls before it is adopted. On uvloop it may answer by then.
-        is_next = self._connection is None and connection.usable
-        pause = call.pause(refusal, elsewhere=connection is not self._connection and not is_next)
+        # A new connection starts sending just before it becomes the main connection. With uvloop, a
+        # refusal can arrive in between.
+        will_become_main = self._connection is None and connection.usable
+        retries_elsewhere = connection is not self._connection and not will_become_main
+        pause = call.pause(refusal, elsewhere=retries_elsewhere)
         if self.loop.time() + pause >= call.deadline:
             call.refuse(refusal)
         elif pause:
@@ -295,28 +323,28 @@ class Link:
             self._send_again(call)
 
     def _has_strayed(self, connection: Connection) -> bool:
-        """Whether a load balancer has led an overflow connection to another node."""
-        ours, theirs = self.hello, connection.hello
-        return connection.is_overflow and bool(ours and theirs and ours.node_id != theirs.node_id)
+        """Returns whether a load balancer has sent an overflow connection to the wrong node."""
+        if not connection.is_overflow or self.hello is None or connection.hello is None:
+            return False
+        return connection.hello.node_id != self.hello.node_id
 
     def _leave(self, connection: Connection) -> None:
-        """Called when a node cannot serve, because it is stopping or its disk fails. If another
-        node is known, calls go there from now on."""
+        """Leaves a node that is shutting down or has a failing disk, if another node is known."""
         if not self._dialer.others(connection):
             return
-        self._use(None)
+        self._set_main(None)
         self._avoided = self._dialer.addresses_of(connection)
         self._draining.add(connection)
         connection.drain()
 
     def pushed(self, command: Any) -> None:
-        """Called with a message that a node sent without a request."""
+        """Notifies the listeners of a message that a node has pushed."""
         for listener in tuple(self._listeners):
-            # Called from the loop: an exception in a listener must not end the connection.
+            # Use `call_soon`, so that an exception in a listener cannot close the connection.
             self.loop.call_soon(listener.pushed, command)
 
     def leader_seen(self, connection: Connection, leader: str) -> None:
-        """Called when the answer to a ping names the leader."""
+        """Handles a node's report of who leads. `leader` is empty if the node does not know."""
         if not leader and connection in self._draining and self._knows_leader():
             connection.abort(ConnectionFailed("the node knew no leader, and another node did"))
         else:
@@ -326,36 +354,39 @@ class Link:
         return self.hello is not None and bool(self.hello.leader)
 
     def announced(self, connection: Connection, hello: HelloReply) -> None:
-        """Called when a node announces a new leader."""
+        """Handles a node's announcement of a new leader."""
         self._search.announced(connection, hello)
 
     def suspected(self, connection: Connection) -> None:
-        """Called when a node that owes answers is silent."""
+        """Handles a node that has gone silent while requests are in flight."""
         if connection in self._draining and self._has_missed_election(connection):
             connection.abort(ConnectionFailed("the node was silent, and another node answered"))
         else:
             self._search.suspected(connection)
 
     def _has_missed_election(self, connection: Connection) -> bool:
-        """Whether the node in use has named a later term than the node of this connection."""
+        """Returns whether a connection's node has an older Raft term than the main connection's."""
         if self.hello is None or connection.hello is None:
             return False
         return connection.hello.term < self.hello.term
 
     def overflowed(self, connection: Connection) -> None:
-        """Called when a connection has no place for further reads that may wait."""
+        """Handles a connection that has no capacity for more long-polling reads."""
         if connection is self._connection:
             self.overflow.take_reads(connection)
 
     def _expired(self, call: Call, timeout: float) -> None:
-        held = call.connection
-        call.expire(f"{timeout:g} s", "" if held else self._reason)
-        if held is not None:
-            held.ping()  # if the node is gone, the missing answer shows it
+        """Fails a call whose deadline has passed."""
+        connection = call.connection
+        reason = self._reason if connection is None else ""
+        call.expire(f"{timeout:g} s", reason)
+        if connection is not None:
+            connection.ping()  # Check whether the node is still there.
 
     # --- connecting --------------------------------------------------------------------------
 
     def _resume(self) -> None:
+        """Makes sure that the unsent calls get sent, and connects first if necessary."""
         if self._unsent.claims:
             self._search.watch()
         if self._connection is not None and self._connection.usable:
@@ -387,21 +418,22 @@ class Link:
             self._give_up(ConnectionFailed(f"connecting failed: {type(error).__name__}: {error}"))
         finally:
             self._dialing = None
-        if not self._wanted():
-            self._unsent.take_all()
+        if not self._has_unsent_calls():
+            self._unsent.take_all()  # Discards the calls, which have all ended.
         elif not self.connected:
-            self._dial()  # the connection was lost, or a call came, while the last lines ran
+            self._dial()  # The connection was lost, or a call arrived, while this task was ending.
 
     async def _open(self) -> None:
+        """Tries all nodes repeatedly, until one connects, an error is final, or no call is left."""
         if self._failures > 1:
-            await real_sleep_async(_pause(self._failures))
-        number = 0
-        while self._wanted():
+            await real_sleep_async(_backoff_seconds(self._failures))
+        round_number = 0
+        while self._has_unsent_calls():
             try:
-                connection = await self._dialer.round(number, self._avoided)
+                connection = await self._dialer.round(round_number, self._avoided)
             except RequestRefused as error:
                 self._reason = f": {error}"
-                if isinstance(error, PermissionDenied) or not _passes(error):
+                if isinstance(error, PermissionDenied) or not _is_temporary(error):
                     self._give_up(error)
                     return
                 self._note_refusal(error)
@@ -413,26 +445,28 @@ class Link:
             else:
                 self._adopt(connection)
                 if not connection.usable:
-                    self._forget(connection)  # it took calls and ended before this task went on
+                    self._on_main_lost(connection)  # It has already closed again.
                 elif connection.hello is not None:
                     self.leader_seen(connection, connection.hello.leader)
                 return
             self._unsent.prune()
-            await real_sleep_async(_pause(number))
-            number += 1
+            await real_sleep_async(_backoff_seconds(round_number))
+            round_number += 1
 
-    def _wanted(self) -> bool:
+    def _has_unsent_calls(self) -> bool:
         return any(not call.future.done() for call in self._unsent)
 
-    def _use(self, connection: Connection | None) -> None:
+    def _set_main(self, connection: Connection | None) -> None:
+        """Sets the main connection, and closes the old overflow and bypass connections."""
         self._connection = connection
         error = ConnectionFailed("the client has left the node")
         self.overflow.abort(error)
         self._bypass.abort(error)
 
     def _adopt(self, connection: Connection) -> None:
+        """Switches to a new main connection. The old connection finishes its calls, and closes."""
         old = self._connection
-        self._use(connection)
+        self._set_main(connection)
         if old is not None and old is not connection and old.usable:
             self._draining.add(old)
             old.drain()
@@ -440,37 +474,39 @@ class Link:
             connection.wake()
 
     def _note_refusal(self, error: RequestRefused) -> None:
+        """Records why the handshake was refused. Unsent calls raise this error if they time out."""
         refusal = Refusal(str(error.code), error.message, int(error.retry_after * 1000))
         for call in self._unsent:
             if call.refusal is None:
                 call.refusal = refusal
 
     def _give_up(self, error: TaskqError) -> None:
-        """Ends all waiting calls, because no node will take them."""
+        """Fails all unsent calls, because no node will accept them."""
         for call in self._unsent.take_all():
             if call.unknown and call.changes_state:
                 call.fail(OutcomeUnknown(f"{call.row.name}: may have been carried out: {error}"))
             else:
-                call.fail(copy(error))  # a copy each, because a traceback is stored in it
+                call.fail(copy(error))  # Each call needs its own exception for its own traceback.
 
 
 def _withdraw(call: Call) -> None:
+    """Withdraws a call, as described in `Link.send_withdrawable`."""
     if call.future.done():
         return
     if call.connection is None and not call.unknown:
         call.future.cancel()
-    elif call.parks:
-        call.command = call.command._replace(wait_ms=0)  # for attempts that follow
+    elif call.is_long_poll:
+        call.command = call.command._replace(wait_ms=0)  # A retry must not wait again.
         if call.connection is not None:
             call.connection.withdraw(call)
 
 
-def _pause(number: int) -> float:
-    """Seconds before the next attempt, after `number` earlier failures; with full jitter."""
-    return jitter().uniform(0, doubled(BACKOFF_SECONDS, number, BACKOFF_SECONDS_MAX))
+def _backoff_seconds(failure_count: int) -> float:
+    """Returns the pause before the next attempt, using exponential backoff with full jitter."""
+    return jitter().uniform(0, doubled(BACKOFF_SECONDS, failure_count, BACKOFF_SECONDS_MAX))
 
 
-def _passes(error: RequestRefused) -> bool:
+def _is_temporary(error: RequestRefused) -> bool:
     return error.code in (
         ErrorCode.TOO_MANY_CONNECTIONS.value,
         ErrorCode.NO_LEADER.value,

@@ -1,8 +1,10 @@
-"""Looks up host names, for clients and for nodes.
+"""Resolves host names, for clients and for nodes.
 
-Each look-up has a daemon thread of its own. The event loop's executor would not do: Python shuts
-executors down as soon as the main thread has returned, and other threads may still want to connect.
-A dead name server blocks only its own look-up, and does not delay the end of the process.
+Each lookup runs in its own daemon thread. An unresponsive DNS server therefore blocks only that
+lookup, and does not delay the exit of the process.
+
+The event loop's executor is not used, because Python shuts executors down when the main thread
+returns. Other threads may still need to connect after that.
 """
 
 from __future__ import annotations
@@ -18,49 +20,50 @@ from typing import Any
 from taskq.client.runtime.loop_thread import is_shared
 from taskq.client.runtime.shield import shielded
 
-# (family, socket address)
+# A resolved address, as the pair (address family, socket address).
 Place = tuple[int, tuple[Any, ...]]
-# Looks up (host, port). Raises OSError if the name is not known.
+# Resolves a host and port. It raises OSError if the name is unknown.
 Resolver = Callable[[str, int], Awaitable[list[Place]]]
 
-# If the name server takes longer than this, its last answer is used meanwhile (RFC 8767).
+# If a lookup takes longer than this, the previous answer is used instead (RFC 8767).
 SLOW_SECONDS = 0.25
-# How many last answers are kept.
+# The maximum number of previous answers to keep.
 ANSWER_COUNT_MAX = 256
 
-# `getaddrinfo` encodes names with this codec. It is loaded here, not at first use: a child that was
-# forked while another thread imported something might never get it.
+# `getaddrinfo` needs this codec. Load it now, because the import could hang in a child that was
+# forked while another thread was importing a module.
 codecs.lookup("idna")
 
 
 async def look_up(host: str, port: int) -> list[Place]:
-    """The places of a host, in the order in which the system names them. There is no time-out.
+    """Returns the addresses of a host, in the system's order of preference.
 
-    Raises OSError, also for an invalid host name."""
+    There is no timeout. Raises OSError if the lookup fails or the host name is invalid.
+    """
     if is_number(host):
-        return _ask(host.encode(), port)  # answered at once
+        return _resolve(host.encode(), port)  # This does not block for an IP address.
     loop = asyncio.get_running_loop()
-    found: asyncio.Future[list[Place]] = loop.create_future()
+    future: asyncio.Future[list[Place]] = loop.create_future()
 
-    def tell(places: list[Place], error: OSError | None) -> None:
-        if found.done():
+    def deliver(places: list[Place], error: OSError | None) -> None:
+        if future.done():
             return
         if error is None:
-            found.set_result(places)
+            future.set_result(places)
         else:
-            found.set_exception(error)
+            future.set_exception(error)
 
     def run() -> None:
         places: list[Place] = []
         failure = None
         try:
-            places = _ask(host, port)
+            places = _resolve(host, port)
         except OSError as error:
             failure = error
         except Exception as error:  # noqa: BLE001  # passed on to the caller
             failure = OSError(f"the look-up failed: {error!r}")
         try:
-            loop.call_soon_threadsafe(tell, places, failure)
+            loop.call_soon_threadsafe(deliver, places, failure)
         except RuntimeError:
             pass  # the loop was closed meanwhile
 
@@ -69,14 +72,14 @@ async def look_up(host: str, port: int) -> list[Place]:
     except RuntimeError as error:
         if "shutdown" not in str(error) and not is_shared(loop):
             raise OSError(f"no thread for the look-up of {host}: {error}") from error
-        # Functions of `atexit` run when Python (3.12 and later) no longer starts threads, and
-        # blocking clients also work in a process that has none.
-        return _ask(host, port)
-    return await found
+        # Fall back to a blocking lookup. From Python 3.12 on, `atexit` functions cannot start
+        # threads. Blocking clients must also work in any other process that cannot start threads.
+        return _resolve(host, port)
+    return await future
 
 
 def is_number(host: str) -> bool:
-    """Whether it is an IP address, which needs no look-up."""
+    """Returns whether a host is an IP address, which needs no lookup."""
     try:
         ipaddress.ip_address(host)
     except ValueError:
@@ -85,43 +88,51 @@ def is_number(host: str) -> bool:
 
 
 def may_move(host: str) -> bool:
-    """Whether it is a name that may lead to another machine tomorrow."""
+    """Returns whether a host is a name that could later resolve to a different machine."""
     return not is_number(host) and host != "localhost"
 
 
-def _ask(host: str | bytes, port: int) -> list[Place]:
+def _resolve(host: str | bytes, port: int) -> list[Place]:
+    """Calls the system's blocking resolver, and removes duplicate addresses."""
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    except ValueError as error:  # UnicodeError is one: a part too long or empty
+    except ValueError as error:  # This includes the UnicodeError for an empty or overlong label.
         raise OSError(f"{host!r} is not a valid host name") from error
-    return list(dict.fromkeys((int(family), address) for family, _, _, _, address in found))
+    places = [(int(family), address) for family, _, _, _, address in found]
+    return list(dict.fromkeys(places))
 
 
 class Names:
-    """Looks names up, with at most one look-up for each name at a time: a look-up blocks a thread
-    and cannot be cancelled. While the name server is slow or down, its last answer is used."""
+    """Resolves host names, and falls back to the previous answer while DNS is slow or down.
+
+    Concurrent requests for the same name share one lookup, because a lookup blocks a thread and
+    cannot be cancelled.
+    """
 
     def __init__(self, resolver: Resolver = look_up) -> None:
         self._resolver = resolver
+        # The lookups in progress, and the last successful answers, by (host, port).
         self._pending: dict[tuple[str, int], asyncio.Future[list[Place]]] = {}
         self._last: dict[tuple[str, int], list[Place]] = {}
 
     async def places(self, host: str, port: int) -> list[Place]:
-        """The places of a host now. Raises OSError."""
+        """Returns the addresses of a host. Raises OSError if it cannot be resolved."""
         key = (host, port)
         pending = self._pending.get(key)
         if pending is None:
             pending = asyncio.ensure_future(self._resolver(host, port))
             self._pending[key] = pending
-            pending.add_done_callback(lambda done: self._forget(key, done))
-        # If the caller gives up, the look-up goes on, and the next caller waits for the same one.
+            pending.add_done_callback(lambda done: self._on_lookup_done(key, done))
+        # If this caller is cancelled, the lookup continues for the next caller.
         if key in self._last:
             await asyncio.wait([pending], timeout=SLOW_SECONDS)
+            # Check again, because a finished lookup may have replaced or removed the answer.
             if key in self._last:
                 return self._last[key]
         return await shielded(pending)
 
-    def _forget(self, key: tuple[str, int], done: asyncio.Future[list[Place]]) -> None:
+    def _on_lookup_done(self, key: tuple[str, int], done: asyncio.Future[list[Place]]) -> None:
+        """Stores the answer of a finished lookup. A permanent error removes the previous answer."""
         self._pending.pop(key, None)
         if done.cancelled():
             return
@@ -134,6 +145,6 @@ class Names:
             self._last.pop(key, None)
 
     def stop(self) -> None:
-        """Stops waiting for look-ups."""
+        """Cancels all waits for lookups. Their threads continue until the resolver returns."""
         for pending in self._pending.values():
             pending.cancel()

@@ -1,12 +1,14 @@
-"""Further connections of a link, for waiting reads that do not fit on its main connection.
+"""Opens extra connections for long-polling reads that do not fit on a client's main connection.
 
-A node limits the requests of each connection, and a read keeps its place for as long as it waits
-for a result, for output or for a key. Nobody knows beforehand whether a read will have to wait, so
-one that queued for a place could be kept from an answer that is already stored.
+A long-polling read waits at the node for a task's result, a task's output or a map's key. A node
+limits the number of open requests per connection, and such reads count against that limit while
+they wait. Simply queueing further reads would delay even those whose answers are already stored.
 
-All connections take reads from the same queue, the oldest connection first. So the newest ones
-become empty when the demand falls, and close themselves. They do not look for the leader: they go
-where the main connection is, and end with it. Their reads are then repeated.
+All connections take reads from the same queue, and older connections are filled first. When demand
+falls, the newest connections therefore become empty and close themselves.
+
+The extra connections go to the same node as the main connection, and close with it. The client's
+`Link` then retries their reads.
 """
 
 from __future__ import annotations
@@ -21,7 +23,8 @@ from taskq.client.runtime.real_sleep import real_sleep_async
 from taskq.errors import ConnectionFailed, TaskqError
 from taskq.warning import warn_once
 
-# Room for 33,000 reads with a node's default settings, and a small part of 1,024 open files.
+# The maximum number of extra connections. With a node's default settings, that allows about 33,000
+# reads. It is also well below the common limit of 1,024 open files.
 COUNT_MAX = 64
 # The pause after a connection could not be opened.
 RETRY_SECONDS = 1.0
@@ -30,7 +33,7 @@ _log = logging.getLogger("taskq.client")
 
 
 class Overflow:
-    """Opens connections while reads lack a place. `connect(main)` opens one to the same node."""
+    """Manages the extra connections. `connect(main)` opens a connection to the node of `main`."""
 
     def __init__(
         self,
@@ -43,25 +46,29 @@ class Overflow:
         self._connect = connect
         self._connections: list[Connection] = []
         self.opening: asyncio.Task[None] | None = None
-        # Whether reads lack a place because the last connection could not be opened.
+        # Whether reads are being delayed because the last attempt to connect has failed.
         self.has_failed = False
 
     def take_reads(self, main: Connection) -> None:
-        """Sends the reads for which the main connection has no place."""
-        if not self._send() and (self.opening is None or self.opening.done()):
+        """Sends the reads that do not fit on `main`, and opens more connections if necessary."""
+        if self._send():
+            return
+        if self.opening is None or self.opening.done():
             self.opening = self._loop.create_task(self._open(main))
 
     def abort(self, error: TaskqError) -> None:
-        """Closes all connections. Their reads go back to the link."""
+        """Closes all extra connections, and hands their reads back to the link."""
         if self.opening is not None:
             self.opening.cancel()
-            self.opening, self.has_failed = None, False
-        connections, self._connections = self._connections, []
+            self.opening = None
+            self.has_failed = False
+        connections = self._connections
+        self._connections = []
         for connection in connections:
             connection.abort(error)
 
     def forget(self, connection: Connection) -> None:
-        """Called when any connection of the link has ended."""
+        """Removes a connection that has closed, if it is one of the extra connections."""
         if connection in self._connections:
             self._connections.remove(connection)
 
@@ -76,12 +83,14 @@ class Overflow:
         return not reads
 
     async def _open(self, main: Connection) -> None:
+        """Opens connections until all reads are sent."""
         while not self._send():
             try:
-                self._connections.append(await self._one_more(main))
+                self._connections.append(await self._open_another(main))
                 self.has_failed = False
             except TaskqError as error:
-                if self.has_failed:  # a single failure may be that of a node that is stopping
+                # Do not warn at the first failure, because the node may just be shutting down.
+                if self.has_failed:
                     warn_once(
                         _log,
                         "reads of results, streams or keys are delayed until others end, because"
@@ -93,7 +102,7 @@ class Overflow:
                 self._unsent.prune()
         self.has_failed = False
 
-    async def _one_more(self, main: Connection) -> Connection:
+    async def _open_another(self, main: Connection) -> Connection:
         if len(self._connections) >= COUNT_MAX:
             raise ConnectionFailed(
                 f"it already has {COUNT_MAX} for them; raise broker.max_requests_in_flight"

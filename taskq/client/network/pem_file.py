@@ -1,4 +1,4 @@
-"""Hands certificate and key files to OpenSSL, which takes paths and reads only plain PEM."""
+"""Prepares certificate and key files for OpenSSL, which needs the path of a plain PEM file."""
 
 from __future__ import annotations
 
@@ -14,16 +14,20 @@ from taskq.text.pem import pem_of
 
 @contextmanager
 def pem_path(path: str | os.PathLike[str], wanted: str) -> Iterator[str]:
-    """The path of a file with the same blocks in plain PEM. If the file is plain PEM, that is its
-    own path.
+    """Yields the path of a plain PEM version of a file.
 
-    Raises NotPem if no block is what `wanted` says (see `pem_of`), and OSError."""
+    If the file is already plain PEM, this is its own path. Otherwise it is the path of a converted
+    copy, which exists until the `with` block ends.
+
+    `wanted` is the type of PEM block that the file must contain, such as a certificate. Raises
+    NotPem if there is no such block, and OSError if the file cannot be read.
+    """
     raw = Path(path).read_bytes()
     pem = pem_of(raw, wanted)
     if pem == raw:
         yield os.fspath(path)
     elif sys.platform == "linux":
-        # In memory, so that no copy of a key is on a disk. The file system may also be read-only.
+        # An in-memory file keeps private keys off the disk, and works on a read-only file system.
         descriptor = os.memfd_create("pem")
         with open(descriptor, "wb", buffering=0) as file:
             file.write(pem)

@@ -1,5 +1,8 @@
-"""Tries several ways to a connection. A silent one delays the next only for a moment (RFC 8305,
-"Happy Eyeballs"). It works on every event loop."""
+"""Races several attempts to connect, as in "Happy Eyeballs" (RFC 8305).
+
+The attempts start at short intervals, so an attempt that hangs barely delays the next. This works
+on any event loop.
+"""
 
 from __future__ import annotations
 
@@ -8,15 +11,15 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import TypeVar
 
-Won = TypeVar("Won")
+Result = TypeVar("Result")
 
-# How long an attempt may take before the next one starts as well. A node in the same region answers
-# in less, and it is short compared with an election.
+# How long an attempt runs before the next attempt also starts. A node in the same region answers
+# within this time, and the delay is short compared with a leader election.
 STAGGER_SECONDS = 0.05
 
 
 class NoneWon(Exception):
-    """Every attempt failed. `errors` has the error of each, in the order of the attempts."""
+    """Raised when every attempt has failed. `errors` has their errors, in the attempts' order."""
 
     def __init__(self, errors: list[Exception]) -> None:
         super().__init__("; ".join(str(error) or type(error).__name__ for error in errors))
@@ -24,18 +27,21 @@ class NoneWon(Exception):
 
 
 async def race(
-    attempts: Sequence[Callable[[], Awaitable[Won]]],
-    discard: Callable[[Won], None],
+    attempts: Sequence[Callable[[], Awaitable[Result]]],
+    discard: Callable[[Result], None],
     is_final: Callable[[BaseException], bool] = lambda error: False,
-) -> Won:
-    """The result of the first attempt that succeeds. An attempt starts when the one before has
-    failed or has taken `STAGGER_SECONDS`.
+) -> Result:
+    """Returns the result of the first attempt that succeeds.
 
-    `discard` is called with the results of slower attempts. Raises NoneWon, or the error of one
-    attempt if `is_final` says that it holds for all.
+    - `attempts`: each starts when the previous attempt has failed, or has run for
+      `STAGGER_SECONDS`.
+    - `discard`: called with the result of any other attempt that also succeeds.
+    - `is_final`: if this returns true for an attempt's error, that error is raised immediately.
+
+    Raises NoneWon if all attempts fail.
     """
     waiting = deque(enumerate(attempts))
-    running: dict[asyncio.Future[Won], int] = {}
+    running: dict[asyncio.Future[Result], int] = {}
     errors: dict[int, Exception] = {}
     try:
         while waiting or running:
@@ -46,24 +52,24 @@ async def race(
             done, _ = await asyncio.wait(
                 running, timeout=pause, return_when=asyncio.FIRST_COMPLETED
             )
-            for one in done:
-                position = running.pop(one)
-                error = one.exception()
+            for future in done:
+                position = running.pop(future)
+                error = future.exception()
                 if error is None:
-                    return one.result()
+                    return future.result()
                 if not isinstance(error, Exception) or is_final(error):
                     raise error
                 errors[position] = error
     finally:
-        await _call_off(running, discard)
+        await _cancel_all(running, discard)
     raise NoneWon([errors[position] for position in sorted(errors)])
 
 
-async def _call_off(
-    running: Collection[asyncio.Future[Won]], discard: Callable[[Won], None]
+async def _cancel_all(
+    running: Collection[asyncio.Future[Result]], discard: Callable[[Result], None]
 ) -> None:
-    for one in running:
-        one.cancel()
-    for late in await asyncio.gather(*running, return_exceptions=True):
-        if not isinstance(late, BaseException):
-            discard(late)
+    for future in running:
+        future.cancel()
+    for result in await asyncio.gather(*running, return_exceptions=True):
+        if not isinstance(result, BaseException):
+            discard(result)

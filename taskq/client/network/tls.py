@@ -1,8 +1,8 @@
-"""The client's side of TLS: which files count, the context made of them, and its error messages.
+"""Builds a client's TLS context, and turns TLS errors into helpful messages.
 
-Each file is taken from the argument, else from the url, else from the environment. Before every
-connection the client checks whether the files have changed, so that a running worker takes over new
-certificates.
+The paths of the certificate files can come from the client's arguments, its URL or the environment,
+in that order of precedence. Before each connection, the client checks whether the files have
+changed. A running worker therefore picks up renewed certificates.
 """
 
 from __future__ import annotations
@@ -23,19 +23,20 @@ from taskq.text.spelling import trimmed
 TLS_ALERT = b"\x15\x03"
 WANTS_TLS = "this port requires TLS: use taskqs:// instead of taskq://"
 NO_TLS = "this port does not use TLS: use taskq:// instead of taskqs://"
-UNHEARD = (
+# Appended to "closed by the node" if that happens to a TLS connection before the first reply.
+EARLY_CLOSE_HINT = (
     " before its first answer: it may require a client certificate (cert_file, key_file), or have"
     " refused this one"
 )
 _WANTS_CERTIFICATE = "the node requires a client certificate: set cert_file and key_file"
 
-# Of X509_V_ERR_... in OpenSSL's x509_vfy.h.
-_OTHER_NAME = {62, 64}
+# Verification errors, from the X509_V_ERR constants in OpenSSL's x509_vfy.h.
+_NAME_MISMATCH = {62, 64}
 _UNKNOWN_AUTHORITY = {18, 19, 20, 21}
-# Errors of strict verification, which Python uses from 3.13 on: X509_V_ERR_INVALID_CA and those
-# after it, to X509_V_ERR_EXTENSIONS_REQUIRE_VERSION_3.
+# The errors of strict verification, which Python uses from 3.13 on. They range from
+# X509_V_ERR_INVALID_CA to X509_V_ERR_EXTENSIONS_REQUIRE_VERSION_3.
 _NOT_STRICT = range(79, 94)
-# OpenSSL's reasons, as messages that say what to change.
+# Maps OpenSSL's reason codes to messages that tell the user what to change.
 _REASONS = {
     "WRONG_VERSION_NUMBER": NO_TLS,
     "HTTP_REQUEST": NO_TLS,
@@ -53,29 +54,35 @@ _REASONS = {
 
 
 class TlsRefused(ConnectionFailed):
-    """TLS failed for a reason that another attempt would not remove."""
+    """TLS has failed for a reason that a retry would not fix."""
 
 
 FilePath = str | os.PathLike[str]
 
 
 class TlsFiles(NamedTuple):
-    """Paths of PEM files: the authority that signed the nodes' certificates (None: the authorities
-    that the system trusts), and the client's own certificate and key, if nodes require them."""
+    """The paths of a client's PEM files.
+
+    - `ca_file`: the authority that signed the nodes' certificates. If it is None, the system's
+      authorities are trusted.
+    - `cert_file`, `key_file`: the client's own certificate and key, if the nodes require them.
+    """
 
     ca_file: str | None = None
     cert_file: str | None = None
     key_file: str | None = None
 
     def over(self, other: TlsFiles) -> TlsFiles:
-        """These files, completed by those of `other`. A certificate and its key come from the same
-        source."""
+        """Returns these paths, with missing paths taken from `other`.
+
+        The certificate and its key are always taken from the same object.
+        """
         pair = self if self.cert_file or self.key_file else other
         return TlsFiles(self.ca_file or other.ca_file, pair.cert_file, pair.key_file)
 
 
-class _Names(NamedTuple):
-    """The name of each file's setting in messages: an argument, or a variable."""
+class _SettingNames(NamedTuple):
+    """The argument or environment variable that set each file, for use in error messages."""
 
     ca_file: str
     cert_file: str
@@ -83,7 +90,7 @@ class _Names(NamedTuple):
 
 
 NO_FILES = TlsFiles()
-# Setting -> variable of the environment.
+# Maps each setting to its environment variable.
 VARIABLES = {name: f"TASKQ_{name.upper()}" for name in TlsFiles._fields}
 
 
@@ -93,7 +100,10 @@ def given_tls(
     cert_file: FilePath | None,
     key_file: FilePath | None,
 ) -> TlsFiles | ssl.SSLContext:
-    """The arguments of a client. Raises ValueError if there are both a context and files."""
+    """Combines a client's TLS arguments into either a context or a set of files.
+
+    Raises ValueError if both were passed.
+    """
     paths = (ca_file, cert_file, key_file)
     files = TlsFiles(*(os.fspath(path) if path else None for path in paths))
     if context is not None and any(files):
@@ -102,93 +112,105 @@ def given_tls(
 
 
 class ClientTls:
-    """Makes the context for each connection. Raises ValueError if a file cannot be used."""
+    """Supplies the TLS context for each connection.
+
+    The constructor raises ValueError if a file cannot be used.
+    """
 
     def __init__(
-        self, given: TlsFiles | ssl.SSLContext, in_url: TlsFiles, env: Mapping[str, str]
+        self, arguments: TlsFiles | ssl.SSLContext, in_url: TlsFiles, env: Mapping[str, str]
     ) -> None:
         self._files = TlsFiles()
-        self._names = _Names(*TlsFiles._fields)
-        self._seen: object = None
+        self._names = _SettingNames(*TlsFiles._fields)
+        # The fingerprints of the files when they were last loaded.
+        self._loaded_fingerprints: object = None
         self._context: ssl.SSLContext | None = None
-        if isinstance(given, ssl.SSLContext):
-            self._context = given
+        if isinstance(arguments, ssl.SSLContext):
+            self._context = arguments
             return
-        named = TlsFiles(*(trimmed(env.get(name, "")) or None for name in VARIABLES.values()))
-        here = given.over(in_url)
-        files = here.over(named)
-        self._names = _names(here)
+        env_paths = [trimmed(env.get(variable, "")) or None for variable in VARIABLES.values()]
+        explicit = arguments.over(in_url)
+        files = explicit.over(TlsFiles(*env_paths))
+        self._names = _setting_names(explicit)
         if files.key_file and not files.cert_file:
             raise ValueError(f"{self._names.key_file}: requires {self._names.cert_file}")
-        self._files = TlsFiles(*(path and os.path.expanduser(path) for path in files))
+        self._files = TlsFiles(*(os.path.expanduser(path) if path else None for path in files))
         if any(files):
-            self._seen = self._look()
+            self._loaded_fingerprints = self._fingerprints()
             self._context = _context(self._files, self._names)
 
     def context(self) -> ssl.SSLContext:
-        """The context for one connection. If the files have changed and can be used, it is new."""
+        """Returns the context for a new connection, and reloads the files if they have changed."""
         if self._context is None:
             self._context = _default_context()
-        if any(self._files) and (seen := self._look()) != self._seen:
+        if not any(self._files):
+            return self._context
+        fingerprints = self._fingerprints()
+        if fingerprints != self._loaded_fingerprints:
             try:
                 self._context = _context(self._files, self._names)
             except ValueError:
-                return self._context  # perhaps half-written: checked again for the next connection
-            self._seen = seen
+                # A file may be half-written. Keep the old context, and try again next time.
+                return self._context
+            self._loaded_fingerprints = fingerprints
         return self._context
 
-    def _look(self) -> object:
-        return tuple(_looks(path) for path in self._files if path)
+    def _fingerprints(self) -> object:
+        return tuple(_fingerprint(path) for path in self._files if path)
 
 
-def _looks(path: str) -> tuple[int, ...] | None:
+def _fingerprint(path: str) -> tuple[int, ...] | None:
+    """Returns a value that changes whenever the file does, or None if it is inaccessible."""
     try:
-        seen = os.stat(path)
+        status = os.stat(path)
     except OSError:
         return None
-    return seen.st_ino, seen.st_size, seen.st_mtime_ns
+    return status.st_ino, status.st_size, status.st_mtime_ns
 
 
-def _names(here: TlsFiles) -> _Names:
-    """`here`: the files that do not come from the environment."""
-    pair = bool(here.cert_file or here.key_file)
-    named = zip(TlsFiles._fields, (bool(here.ca_file), pair, pair), strict=True)
-    return _Names(*(name if given else VARIABLES[name] for name, given in named))
+def _setting_names(explicit: TlsFiles) -> _SettingNames:
+    """Returns the names for error messages. `explicit` has the files from arguments and URL."""
+    ca_name = "ca_file" if explicit.ca_file else VARIABLES["ca_file"]
+    if explicit.cert_file or explicit.key_file:
+        return _SettingNames(ca_name, "cert_file", "key_file")
+    return _SettingNames(ca_name, VARIABLES["cert_file"], VARIABLES["key_file"])
 
 
-def _context(files: TlsFiles, names: _Names) -> ssl.SSLContext:
-    """A context for TLS 1.2 or newer that verifies the node's name."""
+def _context(files: TlsFiles, names: _SettingNames) -> ssl.SSLContext:
+    """Builds a context that requires TLS 1.2 or newer, and verifies the node's name."""
     with ExitStack() as stack:
-        wanted = (CERTIFICATE, CERTIFICATE, PRIVATE_KEY)
-        ca, cert, key = (
-            path and stack.enter_context(_pem(name, path, kind))
-            for name, path, kind in zip(names, files, wanted, strict=True)
-        )
+
+        def plain_pem(name: str, path: str | None, wanted: str) -> str | None:
+            return stack.enter_context(_pem(name, path, wanted)) if path else None
+
+        ca = plain_pem(names.ca_file, files.ca_file, CERTIFICATE)
+        cert = plain_pem(names.cert_file, files.cert_file, CERTIFICATE)
+        key = plain_pem(names.key_file, files.key_file, PRIVATE_KEY)
         try:
             context = _default_context(ca)
-        except OSError:  # ssl.SSLError is one
+        except OSError:  # This includes ssl.SSLError.
             text = f"{names.ca_file}: {files.ca_file} contains a damaged certificate"
             raise ValueError(text) from None
         if cert:
-            _show(context, cert, key, files, names)
+            _load_client_certificate(context, cert, key, files, names)
     return context
 
 
 @contextmanager
 def _pem(name: str, path: str, wanted: str) -> Iterator[str]:
-    """The path of a file that OpenSSL can read, with the same content."""
+    """Wraps `pem_path`, and turns its errors into a ValueError for the setting `name`."""
     with ExitStack() as stack:
         try:
-            found = stack.enter_context(pem_path(path, wanted))
+            plain_path = stack.enter_context(pem_path(path, wanted))
         except OSError as error:
             raise ValueError(f"{name}: {path}: {error.strerror}") from None
         except NotPem as error:
             raise ValueError(f"{name}: {path} {error}") from None
-        yield found
+        yield plain_path
 
 
-def _show(
-    context: ssl.SSLContext, cert: str, key: str | None, files: TlsFiles, names: _Names
+def _load_client_certificate(
+    context: ssl.SSLContext, cert: str, key: str | None, files: TlsFiles, names: _SettingNames
 ) -> None:
     """Adds the client's certificate to the context."""
     try:
@@ -199,43 +221,43 @@ def _show(
             " `openssl pkey -in FILE -out NEW` writes it without one"
         ) from None
     except OSError as error:
-        what = getattr(error, "reason", None) or "not PEM"
-        where = f"{names.cert_file}, {names.key_file}"
-        text = f"{where}: {files.cert_file} and {files.key_file or 'its key'}"
-        raise ValueError(f"{text} are not a certificate and its key ({what})") from None
+        reason = getattr(error, "reason", None) or "not PEM"
+        settings = f"{names.cert_file}, {names.key_file}"
+        text = f"{settings}: {files.cert_file} and {files.key_file or 'its key'}"
+        raise ValueError(f"{text} are not a certificate and its key ({reason})") from None
 
 
 def _default_context(ca: str | None = None) -> ssl.SSLContext:
-    """Python's default context, with TLS 1.2 as the minimum: some systems allow older versions."""
+    """Returns Python's default context, but never allows a version older than TLS 1.2."""
     context = ssl.create_default_context(cafile=ca)
     context.minimum_version = max(context.minimum_version, ssl.TLSVersion.TLSv1_2)
-    # As from Python 3.13 on: the authority need not be a root.
+    # Allow `ca` to be an intermediate authority. That is the default from Python 3.13 on.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     return context
 
 
 class _Encrypted(Exception):
-    """The key wants a passphrase."""
+    """The private key is protected by a passphrase."""
 
 
 def _no_password() -> bytes:
-    # Without it OpenSSL would ask at the terminal.
+    # Without this callback, OpenSSL would prompt for the passphrase on the terminal.
     raise _Encrypted
 
 
 def failure(error: OSError, host: str) -> ConnectionFailed:
-    """The exception for a failed connection to `host`: TlsRefused if TLS is the reason."""
+    """Converts an error from connecting to `host`. Permanent TLS errors become TlsRefused."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return TlsRefused(_of_certificate(error, host))
+        return TlsRefused(_certificate_message(error, host))
     if isinstance(error, ssl.SSLError) and error.reason in _REASONS:
         return TlsRefused(_REASONS[error.reason])
     if isinstance(error, ssl.SSLError):
         return ConnectionFailed(f"TLS failed: {error.reason or error.strerror or error}")
-    return ConnectionFailed(_in_words(error))
+    return ConnectionFailed(_system_message(error))
 
 
-def _in_words(error: OSError) -> str:
-    """The system's message. That of asyncio would repeat the address."""
+def _system_message(error: OSError) -> str:
+    """Returns the system's message for an error. asyncio's message would repeat the address."""
     # Resolvers and Windows have error numbers of their own, which `os.strerror` does not know.
     has_own_number = isinstance(error, socket.gaierror) or getattr(error, "winerror", None)
     if has_own_number or error.errno is None or error.errno <= 0:
@@ -243,8 +265,8 @@ def _in_words(error: OSError) -> str:
     return os.strerror(error.errno)
 
 
-def _of_certificate(error: ssl.SSLCertVerificationError, host: str) -> str:
-    if error.verify_code in _OTHER_NAME:
+def _certificate_message(error: ssl.SSLCertVerificationError, host: str) -> str:
+    if error.verify_code in _NAME_MISMATCH:
         return f"the node's certificate is not for {host!r}, the host of this connection"
     if error.verify_code in _UNKNOWN_AUTHORITY:
         return (

@@ -1,1 +1,1 @@
-"""What the client knows about the process that it runs in: green threads, forks, a stalled loop."""
+"""Adapts the client to its process, including threads, greenlets, forks and running tasks."""

@@ -1,7 +1,11 @@
-"""What a client has to know if it is used inside the run of a task.
+"""Tells a client whether it is being used inside a running task.
 
-The worker puts the run it has begun into `current_run`. It is a context variable, because the
-requests themselves go on in the client's own thread.
+A run is one attempt at a task, and occupies one of its worker's slots. A run can submit other tasks
+and wait for them. If all runs of a worker do that, no slot is left for the awaited tasks. The
+client therefore reports each wait to the worker, which can then add an extra slot.
+
+The worker stores the run in `current_run`. That is a context variable, so it is also visible to the
+run's requests in the client's background thread.
 """
 
 from __future__ import annotations
@@ -20,28 +24,28 @@ from taskq.client.runtime.real_sleep import real_sleep_async
 Error = TypeVar("Error", bound=BaseException)
 
 
-# A wait for a task whose time-out is at most this long is a poll. It gets no extra slot.
+# A wait whose timeout is at most this long is only a poll, and does not justify an extra slot.
 POLL_SECONDS_MAX = 1.0
 
 
 class WaitTargetKind(IntEnum):
-    """What a run can wait for in the cluster."""
+    """The kinds of event that a run can wait for."""
 
-    OUTCOME = 0  # the end of a task, or its answer to a signal
-    UPDATE = 1  # the next output or value of a task
-    CAPACITY = 2  # for a submit
+    OUTCOME = 0  # The end of a task, or its answer to a signal.
+    UPDATE = 1  # The next output or published value of a task.
+    CAPACITY = 2  # Space in a full queue, for a submit.
 
 
 class WaitTarget(NamedTuple):
-    """One wait of a run."""
+    """The event that a run is waiting for."""
 
     kind: WaitTargetKind
-    # The task that has to run for the wait to end; empty if the worker should not see to that.
+    # The task that must run for the wait to end. It is empty if no extra slot should be added.
     task_id: bytes = b""
 
 
 def awaited_task(kind: WaitTargetKind, task_id: bytes, seconds: float) -> WaitTarget:
-    """Describes a wait for a task that has a time-out of `seconds`."""
+    """Returns the `WaitTarget` for a task. `seconds` is the timeout of the wait."""
     return WaitTarget(kind, task_id if seconds > POLL_SECONDS_MAX else b"")
 
 
@@ -58,11 +62,14 @@ class WaitingRun(Protocol):
 
     @property
     def batch(self) -> Sequence[WaitingRun]:
-        """The runs of its batch, with itself; empty if it is no batch."""
+        """All runs that are processed in one batch with this run, including itself.
+
+        It is empty if the run is not part of a batch.
+        """
 
     @property
     def room_until(self) -> float:
-        """The wall time at which half of its time limit is over."""
+        """The Unix time at which half of the run's time limit has passed."""
 
     @property
     def is_stuck(self) -> bool:
@@ -74,33 +81,43 @@ class WaitingRun(Protocol):
 
     @property
     def gets_extra_slot(self) -> bool:
-        """Whether its worker would run a task of those queues for it, if all runs wait."""
+        """Whether its worker would add a slot for an awaited task in one of `served_queues`."""
 
     def wait_begins(self, *, awaited: WaitTarget) -> None:
-        """The run begins to wait."""
+        """Tells the worker that the run has started to wait."""
 
     def wait_ends(self, *, awaited: WaitTarget) -> None:
-        """That wait is over."""
+        """Tells the worker that the wait is over."""
 
     def raise_if_hopeless(self, task_id: bytes) -> None:
         """Raises NoRetry if the test broker knows that the wait for this task cannot end."""
 
     def holds_up(self, queue: str, terms: Mapping[str, str], *, is_last: bool) -> bool:
-        """Whether a task with these terms may have to wait for the end of this run. `is_last`:
-        the run has waited for room in vain."""
+        """Returns whether a new task may be unable to start until this run has ended.
+
+        `queue` and `terms` are the new task's queue and options. `is_last` means that the run has
+        used up its time to wait for capacity.
+        """
 
     def stuck_error(self, task_id: bytes, *, alone: bool) -> Exception | None:
-        """What to raise in the run whose wait for a task has no end. None, after a warning, if
-        there are other workers (not `alone`), which may have a slot free later."""
+        """Returns the error to raise because no worker has a slot for the awaited task.
+
+        `alone` means that there is no other worker. Otherwise a slot may still become free, so this
+        logs a warning and returns None.
+        """
 
     def deadlock_error(self, task_id: bytes, why: str) -> Exception:
-        """What to raise in the run that waits for a task in a deadlock. `why` that task waits."""
+        """Returns the error to raise for a deadlock. `why` says what blocks the awaited task."""
 
 
 class WorkflowRun(Protocol):
-    """What clients and the functions of tasks need of the run of a workflow."""
+    """The part of a workflow's run that clients and task functions use.
 
-    # Whether the function was called directly, so that its children are not in a cluster.
+    A workflow's function runs again from the top each time the workflow resumes. Finished steps are
+    not repeated, because their results are stored.
+    """
+
+    # Whether the workflow was called as a plain function. Its children then bypass the cluster.
     is_direct: bool
 
     @property
@@ -109,18 +126,18 @@ class WorkflowRun(Protocol):
 
     @property
     def is_repeating(self) -> bool:
-        """Whether its code is at a place that runs again at each wake."""
+        """Whether the code that is running now will run again each time the workflow resumes."""
 
     @property
     def step_count(self) -> int:
         """How many steps its code has reached."""
 
     def final(self, error: Error) -> Error:
-        """Marks an error that a retry would only repeat."""
+        """Marks an error as permanent, so that the workflow is not retried. Returns the error."""
 
 
 def runs_of(run: WaitingRun) -> Sequence[WaitingRun]:
-    """The run, or all runs of its batch."""
+    """Returns all runs in a run's batch, or just the run itself if it has no batch."""
     return run.batch or (run,)
 
 
@@ -129,29 +146,35 @@ current_run: ContextVar[WaitingRun] = ContextVar("taskq_current_task")
 current_workflow: ContextVar[WorkflowRun | None] = ContextVar("taskq_current_workflow")
 
 
-def room_seconds(seconds: float, retry_full: bool = False) -> float:
-    """How long of its time-out a submit waits for room.
+def capacity_wait_seconds(seconds: float, retry_full: bool = False) -> float:
+    """Returns how long a submit with a timeout of `seconds` may wait if its queue is full.
 
-    Inside a task it does so unasked: if it failed, the retry would repeat the other submits. The
-    last attempt then gets a second for its answer, and the run keeps the second half of its time
-    limit to handle `QueueFull`. A blocking call in a coroutine would stop all runs of its loop.
+    Inside a task, a submit waits even without `retry_full`. If it failed, the task would be retried
+    and would repeat its earlier submits.
     """
     if retry_full:
         return seconds
-    if (run := current_run.get(None)) is None or blocks_a_loop.get():
+    run = current_run.get(None)
+    if run is None:
         return 0.0
-    return min(max(seconds - 1, seconds / 2), run.room_until - time.time())
+    if blocks_a_loop.get():
+        return 0.0  # A blocking wait in a coroutine would stop all other runs on its loop.
+    # Reserve up to a second for the reply to the last attempt.
+    within_timeout = max(seconds - 1, seconds / 2)
+    # Leave the run the second half of its time limit, so that it can handle `QueueFull`.
+    within_run = run.room_until - time.time()
+    return min(within_timeout, within_run)
 
 
-async def pause_for_room(seconds: float) -> None:
-    """Sleeps between two attempts of a submit. Inside a task, tells the worker that it waits."""
+async def pause_for_capacity(seconds: float) -> None:
+    """Sleeps before a submit is retried, and reports the wait to the worker if there is one."""
     with waiting_for(WaitTarget(WaitTargetKind.CAPACITY)):
         await real_sleep_async(seconds)
 
 
 @contextmanager
 def waiting_for(awaited: WaitTarget) -> Iterator[None]:
-    """Inside a task, tells the worker that the run waits during the block."""
+    """Marks the current run as waiting during the `with` block. Outside a task it does nothing."""
     run = current_run.get(None)
     if run is None:
         yield
@@ -164,7 +187,11 @@ def waiting_for(awaited: WaitTarget) -> Iterator[None]:
 
 
 def refuse_in_workflow(caller: str) -> None:
-    """Raises RuntimeError in the code of a workflow, where `caller` would submit at each wake."""
-    if (run := current_workflow.get(None)) is not None:
+    """Raises RuntimeError in a workflow's code, unless that code is inside a step.
+
+    `caller` names a method that would submit a duplicate task each time the workflow resumes.
+    """
+    run = current_workflow.get(None)
+    if run is not None:
         text = f"{caller}() would submit again in each run of a workflow; use children, or a step"
         raise run.final(RuntimeError(text))

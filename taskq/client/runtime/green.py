@@ -1,7 +1,10 @@
-"""Event loops and threads in a process that gevent or eventlet may have patched.
+"""Creates event loops and threads that also work after monkey patching by gevent or eventlet.
 
-Neither library is imported here unless the program has imported it. Names of the standard library
-are looked up when they are used, because the patch may come after this module was imported.
+These libraries replace threads with greenlets, which share one operating system thread. The
+blocking clients' background loop then runs in a greenlet.
+
+This module imports neither library unless the program already has. It looks up names in the
+standard library at each use, because the patch may be applied after this module was imported.
 """
 
 from __future__ import annotations
@@ -14,11 +17,12 @@ import threading
 from collections.abc import Callable
 from typing import Any, cast
 
-GEVENT, EVENTLET = "gevent", "eventlet"
+GEVENT = "gevent"
+EVENTLET = "eventlet"
 
 
 def green_library() -> str:
-    """The library that has replaced threads by greenlets; empty if none has."""
+    """Returns the name of the library that has replaced threads with greenlets, or ""."""
     monkey = sys.modules.get("gevent.monkey")
     if monkey is not None and monkey.is_module_patched("threading"):
         return GEVENT
@@ -29,18 +33,24 @@ def green_library() -> str:
 
 
 def has_green_sockets() -> bool:
-    """Whether a library has replaced sockets, `select` or threads. Importing it, as Sentry does,
-    replaces nothing."""
-    monkey, patcher = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
-    return bool(green_library()) or any(
-        (monkey is not None and monkey.is_module_patched(name))
-        or (patcher is not None and patcher.is_monkey_patched(name))
-        for name in ("socket", "ssl", "select")
-    )
+    """Returns whether gevent or eventlet has patched sockets, `select` or threads.
+
+    Importing the library does not count. Sentry, for example, imports it without patching.
+    """
+    if green_library():
+        return True
+    monkey = sys.modules.get("gevent.monkey")
+    patcher = sys.modules.get("eventlet.patcher")
+    for name in ("socket", "ssl", "select"):
+        if monkey is not None and monkey.is_module_patched(name):
+            return True
+        if patcher is not None and patcher.is_monkey_patched(name):
+            return True
+    return False
 
 
 def green_sleep() -> Callable[[float], object] | None:
-    """The `sleep` of the library that has replaced `time.sleep`; None if none has."""
+    """Returns the `sleep` function of the library that has patched `time`, or None."""
     monkey = sys.modules.get("gevent.monkey")
     if monkey is not None and monkey.is_module_patched("time"):
         return cast("Callable[[float], object]", sys.modules[GEVENT].sleep)
@@ -53,15 +63,19 @@ def green_sleep() -> Callable[[float], object] | None:
 def start_thread(target: Callable[[], None], name: str) -> None:
     """Starts a daemon thread, which may be a greenlet. Raises RuntimeError if none can start."""
     if green_library() == GEVENT and not sys.modules["gevent"].get_hub().main_hub:
-        # A greenlet of a thread in gevent's pool would stop running when that thread is idle.
-        sys.modules["gevent.monkey"].get_original("_thread", "start_new_thread")(target, ())
+        # The caller is in gevent's thread pool. A greenlet would stop running as soon as this pool
+        # thread became idle, so start a real thread.
+        start_real_thread = sys.modules["gevent.monkey"].get_original("_thread", "start_new_thread")
+        start_real_thread(target, ())
     else:
         threading.Thread(target=target, name=name, daemon=True).start()
 
 
 def raise_in_main(check: Callable[[], None]) -> None:
-    """For a signal handler, which runs in any of gevent's greenlets: what `check` raises is raised
-    in the main one."""
+    """Calls `check`, and raises any exception from it in the main greenlet.
+
+    Signal handlers need this, because under gevent they may run in any greenlet.
+    """
     gevent = sys.modules["gevent"] if green_library() == GEVENT else None
     if gevent is None or gevent.getcurrent().parent is None:
         check()
@@ -78,9 +92,9 @@ def raise_in_main(check: Callable[[], None]) -> None:
 
 
 class OtherLoop:
-    """The event loop and task that were running in this thread before the clients' loop.
+    """Hides the program's own event loop while the clients' loop runs in the same thread.
 
-    asyncio allows one of each in a thread of the system, and greenlets share that thread.
+    asyncio allows only one running loop and one current task per operating system thread.
     """
 
     def __init__(self) -> None:
@@ -88,34 +102,43 @@ class OtherLoop:
         self._task: asyncio.Task[Any] | None = None
 
     def suspend(self) -> None:
-        """Afterwards asyncio sees no running loop in this thread."""
-        self._loop = loop = asyncio._get_running_loop()
+        """Saves the running loop and its current task, and tells asyncio that no loop runs."""
+        loop = asyncio._get_running_loop()
+        self._loop = loop
         self._task = None if loop is None else asyncio.current_task(loop)
         if loop is not None and self._task is not None:
             asyncio._leave_task(loop, self._task)
         asyncio._set_running_loop(None)
 
     def resume(self) -> None:
-        """Undoes `suspend`."""
-        loop, task, self._loop, self._task = self._loop, self._task, None, None
+        """Restores the loop and task that `suspend` has saved."""
+        loop = self._loop
+        task = self._task
+        self._loop = None
+        self._task = None
         asyncio._set_running_loop(loop)
         if loop is not None and task is not None:
             asyncio._enter_task(loop, task)
 
 
 def new_loop(other: OtherLoop) -> asyncio.AbstractEventLoop:
-    """A loop for the calling thread. `other` must be suspended while it runs."""
-    if library := green_library():
+    """Creates an event loop for the calling thread. Call `other.suspend()` before running it."""
+    library = green_library()
+    if library:
         return _green_loop(library, other)
     if hasattr(selectors, "PollSelector"):
-        # A forked child would share an epoll object with its parent, and empty it when it exits.
-        return asyncio.SelectorEventLoop(_unpatched(selectors.PollSelector)())
+        # Avoid epoll. A forked child would share the parent's epoll object, and empty it on exit.
+        selector_class = _unpatched(selectors.PollSelector)
+        return asyncio.SelectorEventLoop(selector_class())
     return asyncio.new_event_loop()
 
 
 def _unpatched(poll_selector: type[selectors.BaseSelector]) -> type[selectors.BaseSelector]:
-    """gevent may have replaced `poll` although it left threads alone. A daemon thread that waits
-    in gevent's `poll` corrupts memory now and then when Python shuts down."""
+    """Returns a selector class that uses the original `select.poll`.
+
+    gevent may have patched `poll` without patching threads. A daemon thread that waits in gevent's
+    `poll` sometimes corrupts memory when Python shuts down.
+    """
     monkey = sys.modules.get("gevent.monkey")
     if monkey is None:
         return poll_selector
@@ -124,8 +147,11 @@ def _unpatched(poll_selector: type[selectors.BaseSelector]) -> type[selectors.Ba
 
 
 def _green_loop(library: str, other: OtherLoop) -> asyncio.AbstractEventLoop:
-    """Other greenlets must not seem to run inside this loop: Django would refuse their queries,
-    and `asyncio.run` would fail."""
+    """Creates an event loop that runs in a greenlet, and is invisible to other greenlets.
+
+    If other greenlets saw a running loop, Django would refuse their database queries, and
+    `asyncio.run` would fail.
+    """
     if library == GEVENT:
         from gevent.selectors import DefaultSelector
     else:
@@ -134,11 +160,12 @@ def _green_loop(library: str, other: OtherLoop) -> asyncio.AbstractEventLoop:
 
     class Selector(DefaultSelector):  # type: ignore[misc]  # neither library is typed
         def select(self, timeout: float | None = None) -> Any:
-            other.resume()  # here the other greenlets have their turn
+            other.resume()  # Other greenlets run during `select`.
             try:
                 events = super().select(timeout)
                 if os.getpid() != pid:
-                    # Greenlets survive a fork. This one would read the parent's replies.
+                    # This greenlet has survived a fork. Block it forever, so that it does not read
+                    # the parent's replies.
                     self.close()
                     threading.Event().wait()
                 return events

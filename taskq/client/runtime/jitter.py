@@ -1,4 +1,4 @@
-"""Random numbers for pauses, which must differ between the processes of a web server."""
+"""Supplies random numbers for retry delays, which must differ between forked processes."""
 
 from __future__ import annotations
 
@@ -7,13 +7,19 @@ import random
 from typing import cast
 
 _system = random.SystemRandom()
-# The process for which the module `random` was seeded. A fork that runs hooks seeds it again.
+# The process in which the `random` module was last seeded. Python's fork hooks reseed it.
 _seeded = {"pid": os.getpid()}
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=lambda: _seeded.update(pid=os.getpid()))
 
 
 def jitter() -> random.Random:
-    """The module `random`, which a simulation can seed. After a fork that ran no hooks it has the
-    same state in all children: then the system's generator."""
-    return cast("random.Random", random) if os.getpid() == _seeded["pid"] else _system
+    """Returns a random number generator whose values are unique to this process.
+
+    Normally this is the `random` module, so that a simulation can seed it. But some web servers
+    fork without running Python's hooks, which leaves `random` with the same state in every child.
+    Such a child gets the operating system's generator.
+    """
+    if os.getpid() == _seeded["pid"]:
+        return cast("random.Random", random)
+    return _system

@@ -1,8 +1,10 @@
-"""The thread that runs the event loop of all blocking clients of a process. It starts at first use.
+"""The background thread whose event loop serves all blocking clients of a process.
 
-A process gets a new loop and thread after a fork, also after one that ran none of Python's hooks,
-and after gevent or eventlet has patched it. The module has no lock of its own: one that was made
-before the patch would block all greenlets, and one that was held at a fork would stay locked.
+The thread starts at first use. A process gets a new thread and loop after a fork, even if the fork
+did not run Python's hooks. It also gets new ones after gevent or eventlet has patched it.
+
+This module deliberately has no global lock. A lock that was created before such a patch would block
+all greenlets, and a lock that was held during a fork would stay locked in the child.
 """
 
 from __future__ import annotations
@@ -24,62 +26,67 @@ Reply = TypeVar("Reply")
 
 _log = logging.getLogger("taskq.client")
 
-# True in a coroutine whose caller blocks an event loop until it has ended.
+# True during a blocking call that was made from async code, and so blocks the caller's event loop.
 blocks_a_loop = ContextVar("taskq_blocks_a_loop", default=False)
 
-# For callers that name no deadline: as long as a client's default time-out.
+# How long a caller waits for a stalled loop by default. It equals a client's default timeout.
 _STALL_TIMEOUT = StallTimeout(30.0, is_deadline=False)
-# A task's time limit does not interrupt a thread's wait for a lock, nor does Ctrl-C on Windows. So
-# the wait is split into steps of this length.
+# A task's time limit cannot interrupt a thread that waits for a lock. Neither can Ctrl-C on
+# Windows. Waits are therefore split into steps of at most this length.
 _STEP_SECONDS_MAX = 0.2 if sys.platform == "win32" else 2.0
-# How long a new thread may take to make the loop, before the caller makes it.
+# If a new thread has not created the loop within this time, the caller creates it.
 _START_SECONDS = 1.0
-# Without a thread: how long a coroutine runs the loop, or a caller waits for its turn, at a time.
+# Without a background thread, callers take turns at running the loop. This is the length of an
+# async caller's turn, and also the pause before a caller tries again to get a turn.
 _TURN_SECONDS = 0.01
 
 
 class LoopThread:
     """An event loop in a daemon thread. If the thread ends, the next call starts another one.
 
-    Without a thread the loop runs in the threads that call it, in turns. That is so if no thread
-    can start, as in functions of `atexit` from Python 3.12 on, and while uWSGI loads the program.
+    Sometimes there can be no thread, for example while uWSGI loads the program, or in `atexit`
+    functions from Python 3.12 on. The calling threads then take turns at running the loop.
     """
 
     def __init__(self) -> None:
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._other = OtherLoop()
-        self._making = threading.Lock()
-        self._is_made = threading.Event()
-        self._has_thread = threading.Lock()  # a flag that is tested and set in one step
-        self._turn = threading.Lock()  # held by the thread that runs the loop
-        self._runner: int | None = None  # the identifier of that thread
+        self._other = OtherLoop()  # Hides the program's own loop while this loop runs.
+        self._making = threading.Lock()  # Held while the loop is being created.
+        self._is_made = threading.Event()  # Set once the loop exists.
+        # Locked while the background thread exists. A lock can be tested and set atomically.
+        self._has_thread = threading.Lock()
+        self._turn = threading.Lock()  # Held by the thread that is running the loop.
+        self._runner: int | None = None  # The id of that thread.
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop:
-        """The loop, for work that no caller waits for. Starts the thread."""
+        """The event loop, for scheduling background work. Reading this starts the thread."""
         self._start()
-        return self._made_loop()
+        return self._get_loop()
 
     def runs(self, loop: asyncio.AbstractEventLoop) -> bool:
-        """Whether that is its loop."""
+        """Returns whether `loop` is this object's loop."""
         return loop is self._loop
 
     def runs_here(self, loop: asyncio.AbstractEventLoop) -> bool:
-        """Whether that is its loop, and runs in the caller's thread or greenlet."""
+        """Returns whether `loop` is this object's loop, and runs in this thread or greenlet."""
         return loop is self._loop and self._runner == threading.get_ident()
 
     def runs_elsewhere(self, loop: asyncio.AbstractEventLoop) -> bool:
-        """Whether that is its loop, and runs in another thread than the caller's."""
+        """Returns whether `loop` is this object's loop, and runs in another thread."""
         return loop is self._loop and self._runner not in (None, threading.get_ident())
 
     def run(
         self, coroutine: Coroutine[Any, Any, Reply], stall: StallTimeout = _STALL_TIMEOUT
     ) -> Reply:
-        """Runs a coroutine on the loop and waits for it.
+        """Runs a coroutine on the loop, blocks until it has ended, and returns its result.
 
-        Ctrl-C cancels it and raises KeyboardInterrupt at once. Raises RuntimeError if it is called
-        on the loop itself, which would wait for ever, or after Python has stopped its threads. If
-        the loop has stalled, raises what `WatchedCall.pauses` raises.
+        Ctrl-C cancels the coroutine, and raises KeyboardInterrupt immediately. If the loop stalls
+        for longer than `stall` allows, this raises ConnectionFailed, OutcomeUnknown or
+        TimeoutError.
+
+        Raises RuntimeError if the call could never end, because it was made on the loop itself or
+        after Python has stopped its threads.
         """
         if threading.get_ident() == self._runner:
             coroutine.close()
@@ -87,7 +94,8 @@ class LoopThread:
         if sys.is_finalizing() and self._has_thread.locked():
             coroutine.close()
             raise RuntimeError("Python is shutting down: the client's event loop has stopped")
-        bell, before = Bell(), blocks_a_loop.set(asyncio._get_running_loop() is not None)
+        bell = Bell()
+        token = blocks_a_loop.set(asyncio._get_running_loop() is not None)
         try:
             with self._watch(coroutine, stall, bell.ring) as watch:
                 for pause in watch.pauses():
@@ -97,25 +105,28 @@ class LoopThread:
                     elif not self._take_turn(watch, seconds):
                         bell.wait(_TURN_SECONDS)
         finally:
-            blocks_a_loop.reset(before)
+            blocks_a_loop.reset(token)
         return watch.result()
 
     async def run_async(
         self, coroutine: Coroutine[Any, Any, Reply], stall: StallTimeout = _STALL_TIMEOUT
     ) -> Reply:
-        """The same for a caller on an event loop, which goes on meanwhile."""
-        own_loop = asyncio.get_running_loop()
-        ended: asyncio.Future[None] = own_loop.create_future()
+        """Works like `run` for a caller on another event loop, without blocking that loop."""
+        caller_loop = asyncio.get_running_loop()
+        ended: asyncio.Future[None] = caller_loop.create_future()
 
         def wake() -> None:
             with contextlib.suppress(RuntimeError):  # the caller has left, and closed its loop
-                own_loop.call_soon_threadsafe(ended.set_result, None)
+                caller_loop.call_soon_threadsafe(ended.set_result, None)
 
         with self._watch(coroutine, stall, wake) as watch:
             for pause in watch.pauses():
-                seconds = pause
-                if not self._has_thread.locked():
-                    seconds = 0 if self._take_turn(watch, _TURN_SECONDS) else _TURN_SECONDS
+                if self._has_thread.locked():
+                    seconds = pause
+                elif self._take_turn(watch, _TURN_SECONDS):
+                    seconds = 0
+                else:
+                    seconds = _TURN_SECONDS
                 await asyncio.wait((ended,), timeout=seconds)
         return watch.result(asyncio.CancelledError)
 
@@ -129,13 +140,13 @@ class LoopThread:
             raise
 
     def call_soon(self, callback: Callable[[], None]) -> None:
-        """Calls it on the loop. Without a thread that happens during the next call."""
+        """Schedules a callback on the loop. Without a thread, it runs during the next call."""
         self._loop_for_call().call_soon_threadsafe(callback)
 
     def _loop_for_call(self) -> asyncio.AbstractEventLoop:
         if not self._has_thread.locked() and not _uwsgi_will_fork():
             self._start()
-        return self._made_loop()
+        return self._get_loop()
 
     def _start(self) -> None:
         if self._has_thread.acquire(blocking=False):
@@ -144,12 +155,18 @@ class LoopThread:
             except RuntimeError:
                 self._has_thread.release()
 
-    def _made_loop(self) -> asyncio.AbstractEventLoop:
-        """The thread makes the loop if it can: gevent's selectors belong to one thread."""
+    def _get_loop(self) -> asyncio.AbstractEventLoop:
+        """Returns the loop, and creates it if necessary.
+
+        The background thread gets the first chance to create it, because a gevent selector belongs
+        to the thread that created it.
+        """
         if self._loop is None and self._has_thread.locked():
             self._is_made.wait(_START_SECONDS)
         loop = self._loop
-        return self._make_loop() if loop is None or loop.is_closed() else loop
+        if loop is None or loop.is_closed():
+            return self._make_loop()
+        return loop
 
     def _make_loop(self) -> asyncio.AbstractEventLoop:
         with self._making:
@@ -159,10 +176,11 @@ class LoopThread:
             return self._loop
 
     def _serve(self) -> None:
+        """Runs the loop until it is closed. This is the background thread's main function."""
         try:
             with self._turn:
                 loop = self._make_loop()
-                # If a callback of the program raises an exception or stops the loop, it goes on.
+                # Restart the loop if a user's callback stops it or raises an exception.
                 while not loop.is_closed():
                     try:
                         self._run_loop(loop)
@@ -175,8 +193,10 @@ class LoopThread:
             self._has_thread.release()
 
     def _take_turn(self, watch: WatchedCall[Any], seconds: float) -> bool:
-        """Runs the loop in this thread until the call has ended, at most for `seconds`. Returns
-        False if another thread runs it."""
+        """Runs the loop in the calling thread until the call has ended, or for at most `seconds`.
+
+        Returns False immediately if another thread is running the loop.
+        """
         if not self._turn.acquire(blocking=False):
             return False
         try:
@@ -202,31 +222,38 @@ class LoopThread:
 
 
 def _uwsgi_will_fork() -> bool:
-    """Whether this is the process that uWSGI makes its workers from. It forks without regard to
-    Python's threads: if one of them holds the interpreter's lock then, the worker hangs."""
+    """Returns whether this is the process from which uWSGI forks its workers.
+
+    No thread may start in that process. uWSGI ignores Python's threads when it forks, so a worker
+    would hang if another thread held the GIL at that moment.
+    """
     worker_id = getattr(sys.modules.get("uwsgi"), "worker_id", None)
     return worker_id is not None and worker_id() == 0 and not green_library()
 
 
-# By process id and green library. Those of a parent process are kept, because a finaliser would
-# close their sockets.
+# The key is the process id, and the name of the library that has patched threads, if any.
 _threads: dict[tuple[int, str], LoopThread] = {}
+# A parent process's objects are kept alive, because garbage collection would close their sockets.
 _inherited: list[LoopThread] = []
 
 
 def loop_thread() -> LoopThread:
-    """The loop and thread of this process."""
+    """Returns the `LoopThread` of this process."""
     key = os.getpid(), green_library()
     return _threads.get(key) or _threads.setdefault(key, LoopThread())
 
 
 def is_shared(loop: asyncio.AbstractEventLoop) -> bool:
-    """Whether blocking clients of this process use that loop, or did so before a patch."""
+    """Returns whether a loop is, or used to be, the background loop of the blocking clients."""
     return any(thread.runs(loop) for thread in tuple(_threads.values()))
 
 
 def _forget_parent() -> None:
-    """A child can get the process id of an ancestor, for example in a namespace of its own."""
+    """Sets aside the parent's threads after a fork.
+
+    Comparing process ids is not enough. A child in a new PID namespace can have the same id as an
+    ancestor.
+    """
     _inherited.extend(_threads.values())
     _threads.clear()
 
@@ -236,15 +263,15 @@ if hasattr(os, "register_at_fork"):
 
 
 class Bell:
-    """One thread rings, and one waits. A ring is kept until the next wait.
+    """Lets one thread wake another. If nobody is waiting, the next wait returns immediately.
 
-    A signal handler may raise an exception anywhere in the waiting thread. In a `Future`, an
-    `Event` or a `Queue` that can leave a lock held, on which the ringing thread then blocks for
-    ever. Ringing a bell never blocks. It also works between the threads of gevent's pool.
+    A signal handler may raise an exception anywhere in the waiting thread. With a `Future`, `Event`
+    or `Queue`, that can leave an internal lock held, so that the waking thread blocks forever.
+    Ringing a bell never blocks. It also works between the threads of gevent's pool.
     """
 
     def __init__(self) -> None:
-        self._silent = threading.Lock()
+        self._silent = threading.Lock()  # Locked until the bell rings.
         self._silent.acquire()
 
     def ring(self) -> None:

@@ -1,7 +1,7 @@
-"""Child processes that end with their parent, however it ended.
+"""Makes child processes exit when their parent does, and sends signals to them.
 
-A parent that is killed outright (SIGKILL, out of memory) cannot stop its children; left alone,
-a pool process would run on, and a demo's broker would keep its port.
+A parent that is killed by SIGKILL cannot stop its children. Without this module, a worker's pool
+processes would keep running, and the demo's broker would keep its port.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ from taskq.client.runtime.real_sleep import real_sleep
 
 # From <linux/prctl.h>: the kernel sends the given signal when the parent is gone.
 _PR_SET_PDEATHSIG = 1
-# Where the kernel has no such service: how often, in seconds, a child looks for its parent.
+# On systems without that feature, a child checks this often whether its parent still exists.
 _POLL_SECS = 1.0
 
 
 def end_with_parent(parent_pid: int, number: int) -> None:
-    """Has this process get signal `number` as soon as its parent, `parent_pid`, is gone.
+    """Arranges for this process to receive the signal `number` when its parent exits.
 
-    Called in the child, before it does anything that matters.
+    Call this in the child, before it starts its work. On Windows it does nothing.
     """
     if sys.platform == "linux":
         ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, number, 0, 0, 0)
-        if os.getppid() != parent_pid:  # it went away before the call
+        if os.getppid() != parent_pid:  # The parent has already exited.
             os.kill(os.getpid(), number)
     elif sys.platform != "win32":
         watcher = threading.Thread(target=_watch, args=(parent_pid, number), daemon=True)
@@ -41,9 +41,9 @@ def _watch(parent_pid: int, number: int) -> None:
 
 
 def send_signal(pid: int, number: int) -> None:
-    """Sends a signal to a child that leads a session of its own, and to what that child started.
+    """Sends the signal `number` to a child, and to the other processes in its process group.
 
-    A child that is already gone is no error.
+    The child must have been started in its own session. If it has already exited, nothing happens.
     """
     try:
         if sys.platform == "win32":
@@ -51,11 +51,11 @@ def send_signal(pid: int, number: int) -> None:
         else:
             os.killpg(pid, number)
     except (ProcessLookupError, PermissionError):
-        # PermissionError: macOS says so for a child that has ended and was not waited for.
+        # macOS raises PermissionError for a child that has exited but has not been reaped.
         pass
 
 
-# What ends a process at once; Windows knows only the one way.
+# The signal that kills a process immediately. Windows has no SIGKILL, but SIGTERM has that effect.
 if sys.platform == "win32":
     KILL = signal.SIGTERM
 else:

@@ -1,9 +1,11 @@
-"""Sleeps that a program's tests cannot replace by accident.
+"""Sleep functions that a program's tests cannot patch by accident.
 
-Tests often patch `time.sleep` or `asyncio.sleep` to skip the pauses of their own code. Such a patch
-applies to the whole process: taskq's loops would spin, and the mock would count their calls. So all
-of taskq except its command line sleeps through this module. It never reads those two names, not
-even when it is imported, because a patch may be active by then.
+Tests often patch `time.sleep` or `asyncio.sleep` to skip the pauses in their own code. Such a patch
+applies to the whole process, so taskq's loops would spin, and the mock would count their calls. All
+of taskq except its command line therefore sleeps through this module.
+
+The module does not even read those two names when it is imported, because a patch may already be
+active.
 """
 
 from __future__ import annotations
@@ -13,8 +15,8 @@ import asyncio.tasks
 from taskq.client.runtime.green import green_sleep
 from taskq.client.runtime.loop_thread import Bell
 
-# `asyncio.sleep` is a second name of this function, and a patch replaces only that name. A copy of
-# our own would not do: workflows tell a sleep from a time-out by the callback of asyncio's timer.
+# `asyncio.sleep` is an alias of this function, and a patch replaces only the alias. We cannot write
+# our own version, because workflows recognize a sleep by the timer callback that asyncio uses.
 real_sleep_async = asyncio.tasks.sleep
 
 
@@ -22,6 +24,6 @@ def real_sleep(seconds: float) -> None:
     """Blocks the calling thread or greenlet, as `time.sleep` does."""
     sleep = green_sleep()
     if sleep is None:
-        Bell().wait(seconds)  # nobody rings it
+        Bell().wait(seconds)  # Nobody rings this bell, so the wait lasts for the full time.
     else:
         sleep(seconds)

@@ -1,4 +1,4 @@
-"""Waits for a future that goes on if the waiting task is cancelled."""
+"""Protects a future from the cancellation of the task that waits for it."""
 
 from __future__ import annotations
 
@@ -9,8 +9,11 @@ Result = TypeVar("Result")
 
 
 async def shielded(future: asyncio.Future[Result]) -> Result:
-    """Like `asyncio.shield`, which from Python 3.14 on logs an error if the future fails after the
-    cancellation. Use it where such a failure is expected."""
+    """Returns a future's result. If the caller is cancelled, the future continues.
+
+    Use this instead of `asyncio.shield` if the future may fail after the cancellation. From Python
+    3.14 on, `asyncio.shield` logs such a failure as an error.
+    """
     if not future.done():
         await asyncio.wait([future])
     return future.result()

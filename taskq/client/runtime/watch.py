@@ -1,8 +1,9 @@
-"""Keeps a call's deadline from outside of the clients' event loop.
+"""Keeps a blocking call from hanging if the clients' background event loop stalls.
 
-The loop enforces deadlines itself, and knows best what became of a request. But it may stop,
-for example in a callback that blocks. So the waiting caller checks now and then that the loop still
-responds, and gives up if it does not and the deadline has passed.
+Normally the loop enforces a call's timeout, because it knows best what happened to the request. But
+the loop itself may stall, for example in a callback that blocks. So the waiting thread periodically
+schedules a probe, which is a trivial callback, on the loop. If the probe does not run and the
+deadline has passed, the thread gives up.
 """
 
 from __future__ import annotations
@@ -18,12 +19,12 @@ from taskq.errors import ConnectionFailed, OutcomeUnknown
 
 Reply = TypeVar("Reply")
 
-# Pauses between two checks. Each is a part of the time that is left until the deadline: nothing is
-# raised before then, and thousands of calls may be waiting.
+# The bounds for the pause between two checks. Thousands of calls may be waiting, and none can fail
+# before its deadline. So checks are rare at first, and get more frequent near the deadline.
 CHECK_SECONDS_MIN = 0.25
 CHECK_SECONDS_MAX = 60.0
-# A loop is stalled after so many checks without a response. They are counted, not timed: if the
-# whole process was stopped, the loop gets its turn before the caller gives up.
+# The loop counts as stalled if the probe has not run after this many checks. Counting checks
+# instead of seconds lets the loop respond after the whole process was suspended.
 MISSED_COUNT_MAX = 3
 
 _STALLED = (
@@ -36,16 +37,18 @@ class StallTimeout(NamedTuple):
     """How long a caller waits for a loop that has stalled."""
 
     seconds: float
-    # False: the call has no deadline, or it is not known. `seconds` count from the stall.
+    # If true, `seconds` is the call's timeout, and is counted from its start. If false, the call
+    # has no known deadline, and `seconds` is counted from the start of the stall.
     is_deadline: bool = True
-    # The call waits for a result with a time-out, and ends with TimeoutError.
+    # Whether to raise TimeoutError instead of a connection error, as a wait for a result does.
     times_out: bool = False
 
 
 class WatchedCall(AbstractContextManager["WatchedCall[Reply]"], Generic[Reply]):
-    """Runs a coroutine on the loop of another thread. That thread calls `on_end` at the end.
+    """Runs a coroutine on another thread's loop, and watches that loop for stalls.
 
-    The two threads share no lock; see `Bell`.
+    The loop's thread calls `on_end` when the coroutine has ended. The two threads share no lock,
+    because an exception from a signal handler could leave it locked.
     """
 
     def __init__(
@@ -57,18 +60,19 @@ class WatchedCall(AbstractContextManager["WatchedCall[Reply]"], Generic[Reply]):
     ) -> None:
         self._loop = loop
         self._stall = stall
-        # Either the loop takes it out and starts it, or `abandon` does and closes it.
+        # Either the loop pops the coroutine to start it, or `abandon` pops it to close it. `pop` is
+        # atomic, so only one of them succeeds.
         self._unstarted = [coroutine]
         self._checked_at = time.monotonic()
         self._deadline = self._checked_at + stall.seconds
         self._is_deadline = stall.is_deadline
-        self._is_asked = False  # a question is waiting on the loop
-        self._has_responded = False
-        self._missed_count = 0
-        self._stops_loop = False
+        self._probe_is_pending = False  # Whether a probe is scheduled and has not run yet.
+        self._has_responded = False  # Whether any probe has run.
+        self._missed_count = 0  # How many checks have found the current probe still pending.
+        self._stops_loop = False  # Whether to stop the loop when the coroutine ends.
         self._on_end = on_end
         self._task: asyncio.Task[Reply] | None = None
-        self._returned: list[Reply] = []
+        self._returned: list[Reply] = []  # Holds the return value, once there is one.
         self._raised: BaseException | None = None
         self._is_abandoned = False
         self.is_done = False
@@ -78,17 +82,22 @@ class WatchedCall(AbstractContextManager["WatchedCall[Reply]"], Generic[Reply]):
             self.abandon()
 
     def pauses(self) -> Iterator[float]:
-        """Hands the coroutine to the loop. Until it is done, yields how many seconds the caller may
-        wait for `on_end` before the next check. Use it inside `with`.
+        """Starts the coroutine, and yields pauses in seconds until it has ended.
 
-        If the loop has stalled and the deadline has passed, raises ConnectionFailed, OutcomeUnknown
-        or TimeoutError."""
+        For each pause, the caller should wait for `on_end` for at most that long. Iterate inside
+        the `with` block of this object.
+
+        If the loop has stalled and the deadline has passed, this raises ConnectionFailed,
+        OutcomeUnknown or TimeoutError.
+        """
         self._loop.call_soon_threadsafe(self._begin)
-        # From 0.5 to 0.9 by the microsecond, so that calls that begin together check apart.
-        part = 0.5 + 0.4 * (self._checked_at * 1000 % 1)
+        # Each pause is 50 to 90 percent of the remaining time. The microseconds of the start time
+        # serve as a random number, so that calls that start together do not check together.
+        pseudo_random = (self._checked_at * 1000) % 1
+        fraction = 0.5 + 0.4 * pseudo_random
         while True:
-            rest = self._deadline - time.monotonic()
-            yield max(part * min(rest, CHECK_SECONDS_MAX), CHECK_SECONDS_MIN)
+            seconds_left = self._deadline - time.monotonic()
+            yield max(fraction * min(seconds_left, CHECK_SECONDS_MAX), CHECK_SECONDS_MIN)
             if self.is_done:
                 return
             self._check()
@@ -105,55 +114,66 @@ class WatchedCall(AbstractContextManager["WatchedCall[Reply]"], Generic[Reply]):
         return await coroutine
 
     def _end(self, task: asyncio.Task[Reply]) -> None:
-        # The task is freed here. That runs callbacks of weak references, which in the caller's
-        # thread would swallow the exception of a signal handler.
+        # Free the task here, in the loop's thread, because that runs weakref callbacks. In the
+        # caller's thread, such a callback could swallow an exception from a signal handler.
         self._task = None
         if not task.cancelled():
             self._raised = task.exception()
-            self._returned = [] if self._raised is not None else [task.result()]
+            if self._raised is None:
+                self._returned = [task.result()]
         self.is_done = True
         self._on_end()
         if self._stops_loop:
             self._loop.stop()
 
     def result(self, cancelled: type[BaseException] = CancelledError) -> Reply:
-        """What the coroutine has returned or raised, once it `is_done`."""
+        """Returns the coroutine's result, or raises its exception, once `is_done` is true.
+
+        If the coroutine was cancelled, the exception class `cancelled` is raised.
+        """
         if self._returned:
             return self._returned[0]
         try:
             raise cancelled if self._raised is None else self._raised
         finally:
-            self._raised = None  # its traceback refers to this object
+            self._raised = None  # Breaks a reference cycle through the traceback.
 
     def stop_loop_at_end(self) -> None:
-        """For a caller that runs the loop itself: `run_forever` returns when the call is done."""
+        """Makes the loop stop when the coroutine ends, for a caller that runs the loop itself."""
         self._stops_loop = True
         if self.is_done:
             self._loop.stop()
 
     def _check(self) -> None:
+        """Schedules a new probe, or counts a miss if the last probe has not run yet."""
         now = time.monotonic()
         if now - self._checked_at < CHECK_SECONDS_MIN / 2:
             return
-        before, self._checked_at = self._checked_at, now
-        if not self._is_asked:
-            # A call that goes on after its deadline makes several requests, each with its own.
-            self._is_deadline &= before < self._deadline
+        previous_check = self._checked_at
+        self._checked_at = now
+        if not self._probe_is_pending:
+            if previous_check >= self._deadline:
+                # The loop is healthy, yet the call has outlived its deadline. So the call must
+                # consist of several requests, and its real deadline is unknown.
+                self._is_deadline = False
             if self._has_responded and not self._is_deadline:
                 self._deadline = now + self._stall.seconds
-            self._is_asked, self._missed_count = True, 0
-            self._loop.call_soon_threadsafe(self._respond)
+            self._probe_is_pending = True
+            self._missed_count = 0
+            self._loop.call_soon_threadsafe(self._probe)
             return
         self._missed_count += 1
         is_stalled = self._missed_count >= MISSED_COUNT_MAX and not self.is_done
         if is_stalled and now >= self._deadline:
-            raise self._error(is_started=not self.abandon())
+            never_started = self.abandon()
+            raise self._error(is_started=not never_started)
 
-    def _respond(self) -> None:
-        self._has_responded, self._is_asked = True, False
+    def _probe(self) -> None:
+        self._has_responded = True
+        self._probe_is_pending = False
 
     def abandon(self) -> bool:
-        """Cancels the coroutine. Returns True if it had not started: then it never will."""
+        """Cancels the coroutine. Returns True if this has prevented it from starting."""
         if self._is_abandoned:
             return False  # a second cancellation would interrupt its clean-up
         self._is_abandoned = True

@@ -1,4 +1,8 @@
-"""What to write in place of the methods of Celery, Dramatiq, RQ, Huey and Django's tasks."""
+"""Gives helpful errors to users who call the methods of other task queues out of habit.
+
+Each table maps method names from Celery, Dramatiq, RQ, Huey and Django's tasks to advice on what to
+write in taskq. For example, `task.delay()` raises an AttributeError that suggests `.submit(...)`.
+"""
 
 from __future__ import annotations
 
@@ -45,39 +49,46 @@ HANDLE_HABITS = {
 
 
 def advises(habits: Mapping[str, str]) -> Callable[[Class], Class]:
-    """Decorates a class, so that the AttributeError for each of these names has its advice."""
+    """Returns a class decorator that adds the advice in `habits` to AttributeError messages."""
 
     def missing(self: object, name: str) -> NoReturn:
         advice = f"; {habits[name]}" if name in habits else ""
         text = f"{type(self).__name__!r} object has no attribute {name!r}{advice}"
-        # With an object of our choice, Python does not add a similar name to the advice.
-        raise AttributeError(text, name=name, obj=... if advice else self)
+        # Python searches `obj` for a "Did you mean" suggestion. A dummy object suppresses that.
+        searched = Ellipsis if advice else self
+        raise AttributeError(text, name=name, obj=searched)
 
-    def decorate(kind: Any) -> Any:
-        kind.__getattr__ = missing  # in the class's body, type checkers would allow every name
-        return kind
+    def decorate(cls: Any) -> Any:
+        # If the class body defined `__getattr__`, type checkers would accept every attribute name.
+        cls.__getattr__ = missing
+        return cls
 
     return decorate
 
 
-def refuse_call(kind: type, name: str, advice: str) -> None:
-    """Gives advice for `instance.name(...)`, where the name is that of a slot.
+def refuse_call(cls: type, name: str, advice: str) -> None:
+    """Makes `instance.name(...)` raise a TypeError with advice. `name` must be a slot of `cls`.
 
-    Python would say "'NoneType' object is not callable". Programs rely on that None, so only the
-    caller's instruction can tell a call from a read. `_name` reads the slot without this check.
+    For example, `spec.delay` is an option that defaults to None. Calling `spec.delay()` would only
+    say "'NoneType' object is not callable". Reading the option must still return None, so the slot
+    is wrapped in a property that inspects the caller's bytecode to detect a call.
+
+    The original slot stays available with a leading underscore, as in `spec._delay`.
     """
-    slot = vars(kind)[name]
+    slot = vars(cls)[name]
 
     def read(self: object) -> Any:
         caller = sys._getframe(1)
+        # The caller's current instruction consists of two bytes.
         operation, argument = caller.f_code.co_code[caller.f_lasti : caller.f_lasti + 2]
         if sys.version_info >= (3, 12):
+            # The argument's lowest bit is set if the attribute is loaded for a method call.
             is_call = dis.opname[operation] == "LOAD_ATTR" and argument & 1
         else:
             is_call = dis.opname[operation] == "LOAD_METHOD"
         if is_call:
-            raise TypeError(f"{kind.__name__}.{name} is an option, not a method; {advice}")
+            raise TypeError(f"{cls.__name__}.{name} is an option, not a method; {advice}")
         return slot.__get__(self)
 
-    setattr(kind, f"_{name}", slot)
-    setattr(kind, name, property(read, slot.__set__, slot.__delete__))
+    setattr(cls, f"_{name}", slot)
+    setattr(cls, name, property(read, slot.__set__, slot.__delete__))

@@ -1,7 +1,17 @@
-"""Declares keyword arguments once, as the fields of a class, for several functions.
+"""Lets several functions share one declaration of their keyword arguments.
 
-Type checkers and editors read such a class as a dataclass, and `takes` gives a method the signature
-of its constructor. At run time the same fields make the signature and the text that `help` shows.
+The arguments are declared as the fields of a class, which this module calls a table:
+
+    @keywords
+    class Options:
+        retries: int = option("How often to retry.", default=3)
+
+    class Client:
+        @takes(Options)
+        def submit(self, **options): ...
+
+Type checkers and editors treat the table as a dataclass, and give the method the signature of its
+constructor. At run time, the same fields produce the signature and text that `help` shows.
 """
 
 from __future__ import annotations
@@ -15,77 +25,91 @@ P = ParamSpec("P")
 Value = TypeVar("Value")
 Method = TypeVar("Method", bound=Callable[..., Any])
 
-# In a docstring, the line before the list that `documents` appends.
+# The heading above the list of options that `documents` appends to a docstring.
 LIST_HEADING = "\n\nOptions:\n\n"
 
 
 def unconverted(value: Any, _name: str) -> Any:
-    """The conversion of a value that goes on the wire as it is."""
+    """Returns the value unchanged. This is the default converter of an option."""
     return value
 
 
 class Option(NamedTuple):
-    """One row of a table of options. `option` makes it."""
+    """The description of one option in a table."""
 
+    # The help text.
     meaning: str
     default: Any
-    # Its name on the wire: a field of `SubmitTask`, or a term.
+    # The name in the protocol, which is a field of `SubmitTask` or a key in a task's `terms`.
     wire: str = ""
-    # Takes a caller's value and the name of the option, and returns the value for the wire.
+    # Takes the user's value and the option's name, and returns the value for the protocol.
     convert: Callable[[Any, str], Any] = unconverted
-    # The option for which it is another name.
+    # If this option is an alias, the name of the main option.
     alias_of: str = ""
-    # Its flag and placeholder on the command line, if they do not follow from its name and type.
+    # The command-line flag and its placeholder. By default they follow from the name and type.
     flag: str = ""
-    # Its annotation, as written.
+    # The type annotation, as source text.
     annotation: str = ""
 
 
-def option(meaning: str = "", *, default: Value, **more: Any) -> Value:
-    """Declares a field of a `keywords` class. `more` are further fields of `Option`."""
-    if "alias_of" in more:
-        meaning = f"Another name for `{more['alias_of']}`."
-    return field(default=default, metadata={"option": Option(meaning, default, **more)})
+def option(meaning: str = "", *, default: Value, **details: Any) -> Value:
+    """Declares a field of a table. The arguments are the fields of `Option`."""
+    if "alias_of" in details:
+        meaning = f"Another name for `{details['alias_of']}`."
+    return field(default=default, metadata={"option": Option(meaning, default, **details)})
 
 
 @dataclass_transform(kw_only_default=True, field_specifiers=(option, field))
 def keywords(table: type[Value]) -> type[Value]:
-    """Makes a class a list of keyword arguments. It has no instances of its own."""
+    """Turns a class into a table of keyword arguments. The class is never instantiated."""
     return dataclass(kw_only=True, init=False, repr=False, eq=False)(table)
 
 
 def options_of(table: Any) -> dict[str, Option]:
-    """The options of a `keywords` class by name. One that a subclass declares again keeps the
-    meaning that it has in the base class, followed by its own."""
-    found: dict[str, Option] = {}
-    for base in reversed(table.__mro__[:-1]):
-        for one in fields(base):
-            if "option" in one.metadata and one.name in inspect.get_annotations(base):
-                row = one.metadata["option"]._replace(annotation=one.type)
-                before = found[one.name].meaning if one.name in found else ""
-                found[one.name] = row._replace(meaning=f"{before} {row.meaning}".strip())
-    return found
+    """Returns the options of a table by name, including inherited options.
+
+    If a subclass declares an option again, its help text is appended to the inherited text.
+    """
+    options: dict[str, Option] = {}
+    classes = table.__mro__[:-1]  # Without `object`.
+    for cls in reversed(classes):
+        for member in fields(cls):
+            name = member.name
+            if "option" in member.metadata and name in inspect.get_annotations(cls):
+                declared = member.metadata["option"]
+                inherited_text = options[name].meaning if name in options else ""
+                meaning = f"{inherited_text} {declared.meaning}".strip()
+                options[name] = declared._replace(meaning=meaning, annotation=member.type)
+    return options
 
 
 def documents(table: Any, default: object = MISSING) -> Callable[[Method], Method]:
-    """Shows the fields of `table` in place of a method's `**options`, in `inspect.signature` and
-    `help`. With `default`, all of them are shown with that default."""
+    """Returns a decorator that documents a method's `**options` with the fields of a table.
+
+    The fields appear in `inspect.signature` and `help`. If `default` is passed, it is shown as the
+    default of every field.
+    """
 
     def describe(method: Method) -> Method:
         signature = inspect.signature(method)
-        own = [one for one in signature.parameters.values() if one.kind is not one.VAR_KEYWORD]
-        more = [
-            inspect.Parameter(
-                one.name,
-                inspect.Parameter.KEYWORD_ONLY,
-                default=one.default if default is MISSING else default,
-                annotation=one.type,
-            )
-            for one in fields(table)
-            if one.name not in signature.parameters
+        explicit = [
+            parameter
+            for parameter in signature.parameters.values()
+            if parameter.kind is not parameter.VAR_KEYWORD
         ]
-        method.__signature__ = signature.replace(parameters=own + more)  # type: ignore[attr-defined]
-        rows = [f"- `{name}`: {one.meaning}" for name, one in options_of(table).items()]
+        added = [
+            inspect.Parameter(
+                member.name,
+                inspect.Parameter.KEYWORD_ONLY,
+                default=member.default if default is MISSING else default,
+                annotation=member.type,
+            )
+            for member in fields(table)
+            if member.name not in signature.parameters
+        ]
+        signature = signature.replace(parameters=explicit + added)
+        method.__signature__ = signature  # type: ignore[attr-defined]
+        rows = [f"- `{name}`: {row.meaning}" for name, row in options_of(table).items()]
         text = inspect.cleandoc(method.__doc__ or table.__doc__)
         method.__doc__ = text + LIST_HEADING + "\n".join(rows)
         return method
@@ -96,12 +120,14 @@ def documents(table: Any, default: object = MISSING) -> Callable[[Method], Metho
 def takes(
     table: Callable[P, Any], default: object = MISSING
 ) -> Callable[[Callable[..., Value]], Callable[Concatenate[Any, P], Value]]:
-    """As `documents`, and type checkers see the fields of `table` as all its arguments.
-    Editors show the docstring of `table`, so the method needs none."""
+    """Works like `documents`, and also gives the method the table's signature for type checkers.
+
+    Editors then show the table's docstring, so the method needs no docstring of its own.
+    """
     return documents(table, default)
 
 
-# An option of another task queue -> what takes its place.
+# Maps options of other task queues to advice on what to write in taskq.
 _HABITS = {
     "acks_late": "leave it out: the task of a lost worker always runs again",
     "autoretry_for": "write retry_on",
@@ -121,6 +147,6 @@ _HABITS = {
 
 
 def unexpected(function: str, name: str) -> TypeError:
-    """The error for an unknown keyword, in the words of Python's own."""
+    """Returns Python's usual error for an unknown keyword argument, with advice if there is any."""
     hint = f"; {_HABITS[name]}" if name in _HABITS else ""
     return TypeError(f"{function}() got an unexpected keyword argument {name!r}{hint}")

@@ -1,8 +1,11 @@
-"""The options of a task: the type, meaning and default of each, and its name on the wire.
+"""Declares the options of a task, each with its type, help text, default and protocol name.
 
 `Client.submit`, `TaskSpec`, `App.task`, `Task.options`, schedules, the command line and the
-reference all get their options from this table. `taskq/app/options.py` adds those that only an app
-has. A new option is a term; CONTRIBUTING.md has the steps.
+reference all take their options from here. `taskq/app/options.py` adds the options that only an app
+has.
+
+The oldest options are fields of the `SubmitTask` command. All others are sent as terms, which are
+named strings attached to the task. Every new option must be a term. CONTRIBUTING.md has the steps.
 """
 
 from __future__ import annotations
@@ -36,15 +39,18 @@ from taskq.primitives.exact import exact
 PRIORITIES = {"high": 255, "normal": PRIORITY_DEFAULT, "low": 50}
 
 
-def _priority(value: object, name: str) -> Any:
+def _priority(value: object, name: str) -> int:
+    """Converts a priority, which is a number or a name such as "high", to a number."""
     value = exact(value)
-    if type(value) is int or (isinstance(value, str) and value in PRIORITIES):
-        return PRIORITIES.get(value, value)  # type: ignore[arg-type]
+    if type(value) is int:
+        return value
+    if isinstance(value, str) and value in PRIORITIES:
+        return PRIORITIES[value]
     raise ValueError(f"{name}: must be {', '.join(PRIORITIES)} or 0 to 255, not {value!r}")
 
 
 def _backoff(value: Any, name: str) -> int:
-    """True selects the default, like Celery's `retry_backoff=True`."""
+    """Converts a backoff to milliseconds. True selects the default, as it does in Celery."""
     return BACKOFF_MS_DEFAULT if value is True else duration_ms(value, name)
 
 
@@ -59,7 +65,7 @@ class TaskOptions:
         "high (255), normal (150), low (50), or 0 to 255. Higher priorities start first.",
         default="normal", wire="priority", convert=_priority, flag="--priority P")
     ttl: Duration | None = option(
-        "The task expires after waiting this long. The time of its runs does not count.",
+        "The task expires after waiting this long. Time spent running does not count.",
         default=None, wire="ttl_ms", convert=duration_ms)
     run_timeout: Duration | None = option(
         "How long one run may take. A longer run is a failed attempt.",
@@ -77,22 +83,22 @@ class TaskOptions:
         "Whether the cluster stores the result.",
         default=True, wire="keep_result")
     unique: str | None = option(
-        "A key that only one task of the queue has at a time.",
+        "A key for deduplication. Only one task in the queue can hold it at a time.",
         default=None, wire="unique", convert=as_text, flag="--unique KEY")
     unique_for: Duration | None = option(
-        "A completed task keeps its key until this long after its submit.",
+        "A completed task keeps its unique key for this long, counted from its submission.",
         default=None, wire="unique_for_ms", convert=duration_ms)
     on_conflict: str | None = option(
-        "If a task has the key: join that task (the default), refuse the submit, or replace it.",
+        "What to do if another task holds the unique key: join (the default), refuse or replace.",
         default=None, wire="on_conflict", convert=as_text)
     debounce: Duration | None = option(
-        "The task starts this long after the last submit of its key, with that submit's payload.",
+        "The task starts this long after the last submit with its key, and uses the last payload.",
         default=None, wire="debounce_ms", convert=duration_ms)
     debounce_max: Duration | None = option(
         "A debounced task starts at most this long after the first submit.",
         default=None, wire="debounce_max_ms", convert=duration_ms)
     lane: str | int | None = option(
-        "The tenant of the task. The lanes of a queue share its workers by time worked.",
+        "The task's tenant. The lanes of a queue get fair shares of its workers' time.",
         default=None, wire="lane", convert=as_label)
     lane_concurrency: int | None = option(
         "How many tasks of the lane may run at once.",
@@ -110,7 +116,7 @@ class TaskOptions:
         "The URL of a webhook that is called when the task ends.",
         default=None, wire="notify", convert=as_text, flag="--notify URL")
     tags: Sequence[str] | None = option(
-        "Short texts to find the task by, such as order_id:4711.",
+        "Short labels by which a search can find the task, such as order_id:4711.",
         default=None, wire="tags", convert=as_tags, flag="--tag TAG")
     keep_args: bool = option(
         "Whether the cluster keeps the arguments after the task has ended.",
@@ -119,7 +125,7 @@ class TaskOptions:
 
 @keywords
 class SubmitOptions(TaskOptions):
-    """With the options of one submit, which the decorator does not take."""
+    """Adds the options that apply to a single submit. The `App.task` decorator lacks these."""
 
     __slots__ = ()
 
@@ -141,15 +147,17 @@ class SubmitOptions(TaskOptions):
 # fmt: on
 
 
-# The options that put off the start of a task.
+# The options that delay the start of a task.
 DELAYS = ("delay", "run_at", "at", "debounce")
 OPTIONS = options_of(SubmitOptions)
-# Term -> the name of its option.
+# Maps the name of each term to the name of its option.
 OPTION_OF_TERM = {
-    one.wire: name
-    for name, one in OPTIONS.items()
-    if not one.alias_of and one.wire not in SubmitTask._fields
+    declared.wire: name
+    for name, declared in OPTIONS.items()
+    if not declared.alias_of and declared.wire not in SubmitTask._fields
 }
+
+# Check at import time that these options match the terms that the protocol defines.
 for _term in RULES.keys() - OPTION_OF_TERM:
     raise TypeError(
         f"taskq/client/submitting/options.py: add an option with wire={_term!r} to TaskOptions"
@@ -166,21 +174,27 @@ for _term, _name in OPTION_OF_TERM.items():
 
 
 def flag_of(name: str) -> str:
-    """The flag of an option on the command line, such as --run-at."""
-    return OPTIONS[name].flag.partition(" ")[0] or "--" + name.replace("_", "-")
+    """Returns the command-line flag for an option, such as --run-at."""
+    flag, _, _placeholder = OPTIONS[name].flag.partition(" ")
+    return flag or "--" + name.replace("_", "-")
 
 
-def without_aliases(given: Mapping[str, Any], table: Mapping[str, Option]) -> dict[str, Any]:
-    """The options under their main names. Raises TypeError or ValueError, with the name that the
-    caller used, if the value of an alias is invalid or an option is set under both names."""
-    options = dict(given)
-    for name in given:
-        if name in table and (main := table[name].alias_of):
-            if (value := options.pop(name)) is None:
-                options.setdefault(main, None)
-            elif options.get(main) is None:
-                table[name].convert(value, name)
-                options[main] = value
-            else:
-                raise TypeError(f"{name}: is another name for {main}; pass only one of them")
+def without_aliases(passed: Mapping[str, Any], table: Mapping[str, Option]) -> dict[str, Any]:
+    """Returns a copy of the options in which each alias is replaced by its main name.
+
+    Raises TypeError or ValueError if an alias has an invalid value, or if both names are set.
+    """
+    options = dict(passed)
+    for name in passed:
+        if name not in table or not table[name].alias_of:
+            continue
+        main = table[name].alias_of
+        value = options.pop(name)
+        if value is None:
+            options.setdefault(main, None)
+        elif options.get(main) is None:
+            table[name].convert(value, name)  # Validate now, so that an error names the alias.
+            options[main] = value
+        else:
+            raise TypeError(f"{name}: is another name for {main}; pass only one of them")
     return options

@@ -1,10 +1,18 @@
-"""Sends submits. Inside the run of a task, that takes more than one request.
+"""Sends submits, and handles the special cases of submitting from inside a running task.
 
-A submit with a unique key names its run, so that it does not join itself. A submit that a cap
-refuses waits for room, unless its own run holds up the tasks that would make the room. That cannot
-always be seen, so after a wait in vain it exceeds the caps of the queues that its worker serves.
+Outside a task, a submit is a single request. Inside a running task, which is called a run, two
+things need more care.
 
-A submit with the time-out 0 does none of this, and raises QueueFull at once.
+Unique keys: a submit normally joins the existing task that has the same key. A run that submits its
+own key would join itself. The submit therefore identifies the run in `SUBMITTER`, which is one of
+the new task's terms (its options in the protocol).
+
+Caps: a cap limits how many tasks may wait in a queue. If a cap refuses a submit, the run waits for
+capacity. But the waiting tasks may be unable to start until this very run ends. If the worker can
+see that, the submit is exempted from the cap immediately. Otherwise it is exempted when its wait
+expires, provided that the run's worker serves the queue.
+
+A submit with a timeout of 0 never waits or exceeds a cap. It raises QueueFull immediately.
 """
 
 from __future__ import annotations
@@ -21,9 +29,9 @@ from taskq.client.calls.batch import RETRY_SECONDS, submit_all
 from taskq.client.network.channel import Channel
 from taskq.client.runtime.current_run import (
     WaitingRun,
+    capacity_wait_seconds,
     current_run,
-    pause_for_room,
-    room_seconds,
+    pause_for_capacity,
     runs_of,
 )
 from taskq.client.runtime.loop_thread import blocks_a_loop
@@ -37,17 +45,17 @@ from taskq.text.refusal_text import is_cap_refusal, is_retry_refused_as_full, me
 
 _log = logging.getLogger("taskq.client")
 
-# After a cluster below feature level 3 has refused the term, it is left out for so many seconds.
+# Clusters below feature level 3 refuse the `SUBMITTER` term. It is then left out for this long.
 REFUSED_SECONDS = 30.0
-# With less time left to wait for room, an attempt may be the last.
+# If the wait for capacity ends within this time, the current attempt counts as the last.
 _LAST_SECONDS = 1.0
 
-# By channel, until when the term is left out.
+# For each channel, the time until which the `SUBMITTER` term is left out.
 _refused_until: WeakKeyDictionary[Channel, float] = WeakKeyDictionary()
 
 
 class Sending(Protocol):
-    """A client, on its own loop."""
+    """The part of a client that this module uses. Call it only on the client's own event loop."""
 
     channel: Channel
 
@@ -55,44 +63,58 @@ class Sending(Protocol):
 
 
 def send_submits(client: Sending, command: Any, seconds: float) -> asyncio.Future[Any]:
-    """The future of the reply to a request that submits tasks. It does not wait for room."""
-    if (run := current_run.get(None)) is None:
+    """Sends a submit request without waiting for capacity, and returns a future for the reply."""
+    run = current_run.get(None)
+    if run is None:
         return client.send(command, seconds)
     return asyncio.ensure_future(_attempt(client, run, command, seconds))
 
 
 def send_within_caps(client: Sending, command: Any, seconds: float) -> asyncio.Future[Any]:
-    """`send_submits` for a submit with the time-out 0, which accepts the refusal of any cap."""
-    if (run := current_run.get(None)) is None:
+    """Works like `send_submits`, but does not exempt any task from a cap."""
+    run = current_run.get(None)
+    if run is None:
         return client.send(command, seconds)
     return asyncio.ensure_future(_send_from(client, run, command, seconds))
 
 
-async def send_until_room(client: Sending, command: Any, seconds: float, retry_full: bool) -> Any:
-    """The reply to such a request. It waits for room with `retry_full`, and inside a run."""
+async def send_with_wait(client: Sending, command: Any, seconds: float, retry_full: bool) -> Any:
+    """Sends a submit request, and returns the reply.
+
+    With `retry_full`, or inside a run, it waits for capacity if the queue is full.
+    """
     if not seconds:
         return await send_within_caps(client, command, client.channel.timeout)
-    if (run := current_run.get(None)) is None:
+    run = current_run.get(None)
+    if run is None:
         return await client.send(command, seconds, retry_full=retry_full)
-    room = room_seconds(seconds, retry_full)
+    wait_seconds = capacity_wait_seconds(seconds, retry_full)
     deadline = time.monotonic() + seconds
     try:
-        return await _until_room(partial(_attempt, client, run), command, seconds, room)
+        return await _retry_while_full(
+            partial(_attempt, client, run), command, seconds, wait_seconds
+        )
     except (QueueFull, OutcomeUnknown) as error:
-        exempt = _exempted(command, partial(_may_exceed, run)) if is_cap_refusal(error) else None
+        if not is_cap_refusal(error):
+            raise
+        exempt = _exempted(command, partial(_may_exceed, run))
         if exempt is None:
             raise
         try:
             return await _send_from(client, run, exempt, _time_for_last_attempt(deadline))
         except QueueFull:
-            raise error from None  # the first error tells whether an answer was lost
+            raise error from None  # Only the first error shows whether a reply was lost.
 
 
 async def exceed_caps(
     client: Sending, commands: list[Any], answers: list[Any], deadline: float
 ) -> list[Any]:
-    """The final answers to submits that have waited for room. Inside a run, those that a cap still
-    refuses are sent once more, exempt from it. `deadline` is a time of `time.monotonic`."""
+    """Resends the submits that a cap has refused, and exempts them from the cap if that is allowed.
+
+    Call this once the wait for capacity is over. `answers` has the reply or error for each command,
+    and the result is the updated list. `deadline` is a value of `time.monotonic()`. Outside a run,
+    nothing is resent.
+    """
     run = current_run.get(None)
     if run is None:
         return answers
@@ -114,89 +136,129 @@ async def exceed_caps(
 
 
 def _may_exceed(run: WaitingRun, task: Submit) -> bool:
-    """Whether a submit whose wait is over may exceed its caps. One that blocks an event loop has
-    not waited."""
+    """Returns whether a submit may exceed its caps after its wait for capacity.
+
+    A blocking submit from async code may not, because it has skipped that wait.
+    """
     return task.queue in run.served_queues and not blocks_a_loop.get()
 
 
 def _time_for_last_attempt(deadline: float) -> float:
-    """With `retry_full`, the wait has used up the time-out, but the answer needs a moment."""
+    """Returns the last attempt's timeout, which leaves time for a reply even past the deadline."""
     return max(deadline - time.monotonic(), _LAST_SECONDS)
 
 
-async def _attempt(client: Sending, run: WaitingRun, command: Any, secs: float) -> Any:
-    """If a cap refuses tasks that the run holds up, sends them again past the cap."""
-    deadline = time.monotonic() + secs
+async def _attempt(client: Sending, run: WaitingRun, command: Any, seconds: float) -> Any:
+    """Makes one attempt to submit from a run, and returns the reply.
+
+    If a cap refuses tasks that have to wait for this run, they are resent with an exemption.
+    """
+    deadline = time.monotonic() + seconds
     try:
-        reply = await _send_from(client, run, command, secs)
-        refusals = [one for ok, one in getattr(reply, "answers", ()) if not ok]
-        if not (any(map(is_cap_refusal, refusals)) and (again := _unblocked(command, run, secs))):
+        reply = await _send_from(client, run, command, seconds)
+        refusals = [fields for ok, fields in getattr(reply, "answers", ()) if not ok]
+        if not any(map(is_cap_refusal, refusals)):
+            return reply
+        exempt = _exempt_blocked_tasks(command, run, seconds)
+        if exempt is None:
             return reply
     except QueueFull as error:
-        if not (is_cap_refusal(error) and (again := _unblocked(command, run, secs))):
+        if not is_cap_refusal(error):
             raise
-    reply = await _send_from(client, run, again, max(0.0, deadline - time.monotonic()))
-    if type(command) is SubmitTasks:  # its answers have only the id
-        return BatchReply([[ok, one[:1] if ok else one] for ok, one in reply.answers])
+        exempt = _exempt_blocked_tasks(command, run, seconds)
+        if exempt is None:
+            raise
+    reply = await _send_from(client, run, exempt, max(0.0, deadline - time.monotonic()))
+    if type(command) is SubmitTasks:
+        return _as_submit_tasks_reply(reply)
     return reply
 
 
+def _as_submit_tasks_reply(reply: BatchReply) -> BatchReply:
+    """Converts a reply to `Enqueue` into a reply to `SubmitTasks`, which has only the task ids."""
+    answers = []
+    for ok, fields in reply.answers:
+        kept_fields = fields[:1] if ok else fields
+        answers.append([ok, kept_fields])
+    return BatchReply(answers)
+
+
 async def _send_from(client: Sending, run: WaitingRun, command: Any, seconds: float) -> Any:
-    if type(command) is not Enqueue or not any("unique" in one.terms for one in command.tasks):
+    """Sends a request, and adds the `SUBMITTER` term to each task that has a unique key.
+
+    If the cluster is too old for that term, the request is sent again without it.
+    """
+    if type(command) is not Enqueue or not any("unique" in task.terms for task in command.tasks):
         return await client.send(command, seconds)
     began = time.monotonic()
     reply: BatchReply
     if began >= _refused_until.get(client.channel, 0.0):
         try:
             reply = await client.send(_with_submitter(command, run), seconds)
-            if not any(_names_it(one) for ok, one in reply.answers if not ok):
+            refusals = [Refusal(*fields) for ok, fields in reply.answers if not ok]
+            if not any(mentions_term(refusal.message, SUBMITTER) for refusal in refusals):
                 return reply
         except InvalidRequest as error:
             if not mentions_term(error.message, SUBMITTER):
                 raise
         _refused_until[client.channel] = began + REFUSED_SECONDS
-    left = max(0.0, seconds - (time.monotonic() - began))
-    reply = await client.send(command, left)  # the tasks that were taken are repeats
+    seconds_left = max(0.0, seconds - (time.monotonic() - began))
+    # If some tasks were already accepted, the cluster recognizes them as duplicates.
+    reply = await client.send(command, seconds_left)
     _warn_if_joined_itself(run, reply)
     return reply
 
 
-async def _until_room(
-    attempt: Callable[[Any, float], Awaitable[Any]], command: Any, seconds: float, room: float
+async def _retry_while_full(
+    attempt: Callable[[Any, float], Awaitable[Any]],
+    command: Any,
+    seconds: float,
+    wait_seconds: float,
 ) -> Any:
-    deadline, room_until = time.monotonic() + seconds, time.monotonic() + room
-    doubt: TaskqError | None = None  # a refusal after an attempt whose answer was lost
+    """Retries `attempt` for up to `wait_seconds` while the queue is full, and returns the reply."""
+    deadline = time.monotonic() + seconds
+    retry_until = time.monotonic() + wait_seconds
+    # Once the reply to an attempt is lost, the outcome stays unknown despite later refusals.
+    unknown_outcome: TaskqError | None = None
     while True:
         try:
             return await attempt(command, max(0.0, deadline - time.monotonic()))
         except QueueFull as error:
-            refusal, pause = doubt or error, max(error.retry_after, RETRY_SECONDS)
+            refusal = unknown_outcome or error
+            pause = max(error.retry_after, RETRY_SECONDS)
         except OutcomeUnknown as error:
             if not is_retry_refused_as_full(str(error)):
                 raise
-            refusal = doubt = error
+            unknown_outcome = error
+            refusal = error
             pause = RETRY_SECONDS
-        if time.monotonic() + pause >= room_until:
+        if time.monotonic() + pause >= retry_until:
             raise refusal
-        await pause_for_room(pause)
+        await pause_for_capacity(pause)
 
 
-def _unblocked(command: Any, run: WaitingRun, secs: float) -> Enqueue | None:
-    """The request in which the tasks that the run holds up pass the caps; None if it has none."""
-    is_last = room_seconds(secs) < _LAST_SECONDS
+def _exempt_blocked_tasks(command: Any, run: WaitingRun, seconds: float) -> Enqueue | None:
+    """Exempts the tasks that have to wait for this run. Returns None if there are no such tasks."""
+    is_last = capacity_wait_seconds(seconds) < _LAST_SECONDS
     return _exempted(command, lambda task: run.holds_up(task.queue, task.terms, is_last=is_last))
 
 
 def _exempted(command: Any, is_exempt: Callable[[NewTask], bool]) -> Enqueue | None:
-    """The request with the chosen tasks exempt from caps; None if no task is chosen."""
+    """Returns a request in which the selected tasks are exempt from caps.
+
+    Returns None if that would change no task.
+    """
     is_single = type(command) is SubmitTask
-    given = [NewTask(*task) for task in ([command] if is_single else command.tasks)]
-    tasks = [past_caps(task) if is_exempt(task) else task for task in given]
-    return None if tasks == given else Enqueue(tasks, getattr(command, "atomic", is_single))
+    submits = [command] if is_single else command.tasks
+    originals = [NewTask(*submit) for submit in submits]
+    tasks = [past_caps(task) if is_exempt(task) else task for task in originals]
+    if tasks == originals:
+        return None
+    return Enqueue(tasks, atomic=getattr(command, "atomic", is_single))
 
 
 def _with_submitter(command: Enqueue, run: WaitingRun) -> Enqueue:
-    term = {SUBMITTER: write_tokens(one.token for one in runs_of(run))}
+    term = {SUBMITTER: write_tokens(member.token for member in runs_of(run))}
     tasks = [
         task._replace(terms=task.terms | term) if "unique" in task.terms else task
         for task in command.tasks
@@ -204,16 +266,12 @@ def _with_submitter(command: Enqueue, run: WaitingRun) -> Enqueue:
     return command._replace(tasks=tasks)
 
 
-def _names_it(refusal: Any) -> bool:
-    return mentions_term(Refusal(*refusal).message, SUBMITTER)
-
-
 def _warn_if_joined_itself(run: WaitingRun, reply: BatchReply) -> None:
-    joined = {answer[0] for ok, answer in reply.answers if ok}
-    for one in runs_of(run):
-        if one.id.bytes in joined:
+    task_ids = {fields[0] for ok, fields in reply.answers if ok}
+    for member in runs_of(run):
+        if member.id.bytes in task_ids:
             _log.warning(
                 "Task %s submitted a task with its own unique key, and the submit joined it: no"
                 " further task will run. Raise the feature level with `taskq cluster upgrade`.",
-                one.id,
+                member.id,
             )

@@ -1,4 +1,11 @@
-"""Makes a task with terms from the arguments of a caller."""
+"""Converts the options of a submit to terms.
+
+Terms are the newer options of a task, such as its unique key or its tags. The protocol carries them
+as a dictionary of strings in a `NewTask`.
+
+Each `as_` function validates and converts one kind of option. It takes the user's value and the
+option's name, and raises TypeError or ValueError if the value is invalid.
+"""
 
 from __future__ import annotations
 
@@ -16,18 +23,20 @@ from taskq.warning import warn_caller
 
 
 def with_terms(command: SubmitTask, terms: dict[str, str]) -> NewTask:
-    """The task with its terms. Raises ValueError naming the option."""
+    """Combines a command and its terms into a `NewTask`. Raises ValueError for invalid terms."""
     if terms.get("debounce_ms") == "0" and _may_debounce(command, terms):
-        terms["debounce_ms"] = "1"  # 0 means none on the wire, and the submit would only join
+        # In the protocol, 0 turns debouncing off, so the submit would not replace the payload.
+        terms["debounce_ms"] = "1"
     try:
         read_terms(terms)
     except ValueError as error:
+        # Remove the units from the terms' names, to get the names of the user's options.
         raise ValueError(str(error).replace("_wall_ms", "").replace("_ms", "")) from None
-    return tuple.__new__(NewTask, (*command, terms))  # the call takes twice as long
+    return tuple.__new__(NewTask, (*command, terms))  # Twice as fast as calling `NewTask`.
 
 
 def with_upgrade_hint(error: TaskqError) -> TaskqError:
-    """The refusal of a submit, with what to do if the cluster does not know one of its terms."""
+    """Returns a submit's error, with advice to upgrade if the cluster does not know a term."""
     if (
         isinstance(error, InvalidRequest)
         and is_unknown_term(error.message)
@@ -38,18 +47,23 @@ def with_upgrade_hint(error: TaskqError) -> TaskqError:
 
 
 def past_caps(task: Submit) -> NewTask:
-    """The task in a form that no cap refuses. Only clusters that have caps know it."""
+    """Returns a copy of a task that is exempt from caps on the number of waiting tasks.
+
+    Clusters that are too old to have caps do not accept the copy.
+    """
     new = NewTask(*task)
     return new._replace(terms=new.terms | {PAST_CAPS: "1"})
 
 
 def _may_debounce(command: SubmitTask, terms: dict[str, str]) -> bool:
-    has_time = bool(command.delay_ms) or command.run_at_wall_ms is not None
-    return "unique" in terms and not (has_time or terms.keys() & {"unique_for_ms", "on_conflict"})
+    """Returns whether the task's other options can be combined with debouncing."""
+    has_start_time = bool(command.delay_ms) or command.run_at_wall_ms is not None
+    has_conflict_rule = "unique_for_ms" in terms or "on_conflict" in terms
+    return "unique" in terms and not has_start_time and not has_conflict_rule
 
 
 def as_text(value: Any, name: str) -> str:
-    """A string that is not empty. Like the functions below, raises TypeError or ValueError."""
+    """Returns a non-empty string as a plain `str`."""
     if not isinstance(value, str):
         raise TypeError(f"{name}: must be a string, not {type(value).__name__}")
     text: str = exact(value)
@@ -59,22 +73,26 @@ def as_text(value: Any, name: str) -> str:
 
 
 def as_label(value: Any, name: str) -> str:
-    """A string, or the digits of an integer."""
+    """Converts a non-empty string or an integer to a string."""
     return str(exact(value)) if type(exact(value)) is int else as_text(value, name)
 
 
 def as_names(value: Any, name: str) -> str:
-    """One name or several, with commas between them."""
+    """Converts a name, or a collection of names, to a comma-separated string."""
     if isinstance(value, (list, tuple, set, frozenset)):
-        return ",".join([as_names(one, name) for one in value])
+        return ",".join([as_names(item, name) for item in value])
     return as_text(value, name)
 
 
 def as_tags(value: Any, name: str) -> str:
-    """One tag or several. Each is a string or an integer."""
-    several = isinstance(value, (list, tuple, set, frozenset))
-    tags = [as_label(one, name) for one in (value if several else [value])]
-    text = write_tags(sorted(tags) if isinstance(value, (set, frozenset)) else tags)
+    """Encodes a tag, or a collection of tags. Each tag is a string or an integer."""
+    if isinstance(value, (list, tuple, set, frozenset)):
+        tags = [as_label(item, name) for item in value]
+    else:
+        tags = [as_label(value, name)]
+    if isinstance(value, (set, frozenset)):
+        tags.sort()
+    text = write_tags(tags)
     try:
         text.encode()
     except UnicodeEncodeError:
@@ -83,26 +101,26 @@ def as_tags(value: Any, name: str) -> str:
 
 
 def as_flag(value: Any, name: str) -> str:
-    """True, or False or None for a term that is not set."""
+    """Converts True to "1". False and None become "", which means that the term is left out."""
     if value is not None and type(value) is not bool:
         raise TypeError(f"{name}: must be True or False, not {type(value).__name__}")
     return "1" if value else ""
 
 
 def as_rate(value: Any, name: str) -> str:
-    """A rate such as "10/s", or a number of starts per second."""
+    """Normalizes a rate, which is a string such as "10/s" or a number of starts per second."""
     rate = exact(value)
     if type(rate) not in (str, int, float):
         raise TypeError(f'{name}: must be a rate such as "10/s", not {type(value).__name__}')
     text = str(rate)
-    if "M" in text:
+    if "M" in text:  # "M" means minutes, but the user may have meant months.
         warn_caller(duration_warning(text))
     written: str = plain_rate(text, name)
     return written
 
 
 def as_count(value: Any, name: str) -> int:
-    """An integer from 1."""
+    """Returns a positive integer as a plain `int`."""
     count = exact(value)
     if type(count) is not int or count < 1:
         raise ValueError(f"{name}: must be a positive integer or None, not {count!r}")

@@ -54,7 +54,7 @@ def make_busy(client):
     client.ping()
     while client.core.channel._link.direct._socket is None:
         client.submit("q")
-    with client.core.channel._link.direct._using:
+    with client.core.channel._link.direct._lock:
         pass
 
 

@@ -207,7 +207,7 @@ def knows_no_leader(node: ScriptedNode) -> None:
 
 
 async def test_a_leader_that_was_out_of_reach_does_not_slow_the_leaving(monkeypatch):
-    monkeypatch.setattr(leader_search, "SEEK_SECONDS", 8.0)  # as after a dozen attempts to reach it
+    monkeypatch.setattr(leader_search, "RETRY_SECONDS", 8.0)  # as after a dozen failed attempts
     async with ScriptedNode("a") as a, ScriptedNode("b") as b:
         led_from_out_of_reach(a, b, leader=b)
         async with AsyncClient(a.url, timeout=10) as client:

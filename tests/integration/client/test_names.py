@@ -228,7 +228,7 @@ async def test_a_balancer_is_tried_again_while_old_addresses_are_silent(
     """A round that waits for the member would outlast the call."""
     monkeypatch.setattr("taskq.client.network.dial.CONNECT_SECONDS", 600.0)
     monkeypatch.setattr("taskq.client.network.dial.CONNECT_SECONDS_MAX", 600.0)
-    monkeypatch.setattr("taskq.client.network.dial.AGAIN_SECONDS", 0.02)
+    monkeypatch.setattr("taskq.client.network.dial.REDIAL_SECONDS", 0.02)
     async with ScriptedNode() as node:
         node.hello["members"] = [("n1", f"n1.test:{node.port}")]
         names.update({"any.test": [node.host], "n1.test": [SILENT]})

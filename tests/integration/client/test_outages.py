@@ -31,7 +31,7 @@ async def test_after_any_number_of_rounds_the_client_is_back(monkeypatch, unused
         pauses.append(number)
         return 0.0
 
-    monkeypatch.setattr(link, "_pause", pause)
+    monkeypatch.setattr(link, "_backoff_seconds", pause)
     async with AsyncClient(f"taskq://127.0.0.1:{unused_tcp_port}", timeout=60) as client:
         waiting = asyncio.create_task(client.submit("q"))
         await until_async(lambda: len(pauses) > MANY)

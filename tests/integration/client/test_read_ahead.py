@@ -56,7 +56,7 @@ def test_each_result_is_asked_for_once_and_few_alone(client, node, alone):
     handles = completed(client, node, 300)
     assert [one.result() for one in handles] == [one.id.bytes for one in handles]
     assert node.count(c.QueryStatus) == 300
-    assert alone.call_count == read_ahead.ROW_MIN
+    assert alone.call_count == read_ahead.STREAK_MIN
 
 
 @pytest.mark.parametrize(("step", "size"), [(-1, 0), (2, 0), (1, 300_000)])

@@ -35,7 +35,7 @@ async def nodes(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Nodes]:
     """The leader, which holds all calls, and its successor. No idle connection gets a ping."""
     monkeypatch.setattr(leader_search, "WATCH_SECONDS", 0.02)
     monkeypatch.setattr(leader_search, "MOVE_SECONDS", 0.01)
-    for name in ("HAND_OVER_SECONDS", "PROBE_SECONDS", "SUSPECT_SECONDS", "LOOK_SECONDS"):
+    for name in ("HAND_OVER_SECONDS", "PROBE_SECONDS", "SUSPECT_SECONDS", "FAST_TICK_SECONDS"):
         monkeypatch.setattr(connection, name, getattr(connection, name) / 10)
     hello = {"idle_timeout_ms": 3_600_000, "requests_in_flight_max": 5}
     async with ScriptedNode("old", **hello) as old, ScriptedNode("new", **hello) as new:

@@ -168,8 +168,8 @@ def test_the_members_of_a_batch_are_doubted_after_a_lost_attempt():
 
 
 def test_what_parks_and_for_how_long():
-    assert call(QueryStatus(b"i" * 16, 10)).parks
-    assert not call(QueryStatus(b"i" * 16)).parks
+    assert call(QueryStatus(b"i" * 16, 10)).is_long_poll
+    assert not call(QueryStatus(b"i" * 16)).is_long_poll
     claim = call(ClaimTask(b"w" * 16, 1, 1, ["q"], 1, 10_000))
     assert claim.next_attempt(5.0).wait_ms == 10_000
     assert claim.next_attempt(9.0).wait_ms == 6_000
