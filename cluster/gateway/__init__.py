@@ -1,4 +1,6 @@
-"""The gateway: REST, gRPC, the web page and webhooks, in a process of its own beside each node.
+"""The gateway, which serves REST, gRPC and the web UI, and delivers webhooks.
+
+Each node of the cluster runs its gateway as a child process.
 
     node process                            gateway process
     process.py  --starts, watches, ends-->  server.py

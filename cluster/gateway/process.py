@@ -1,12 +1,16 @@
-"""The node's side of its gateway: opens the ports, and starts, watches and ends the process.
+"""Opens the gateway's ports, and starts, supervises and stops the gateway process.
+
+The gateway is a child process of the node that serves REST, gRPC and the web UI, and delivers
+webhooks. This module runs in the node. The two processes share a socket pair, called the channel.
+Over the channel, the gateway sends heartbeats and opens connections to the node.
 
     listening --start()--> running --exited, or frozen and killed--> pause --> running ...
                               |
                               +--stop()--> ended
 
-The listening sockets belong to the node, and the gateway inherits them. So a port that is in use is
-found when the node starts, and the port stays open while the gateway is restarted: clients that
-connect meanwhile only wait for a moment.
+The node owns the listening sockets, and the gateway inherits them. A port that is already in use is
+therefore detected when the node starts. The ports also stay open while the gateway restarts, so new
+clients only wait for a moment.
 """
 
 from __future__ import annotations
@@ -44,56 +48,69 @@ from taskq.cli.install import install_command
 log = structlog.get_logger(__name__)
 ports_log = structlog.get_logger("cluster.gateway.ports")
 
-# Makes the node's end of a connection for the client at an address; empty: for the gateway itself.
+# Creates the node's protocol object for a new connection. The argument is the client's address, or
+# an empty string if the connection is for the gateway itself.
 Admit = Callable[[str], asyncio.BaseProtocol]
 
 BACKLOG = 1024
-# What serves each protocol, beyond the rest of a node.
+# The optional packages that each protocol needs.
 REST_MODULES = ("starlette", "h11")
 GRPC_MODULES = ("grpc", "grpc_health", "grpc_reflection")
 
-# Pauses before the gateway is started again, in seconds; the last one again and again.
+# The pauses before consecutive restarts. The last value applies to all further restarts.
 PAUSES_SECS = (0.2, 1.0, 2.0, 5.0, 15.0, 30.0)
-# If it lived so long, the next pause is the shortest again.
-LIVED_SECS = 60.0
-# How long it may take to answer what it has begun when the node stops.
+# If the process ran longer than this, the pauses start again with the shortest.
+BACKOFF_RESET_SECS = 60.0
+# How long the gateway may take to finish its requests when the node stops.
 STOP_SECS = 3.0
-# How long the process may live on after it has closed the channel.
+# How long the process may take to exit after it has closed the channel.
 END_SECS = 1.0
-# How often the node looks at the process.
-LOOK_SECS = 0.5
-# After so many short lives in a row it counts as down, until it has served for `STEADY_SECS`.
-CRASH_COUNT, STEADY_SECS = 3, 10.0
+# How often the node checks whether the process is frozen.
+CHECK_SECS = 0.5
+# After this many crashes in a row, the gateway counts as down until it has run for `STEADY_SECS`.
+CRASH_COUNT = 3
+STEADY_SECS = 10.0
 
-# Without a beat for so long it counts as down, before it is killed. Seconds.
+# After this long without a heartbeat, the gateway counts as down. It is killed only later.
 SILENT_SECS = 3.0
-# A process that uses the processor has so many times the limit: while it serves, while it starts.
-BUSY_FACTOR, STARTING_FACTOR = 3, 10
+# `monitoring.stall_limit_secs` is multiplied by this factor for a process that still uses the CPU.
+BUSY_FACTOR = 3
+# A process that is still starting gets this factor instead, and at least `STARTING_SECS_MIN`.
+STARTING_FACTOR = 10
 STARTING_SECS_MIN = 120.0
-# Between two looks at most this time counts: a machine that was suspended has not stood still.
-LOOK_SECS_MAX = 1.0
+# The maximum time that counts between two checks. Without this limit, the gateway would seem frozen
+# after the whole machine was suspended.
+CHECK_SECS_MAX = 1.0
 
 
 class PortTaken(Exception):
-    """A port that was set cannot be opened; the text names the setting."""
+    """Raised when a configured port cannot be opened.
+
+    The message names the setting.
+    """
 
 
 class _Port(NamedTuple):
-    """Sockets of one port, all with the same number. `address` is where clients of this machine
-    reach it. None of it if the port is not served."""
+    """The listening sockets of one port, and the address at which local clients reach it.
+
+    Both fields are empty if the port is not served.
+    """
 
     sockets: Sequence[socket.socket] = ()
     address: str = ""
 
     def close(self) -> None:
-        """Gives the port back."""
-        for one in self.sockets:
-            one.close()
+        """Closes the listening sockets."""
+        for sock in self.sockets:
+            sock.close()
 
 
 class Gateway:
-    """Supervises the gateway process of one node. `cluster/node.py` calls `open`, `start` and
-    `stop`, and the metrics read `restarts`, `waiting_count` and `refused_count`."""
+    """Supervises the gateway process of one node.
+
+    `cluster/node.py` calls `open`, `start` and `stop`. The metrics read `restarts`, `waiting_count`
+    and `refused_count`.
+    """
 
     def __init__(self, config: Config) -> None:
         self._config = config
@@ -102,20 +119,22 @@ class Gateway:
         self._watching: asyncio.Task[None] | None = None
         self._process: subprocess.Popen[bytes] | None = None
         self._channel: socket.socket | None = None
-        self._ended = asyncio.Event()
-        self._watchdog: Watchdog | None = None  # while there is a process
-        self._began = 0.0
-        self._short_lives = 0
-        self._renews = False
-        self._refused_before = 0  # by earlier processes
+        self._ended = asyncio.Event()  # set when the process closes the channel
+        self._watchdog: Watchdog | None = None  # None while there is no process
+        self._began = 0.0  # when the current process was started
+        self._crash_count = 0  # crashes in a row
+        self._is_renewing = False  # whether `renew` has asked the process to exit
+        self._refused_before = 0  # the part of `refused_count` from earlier processes
         self.restarts = {"exited": 0, "frozen": 0}
-        self.waiting_count = self.refused_count = 0
+        self.waiting_count = 0  # long polls and streams that are open now
+        self.refused_count = 0  # long polls and streams that were refused at a limit
+        # The descriptor of a file with the secrets that encrypt the web UI's login cookies.
         self._login_secrets = new_file()
         weakref.finalize(self, os.close, self._login_secrets)
         self.replace_keys(config.auth.api_keys)
 
     def replace_keys(self, keys: Iterable[ApiKey]) -> None:
-        """The node has these API keys from now on."""
+        """Updates the web UI's login secrets to match the node's current API keys."""
         write_secrets(self._login_secrets, (key.hash for key in keys))
 
     async def open(self) -> None:
@@ -146,28 +165,35 @@ class Gateway:
         return self._watching is not None
 
     def trouble(self) -> str:
-        """Why the gateway does not serve; empty if it does."""
+        """Returns why the gateway is not serving, or an empty string if it is healthy."""
         if not self.is_wanted:
             return "this node runs no gateway"
-        lived = asyncio.get_running_loop().time() - self._began
-        if self._short_lives >= CRASH_COUNT and (self._watchdog is None or lived < STEADY_SECS):
-            return f"the gateway has been restarted {self._short_lives} times in a row"
-        return "the gateway is starting" if self._watchdog is None else self._watchdog.trouble()
+        uptime_secs = asyncio.get_running_loop().time() - self._began
+        is_unsteady = self._watchdog is None or uptime_secs < STEADY_SECS
+        if self._crash_count >= CRASH_COUNT and is_unsteady:
+            return f"the gateway has been restarted {self._crash_count} times in a row"
+        if self._watchdog is None:
+            return "the gateway is starting"
+        return self._watchdog.trouble()
 
     def start(self, admit: Admit) -> None:
-        """Runs it from now on, if it has a port to serve or webhooks to deliver."""
+        """Starts the gateway, if there is a port to serve or webhooks are enabled."""
         if self._rest.sockets or self._grpc.sockets or self._config.webhooks.allowed_hosts:
             self._watching = asyncio.create_task(self._keep_running(admit))
 
     async def stop(self) -> None:
-        """Lets it answer what it has begun, for a moment, and ends it. Again: does nothing."""
-        watching, self._watching = self._watching, None
+        """Stops the gateway, after giving it `STOP_SECS` to finish its requests.
+
+        A second call does nothing.
+        """
+        watching = self._watching
+        self._watching = None
         self._rest.close()
         self._grpc.close()
         if watching is None:
             return
         if self._channel is None or self._process is None:
-            watching.cancel()  # it waits for the next start
+            watching.cancel()  # the supervising task is pausing before a restart
         else:
             self._channel.shutdown(socket.SHUT_WR)
             await asyncio.wait({watching}, timeout=STOP_SECS)
@@ -177,13 +203,16 @@ class Gateway:
         await asyncio.gather(watching, return_exceptions=True)
 
     def renew(self) -> None:
-        """Lets it answer what it has begun and close its connections, and starts it again. So its
-        clients connect anew, and a load balancer can send them elsewhere."""
+        """Restarts the gateway gracefully.
+
+        Its clients have to reconnect, which lets a load balancer send them to other nodes.
+        """
         if self._channel is not None:
-            self._renews = True
+            self._is_renewing = True
             self._channel.shutdown(socket.SHUT_WR)
 
     async def _keep_running(self, admit: Admit) -> None:
+        """Runs the process, and restarts it after each exit until `stop` is called."""
         loop = asyncio.get_running_loop()
         while True:
             self._began = loop.time()
@@ -194,13 +223,16 @@ class Gateway:
                 status = str(error)
             if self._watching is None:
                 return
-            self.waiting_count, self._refused_before = 0, self.refused_count
-            if self._renews:
-                self._renews = False
+            self.waiting_count = 0
+            self._refused_before = self.refused_count
+            if self._is_renewing:
+                self._is_renewing = False
                 continue
-            lived = loop.time() - self._began - watchdog.silent_secs
-            self._short_lives = 1 if lived > LIVED_SECS else self._short_lives + 1
-            pause = PAUSES_SECS[min(self._short_lives, len(PAUSES_SECS)) - 1]
+            uptime_secs = loop.time() - self._began - watchdog.silent_secs
+            if uptime_secs > BACKOFF_RESET_SECS:
+                self._crash_count = 0
+            self._crash_count += 1
+            pause = PAUSES_SECS[min(self._crash_count, len(PAUSES_SECS)) - 1]
             self.restarts["frozen" if watchdog.is_frozen else "exited"] += 1
             if watchdog.is_frozen:
                 log.error(
@@ -214,48 +246,53 @@ class Gateway:
             await asyncio.sleep(pause)
 
     async def _run(self, admit: Admit, watchdog: Watchdog) -> int:
-        """One life of the process; how it ended."""
+        """Runs the process once, and returns its exit status."""
         loop = asyncio.get_running_loop()
         self._ended.clear()
-        ours, theirs = socket.socketpair()
-        with ours:
-            with theirs:
-                process = self._start(theirs)
-            self._process, self._channel, self._watchdog = process, ours, watchdog
+        node_end, gateway_end = socket.socketpair()
+        with node_end:
+            with gateway_end:
+                process = self._start(gateway_end)
+            self._process = process
+            self._channel = node_end
+            self._watchdog = watchdog
             try:
-                ours.sendall(f"{self._settings().model_dump_json()}\n".encode())
-                ours.setblocking(False)
-                loop.add_reader(ours, self._read_channel, ours, admit, watchdog)
+                node_end.sendall(f"{self._settings().model_dump_json()}\n".encode())
+                node_end.setblocking(False)
+                loop.add_reader(node_end, self._read_channel, node_end, admit, watchdog)
                 await self._watch(process, watchdog)
             except OSError:
-                pass  # it ended before it read what to serve
+                pass  # the process exited before it read its settings
             finally:
-                self._channel = self._watchdog = None
-                loop.remove_reader(ours)
-                # It has closed the channel, so it is about to end or hangs.
+                self._channel = None
+                self._watchdog = None
+                loop.remove_reader(node_end)
+                # A process that has closed the channel is either about to exit, or hangs.
                 status = await asyncio.to_thread(_end, process)
         return status
 
     async def _watch(self, process: subprocess.Popen[bytes], watchdog: Watchdog) -> None:
-        """Until it closes the channel, or is frozen and killed."""
+        """Waits until the process closes the channel, or kills the process if it freezes."""
         while not self._ended.is_set():
-            watchdog.look(asyncio.get_running_loop().time(), _cpu_ticks_of(process))
+            watchdog.check(asyncio.get_running_loop().time(), _cpu_ticks_of(process))
             if watchdog.is_frozen:
                 process.kill()
                 return
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._ended.wait(), LOOK_SECS)
+                await asyncio.wait_for(self._ended.wait(), CHECK_SECS)
 
     def _start(self, channel: socket.socket) -> subprocess.Popen[bytes]:
-        descriptors = [one.fileno() for one in (channel, *self._rest.sockets, *self._grpc.sockets)]
+        descriptors = [
+            sock.fileno() for sock in (channel, *self._rest.sockets, *self._grpc.sockets)
+        ]
         numbers = map(str, (channel.fileno(), os.getpid()))
         return subprocess.Popen(
             [sys.executable, "-P", "-m", "cluster.gateway.server", *numbers],
             stdin=subprocess.DEVNULL,
             pass_fds=[*descriptors, self._login_secrets],
-            # The same modules as here, wherever they were found.
+            # Let the child import the same modules as this process.
             env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
-            # Ctrl-C at the terminal is for the node, which then ends its gateway.
+            # Ctrl-C in the terminal must reach only the node, which then stops its gateway.
             start_new_session=True,
         )
 
@@ -268,14 +305,14 @@ class Gateway:
             monitoring=config.monitoring,
             auth_enabled=config.auth.enabled,
             login_secrets=self._login_secrets,
-            rest=tuple(one.fileno() for one in self._rest.sockets),
-            grpc=tuple(one.fileno() for one in self._grpc.sockets),
+            rest=tuple(sock.fileno() for sock in self._rest.sockets),
+            grpc=tuple(sock.fileno() for sock in self._grpc.sockets),
             webhooks=config.webhooks,
             bounds=bounds_of(config),
         )
 
     def _read_channel(self, channel: socket.socket, admit: Admit, watchdog: Watchdog) -> None:
-        """Handles the beats and the new connections that the gateway has sent."""
+        """Handles the heartbeats and the new connections that the gateway has sent."""
         loop = asyncio.get_running_loop()
         try:
             while received := take_record(channel):
@@ -294,7 +331,7 @@ class Gateway:
 
 
 def bounds_of(config: Config) -> Bounds:
-    """The gateway's bounds, from the settings."""
+    """Returns the limits in `config` that apply to the gateway."""
     return Bounds(
         waiting_count_max=config.api.max_waiting_calls,
         waiting_per_key_max=config.api.max_waiting_calls_per_key,
@@ -305,17 +342,26 @@ def bounds_of(config: Config) -> Bounds:
 
 
 def _cpu_ticks_of(process: subprocess.Popen[bytes]) -> int | None:
-    """The processor time that it has used. None if it runs, waits for a processor or for the disk,
-    or if the system does not tell."""
+    """Returns the CPU time that a sleeping or stopped process has used, in clock ticks.
+
+    Returns None if the process is runnable or is waiting for the disk, or if `/proc` cannot be
+    read.
+    """
     try:
+        # The fields after the command name, which is in parentheses. See proc(5).
         fields = Path(f"/proc/{process.pid}/stat").read_bytes().rpartition(b")")[2].split()
     except OSError:
         return None
-    return None if fields[0] in b"RD" else int(fields[11]) + int(fields[12])
+    state = fields[0]
+    if state in b"RD":
+        return None
+    user_ticks = int(fields[11])
+    system_ticks = int(fields[12])
+    return user_ticks + system_ticks
 
 
 def _end(process: subprocess.Popen[bytes]) -> int:
-    """Waits a moment for its end and then kills it; how it ended."""
+    """Waits `END_SECS` for the process to exit, kills it otherwise, and returns its status."""
     try:
         return process.wait(END_SECS)
     except subprocess.TimeoutExpired:
@@ -324,7 +370,7 @@ def _end(process: subprocess.Popen[bytes]) -> int:
 
 
 async def _adopt(protocol: asyncio.BaseProtocol, connection: socket.socket) -> None:
-    """Serves a connection of the gateway like one that the port for clients took."""
+    """Serves a connection from the gateway as if the node's client port had accepted it."""
     loop = asyncio.get_running_loop()
     try:
         await loop.connect_accepted_socket(lambda: protocol, connection)
@@ -334,9 +380,12 @@ async def _adopt(protocol: asyncio.BaseProtocol, connection: socket.socket) -> N
 
 
 async def _open_port(name: str, modules: Sequence[str], config: Config, place: Place) -> _Port:
-    """Raises PortTaken if the port was configured and cannot be opened. A default port that is in
-    use, or a missing package, only causes a warning."""
-    missing = [one for one in modules if importlib.util.find_spec(one) is None]
+    """Opens the port for the protocol `name`, which needs the packages `modules`.
+
+    Raises PortTaken if the port was configured explicitly and cannot be opened. A default port that
+    is in use, or a missing package, only causes a warning.
+    """
+    missing = [module for module in modules if importlib.util.find_spec(module) is None]
     if missing:
         command = install_command("broker")
         ports_log.warning(f"{name} is not served", missing=missing, command=command)
@@ -353,46 +402,55 @@ async def _open_port(name: str, modules: Sequence[str], config: Config, place: P
 
 
 class Watchdog:
-    """Decides whether one gateway process is frozen. It has no clock of its own.
+    """Decides whether one gateway process is frozen.
 
-        starting --first beat--> serving --no beat for `limit_secs`--> frozen: the node kills it
+        starting --first heartbeat--> serving --no heartbeat for `limit_secs`--> frozen
 
-    The gateway's event loop sends a beat every second, even when it is busy. A process that sends
-    none but still uses the processor may only be slow, so it gets more time.
+    The gateway's event loop sends a heartbeat every second, even when it is busy. A silent process
+    that still uses the CPU may just be slow, so it gets more time. This class reads no clock: the
+    caller passes the time.
     """
 
     def __init__(self, limit_secs: float, now: float) -> None:
         self._limit_secs = max(limit_secs, SILENT_SECS)
-        self._looked_at = now
+        self._checked_at = now
         self._cpu_ticks: int | None = 0
-        self._still_secs = 0.0  # without a beat and without using the processor
-        self.silent_secs = 0.0  # without a beat
+        self._idle_secs = 0.0  # time without a heartbeat and without CPU use
+        self.silent_secs = 0.0  # time without a heartbeat
         self.has_started = False
 
     def beat(self) -> None:
-        """The gateway's loop has run."""
+        """Records a heartbeat."""
         self.has_started = True
-        self.silent_secs = self._still_secs = 0.0
+        self.silent_secs = 0.0
+        self._idle_secs = 0.0
 
-    def look(self, now: float, cpu_ticks: int | None) -> None:
-        """Called at least once a second. `cpu_ticks`: the processor time that the process has used;
-        None if it is at work, or may be."""
-        passed = min(max(now - self._looked_at, 0.0), LOOK_SECS_MAX)
-        self.silent_secs += passed
-        is_still = cpu_ticks is not None and cpu_ticks == self._cpu_ticks
-        self._still_secs = self._still_secs + passed if is_still else 0.0
-        self._looked_at, self._cpu_ticks = now, cpu_ticks
+    def check(self, now: float, cpu_ticks: int | None) -> None:
+        """Records a check of the process.
+
+        Call this at least once a second. `cpu_ticks` is the CPU time that the process has used, or
+        None if the process may be working right now.
+        """
+        elapsed_secs = min(max(now - self._checked_at, 0.0), CHECK_SECS_MAX)
+        self.silent_secs += elapsed_secs
+        is_idle = cpu_ticks is not None and cpu_ticks == self._cpu_ticks
+        if is_idle:
+            self._idle_secs += elapsed_secs
+        else:
+            self._idle_secs = 0.0
+        self._checked_at = now
+        self._cpu_ticks = cpu_ticks
 
     @property
     def is_frozen(self) -> bool:
-        """Whether it is to be killed."""
-        most = BUSY_FACTOR * self._limit_secs
+        """Whether the process has been silent for so long that the node must kill it."""
+        silent_secs_max = BUSY_FACTOR * self._limit_secs
         if not self.has_started:
-            most = max(STARTING_FACTOR * self._limit_secs, STARTING_SECS_MIN)
-        return self._still_secs >= self._limit_secs or self.silent_secs >= most
+            silent_secs_max = max(STARTING_FACTOR * self._limit_secs, STARTING_SECS_MIN)
+        return self._idle_secs >= self._limit_secs or self.silent_secs >= silent_secs_max
 
     def trouble(self) -> str:
-        """Why it does not serve; empty if it does."""
+        """Returns why the process is not serving, or an empty string if it is healthy."""
         if not self.has_started:
             return "the gateway is starting"
         if self.silent_secs >= SILENT_SECS:

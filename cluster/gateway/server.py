@@ -1,4 +1,7 @@
-"""The gateway process: reads its settings from the node, and runs the interfaces until the node
+"""The entry point of the gateway process, which serves REST, gRPC, the web UI and webhooks.
+
+The node starts this module as a child process (see `process.py`). The two processes share a socket
+pair, called the channel. The gateway reads its settings from the channel, and runs until the node
 closes the channel.
 """
 
@@ -48,27 +51,31 @@ from taskq.client.runtime.parent import KILL, end_with_parent
 
 log = structlog.get_logger(__name__)
 
-# A full collection walks the objects of every waiting call, and all clients wait meanwhile. So it
-# is rare, and the young objects, among which the garbage is, are collected in small portions.
+# A full garbage collection visits the objects of every open call, and blocks all clients. These
+# thresholds make full collections rare. Most garbage is young, and is collected in small portions.
 GC_THRESHOLDS = (700, 10, 100)
 
 
 class Interface(Protocol):
-    """Something that serves clients or works by itself, from `start` to `stop`."""
+    """A service that the gateway runs, such as the HTTP port or the delivery of webhooks."""
 
     async def start(self) -> None:
-        """Serves from now on."""
+        """Starts the service."""
 
     async def stop(self) -> None:
-        """Takes nothing new, and answers what is under way. There are two seconds for it."""
+        """Stops accepting work, and finishes the work in progress within two seconds."""
 
 
 def main(channel: int, parent_pid: int) -> None:
-    """`channel`: the descriptor of this end of the channel to the node, which is process
-    `parent_pid`."""
+    """Runs the gateway until the node stops.
+
+    `channel` is the file descriptor of the gateway's end of the channel. `parent_pid` is the node's
+    process id.
+    """
     end_with_parent(parent_pid, KILL)
     bound_memory()
-    # Whoever stops the node may send the signal to all of its processes. The node ends this one.
+    # A service manager may signal all processes of the node at once. Ignore these signals, because
+    # the node stops its gateway itself.
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     node = socket.socket(fileno=channel)
@@ -80,9 +87,11 @@ def main(channel: int, parent_pid: int) -> None:
 
 
 async def _serve(settings: GatewaySettings, node: socket.socket) -> None:
+    """Starts the interfaces, sends heartbeats until the node stops, and then shuts down."""
     loop = asyncio.get_running_loop()
     stopping = asyncio.Event()
-    loop.add_reader(node, stopping.set)  # the node sends no more: it stops, or is gone
+    # The node sends nothing after the settings, so a readable channel has been closed.
+    loop.add_reader(node, stopping.set)
     broker = Broker(node, auth_enabled=settings.auth_enabled, bounds=settings.bounds)
     files = WatchedFiles(loop)
     try:
@@ -105,16 +114,16 @@ async def _serve(settings: GatewaySettings, node: socket.socket) -> None:
     files.stop()
     await asyncio.gather(*(interface.stop() for interface in interfaces))
     broker.stop()
-    await asyncio.sleep(0)  # transports close their sockets in the next round
+    await asyncio.sleep(0)  # transports close their sockets in the loop's next iteration
 
 
 def _interfaces(context: Context) -> list[Interface]:
-    """Everything that the gateway runs, in the order of starting."""
+    """Returns the enabled interfaces, in the order in which they start."""
     interfaces: list[Interface] = []
     if context.settings.rest:
         interfaces.append(_http_interface(context))
     if context.settings.grpc:
-        # It takes memory and time to load, and may not be installed.
+        # Import gRPC only when needed. It is large and slow to load, and may not be installed.
         from cluster.gateway.grpc.interface import GrpcInterface
 
         interfaces.append(GrpcInterface(context))
@@ -126,7 +135,7 @@ def _interfaces(context: Context) -> list[Interface]:
 
 
 def _http_interface(context: Context) -> HttpInterface:
-    """The HTTP port, with the routes of REST and of the page."""
+    """Builds the HTTP port, with the routes of the REST API and the web UI."""
     settings = context.settings
     keys = KeyCheck(context.broker, auth_enabled=settings.auth_enabled)
     streams = Streams(keys, context.stopping)
@@ -137,7 +146,10 @@ def _http_interface(context: Context) -> HttpInterface:
 
 
 def _certificates_of(api: Api) -> PortCertificates | None:
-    """The certificates of the gateway's ports; None without TLS. Raises CertificatesRefused."""
+    """Loads the certificates of the gateway's ports.
+
+    Returns None if TLS is off. Raises CertificatesRefused if the files are unusable.
+    """
     if not (api.enable_tls and api.cert_file and api.key_file):
         return None
     files = PortFiles("api", api.cert_file, api.key_file, api.client_ca_file, "client_ca_file")

@@ -1,1 +1,1 @@
-"""gRPC: every command of the registry as a call, and a stream for workers."""
+"""The gateway's gRPC service, with one method for each command and a stream for workers."""

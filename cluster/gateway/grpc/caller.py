@@ -1,4 +1,8 @@
-"""Who calls: the API key in the metadata, and the address of the client."""
+"""Identifies and authenticates the client of a gRPC call.
+
+The API key comes from the call's metadata. The client's address comes from the relay, which accepts
+the TCP connections on behalf of the gRPC server (see `relay.py`).
+"""
 
 from __future__ import annotations
 
@@ -14,14 +18,17 @@ SCHEME = "bearer "
 
 
 class Callers:
-    """Identifies the client of a call. It reads no message."""
+    """Identifies the client of a call, without reading any of the call's messages."""
 
     def __init__(self, relay: Relay, keys: KeyCheck) -> None:
         self._relay = relay
         self._keys = keys
 
     def connection_of(self, context: CallContext) -> RelayedConnection:
-        """The connection of a call. Raises PermissionDenied if it bypassed the port."""
+        """Returns the client connection that carries a call.
+
+        Raises PermissionDenied if the call bypassed the relay.
+        """
         connection = self._relay.connection_of(context.peer())
         if connection is None:
             text = "calls must be sent to the gRPC port (api.grpc_port)"
@@ -29,7 +36,10 @@ class Callers:
         return connection
 
     async def admit(self, context: CallContext) -> tuple[Caller, Rights]:
-        """The client of a call, and the rights of its key. Raises what `KeyCheck.check` raises."""
+        """Checks the API key of a call, and returns the client and its rights.
+
+        Passes on the errors of `KeyCheck.check`.
+        """
         connection = self.connection_of(context)
         key = ""
         for name, value in context.invocation_metadata() or ():
@@ -41,8 +51,11 @@ class Callers:
         return caller, rights
 
     async def watch(self, caller: Caller) -> None:
-        """Raises PermissionDenied within two seconds after the node has revoked the key. A node
-        that does not answer ends no stream."""
+        """Keeps checking the caller's key, and raises PermissionDenied once it is revoked.
+
+        A revocation is noticed within two seconds. Other errors are ignored, so that a stream does
+        not end just because the node is unresponsive.
+        """
         while True:
             await asyncio.sleep(VALID_SECS)
             try:

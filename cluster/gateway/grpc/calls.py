@@ -1,9 +1,16 @@
-"""One call for each command of the registry: message in, command to the node, reply out.
+"""Serves one unary gRPC method for each command in `taskq.registry`.
 
-gRPC clients accept 4 MiB by default, so a larger reply is made to fit. A claim gives back the tasks
-that do not fit, and a listing is asked again for a shorter page. In any other reply the longest
-error texts are cut. Payloads, results and values are never cut, so a single one above the limit
-needs a client with a higher limit.
+Each call converts its message to a command, sends the command to the node, and converts the reply.
+gRPC clients accept at most 4 MiB by default, so larger replies are reduced:
+
+- A claim, which is a worker's request for tasks, releases the tasks that do not fit.
+- A listing is requested again with a shorter page.
+- In any other reply, the longest error texts are truncated.
+
+Payloads, results and values are never truncated. To receive one that exceeds 4 MiB by itself, the
+client must raise its limit.
+
+A `row` is the registry's description of a command. A `room` is the memory reserved for a reply.
 """
 
 from __future__ import annotations
@@ -21,7 +28,7 @@ from cluster.gateway.grpc.messages import batch_message_of, class_of, command_of
 from cluster.gateway.grpc.relay import RelayedConnection
 from cluster.gateway.grpc.requests import decode, first_message
 from cluster.gateway.grpc.schema import name_of, reply_name, rows
-from cluster.gateway.grpc.statuses import CallContext, node_stops, served
+from cluster.gateway.grpc.statuses import CallContext, node_stopping_error, served
 from cluster.gateway.upstream.broker import TIMEOUT_SECS, Broker, Caller
 from cluster.gateway.upstream.ids import with_ids
 from cluster.gateway.upstream.memory import Reservation, answer_memory
@@ -33,82 +40,92 @@ from taskq.registry import Message, Sort
 from taskq.results import BatchReply, Claimed
 from taskq.telemetry.trace_context import carrying, context_of
 
-# At least this long a request may take, however short the client's deadline is. Seconds.
+# The minimum timeout of a request, however short the client's deadline is.
 TIMEOUT_SECS_MIN = 0.01
-# The gateway gives up a little before the client does, by this share of the time and at most so
-# many seconds. The client then learns whether its call was carried out.
-EARLY_SHARE, EARLY_SECS_MAX = 0.1, 0.25
-# A call with a larger message holds the connection's `reading` until it is answered.
+# The gateway times out slightly before the client does, so that it can still tell the client
+# whether the call was carried out. The margin is this share of the time, up to a maximum.
+EARLY_SHARE = 0.1
+EARLY_SECS_MAX = 0.25
+# A call with a larger message holds its connection's `reading` semaphore until it is answered.
 LARGE_SIZE = 256 * KIB
-# Workers whose claims are known to overflow a message.
+# The number of workers for which the gateway remembers how many tasks fit into a reply.
 CLAIM_SIZES_KEPT = 1000
 
 MESSAGE_SIZE_MAX = 4 * MIB
-# For the other fields of a reply with a list, such as its cursor.
+# The bytes to leave for the other fields of a reply with a list, such as its cursor.
 _MARGIN = 16 * KIB
-# The tag and the length of an item.
+# The bytes that protobuf needs for the tag and the length of a list item.
 _ITEM_HEAD_SIZE = 6
 CUT_MARK = "\n[... cut to fit a gRPC message ...]\n"
-# No text is cut to fewer characters. Names and ids are shorter.
+# No text is truncated to fewer characters than this.
 _TEXT_LENGTH_MIN = 512
-# Fields with text for people.
+# The fields with human-readable text, which may be truncated.
 _TEXT_FIELDS = frozenset({"error", "message", "reason"})
 
 
 class Calls:
-    """Serves every call except `Work`. `handlers` has them by name, for the server.
+    """Serves every method except the workers' stream, `Work`.
 
-    A request must arrive, and a large reply be read, within `request_secs`.
+    `handlers` maps the names of the methods to their gRPC handlers. A client has `request_secs` to
+    send its request, and the same time to read a large reply.
     """
 
     def __init__(self, broker: Broker, callers: Callers, request_secs: float) -> None:
         self._broker = broker
         self._callers = callers
         self._request_secs = request_secs
-        self._under_way: dict[asyncio.Timeout, Any] = {}  # with their commands
+        # The calls in progress: the timeout that can interrupt a call -> its command.
+        self._in_progress: dict[asyncio.Timeout, Any] = {}
         self._is_stopping = False
         self._memory = answer_memory()
+        # (API key, worker id) -> how many tasks fitted into that worker's last oversized reply.
         self._claim_sizes: dict[tuple[str | None, bytes], int] = {}
-        # The library reads the message of a unary call before the handler runs, but not that of a
-        # stream. Clients see no difference.
+        # Register the methods as client streams. For a unary method, grpcio would read the message
+        # before the handler can check the API key. Clients see no difference.
         self.handlers = {
             row.name: grpc.stream_unary_rpc_method_handler(partial(self._handle, row))
             for row in rows()
         }
 
     def stop(self, secs: float) -> None:
-        """Refuses new calls, ends those that wait, and gives the others `secs` to finish."""
+        """Refuses new calls, ends long polls at once, and gives other calls `secs` to finish."""
         self._is_stopping = True
         now = asyncio.get_running_loop().time()
-        for limit, command in self._under_way.items():
-            limit.reschedule(now if getattr(command, "wait_ms", 0) else now + secs)
+        for timeout, command in self._in_progress.items():
+            is_long_poll = getattr(command, "wait_ms", 0)
+            timeout.reschedule(now if is_long_poll else now + secs)
 
     async def _handle(self, row: Message, _requests: Any, context: CallContext) -> bytes:
         return await served(context, self._serve(row, context))
 
     async def _serve(self, row: Message, context: CallContext) -> bytes:
+        """Authenticates a call, reads its request, and returns the encoded reply."""
         caller, rights = await self._callers.admit(context)
         connection = self._callers.connection_of(context)
         room = self._memory.reservation(rights.queues, caller.key)
-        answer = partial(self._until_stop, caller, row, context=context, room=room)
+        answer = partial(self._answer_unless_stopped, caller, row, context=context, room=room)
         data = None
         try:
             async with connection.reading:
                 command, is_large = await self._read(row, context)
+                # Keep the semaphore while a large command is in memory, except for a long poll.
                 if is_large and not getattr(command, "wait_ms", 0):
                     data = await answer(command)
             if data is None:
                 data = await answer(command)
         finally:
-            # The library makes a copy.
+            # The reply counts twice, because grpcio copies it.
             room.count(2 * len(data or b""))
         if room.size:
             self._hold_until_sent(room, connection)
         return data
 
     def _hold_until_sent(self, room: Reservation, connection: RelayedConnection) -> None:
-        """The library sends a reply in the task of its call. Only closing the connection makes it
-        drop one that is not read."""
+        """Keeps a reply's memory reserved until grpcio has sent the reply.
+
+        grpcio sends it in the current task, after the handler returns. If the client does not read
+        the reply in time, the only way to free the memory is to close the connection.
+        """
         task = asyncio.current_task()
         assert task is not None, "a handler runs in a task"
         timer = task.get_loop().call_later(self._request_secs, connection.close)
@@ -120,34 +137,39 @@ class Calls:
         task.add_done_callback(sent)
 
     async def _read(self, row: Message, context: CallContext) -> tuple[Any, bool]:
-        """The command of a call, and whether its message is large."""
+        """Returns the command of a call, and whether its message exceeds `LARGE_SIZE`."""
         data = await first_message(context, self._request_secs)
-        request, is_large = decode(class_of(name_of(row.shape)), data), len(data) > LARGE_SIZE
+        request = decode(class_of(name_of(row.shape)), data)
+        is_large = len(data) > LARGE_SIZE
         del data
-        traced = context_of(context.invocation_metadata() or ())
-        return carrying(with_ids(command_of(row.shape, request)), traced), is_large
+        trace_context = context_of(context.invocation_metadata() or ())
+        command = with_ids(command_of(row.shape, request))
+        return carrying(command, trace_context), is_large
 
-    async def _until_stop(
+    async def _answer_unless_stopped(
         self, caller: Caller, row: Message, command: Any, context: CallContext, room: Reservation
     ) -> bytes:
+        """Runs `_answer` in a way that `stop` can interrupt."""
         if self._is_stopping:
-            raise node_stops()
+            raise node_stopping_error()
         try:
-            async with asyncio.timeout(None) as limit:
-                self._under_way[limit] = command
+            async with asyncio.timeout(None) as timeout:
+                self._in_progress[timeout] = command
                 try:
                     return await self._answer(caller, row, command, context, room)
                 finally:
-                    del self._under_way[limit]
+                    del self._in_progress[timeout]
         except TimeoutError:
-            if row.sort is Sort.READ or row.shape is ClaimTask:  # its tasks are given back
-                raise node_stops() from None
+            # A query has no effect, and the tasks of an interrupted claim are released.
+            if row.sort is Sort.READ or row.shape is ClaimTask:
+                raise node_stopping_error() from None
             text = f"{row.name}: the node is stopping; the call may have been carried out"
             raise OutcomeUnknown(text) from None
 
     async def _answer(
         self, caller: Caller, row: Message, command: Any, context: CallContext, room: Reservation
     ) -> bytes:
+        """Sends a command to the node, and returns the encoded reply, reduced if too large."""
         if row.shape is ClaimTask:
             return await self._claim(caller, command, context, room)
         while True:
@@ -159,17 +181,21 @@ class Calls:
             data: bytes = message.SerializeToString()
             if len(data) <= MESSAGE_SIZE_MAX:
                 return data
-            shorter = _asking_for_less(row, command, reply, fitting_count(message))
+            shorter = _shorter_query(row, command, reply, fitting_count(message))
             if shorter is None:
                 return with_cut_texts(message)
             command = shorter
-            del reply, message, data
+            del reply, message, data  # free the memory before the next query
 
     async def _claim(
         self, caller: Caller, command: ClaimTask, context: CallContext, room: Reservation
     ) -> bytes:
-        """Gives back the tasks that do not fit, and asks for fewer while they stay so large."""
-        sizes, worker = self._claim_sizes, (caller.key, command.worker_id)
+        """Sends a claim, and releases the tasks that do not fit into the reply.
+
+        The worker's next claims then request fewer tasks, until its replies are small again.
+        """
+        sizes = self._claim_sizes
+        worker = (caller.key, command.worker_id)
         if worker in sizes:
             command = command._replace(max_tasks=min(command.max_tasks, sizes[worker]))
         reply: Claimed = await self._broker.call(caller, command, _secs_for(command, context), room)
@@ -179,12 +205,14 @@ class Calls:
             if reply.tasks and len(data) < MESSAGE_SIZE_MAX // 2:
                 sizes.pop(worker, None)
             return data
-        count = sizes[worker] = fitting_count(message)
+        count = fitting_count(message)
+        sizes[worker] = count
         if len(sizes) > CLAIM_SIZES_KEPT:
-            del sizes[next(iter(sizes))]
-        kept, rest = Claimed(reply.tasks[:count], count), Claimed(reply.tasks[count:], count)
+            del sizes[next(iter(sizes))]  # the oldest entry
+        kept = Claimed(reply.tasks[:count], count)
+        rest = Claimed(reply.tasks[count:], count)
         try:
-            # Before the reply, so that the worker's next claim finds them in their places.
+            # Release before replying, so that the worker's next claim can get these tasks.
             await asyncio.shield(self._broker.release(caller, rest))
         except asyncio.CancelledError:
             self._broker.release(caller, kept)
@@ -193,42 +221,49 @@ class Calls:
 
 
 def _secs_for(command: Any, context: CallContext) -> float:
-    """The time-out for the broker, which adds the time that the command itself may wait."""
+    """Returns the timeout for `Broker.call`, based on the client's deadline.
+
+    The result excludes the command's own `wait_ms`, which the broker adds.
+    """
     remaining: float | None = context.time_remaining()
     if remaining is None:
         return TIMEOUT_SECS
     secs = remaining - getattr(command, "wait_ms", 0) / 1000
-    return float(max(secs - min(secs * EARLY_SHARE, EARLY_SECS_MAX), TIMEOUT_SECS_MIN))
+    margin_secs = min(secs * EARLY_SHARE, EARLY_SECS_MAX)
+    return float(max(secs - margin_secs, TIMEOUT_SECS_MIN))
 
 
-def _asking_for_less(row: Message, command: Any, reply: Any, count: int) -> Any:
-    """The question for the first `count` items of a reply; None if there is no shorter one."""
+def _shorter_query(row: Message, command: Any, reply: Any, count: int) -> Any:
+    """Returns a query for only the first `count` items of `reply`, or None if there is none."""
     if isinstance(command, GetKeys) and count < len(reply.pairs):
-        # A key may be named more than once, so find the place of each pair in turn.
-        place = 0
+        # A key may be requested more than once, so search for each key after the previous match.
+        end = 0
         for pair in reply.pairs[:count]:
-            place = command.keys.index(pair.key, place) + 1
-        return command._replace(keys=command.keys[:place])
+            end = command.keys.index(pair.key, end) + 1
+        return command._replace(keys=command.keys[:end])
     if row.sort is Sort.READ and getattr(command, "limit", 1) > 1:
         return command._replace(limit=min(count, command.limit - 1))
     return None
 
 
 def fitting_count(message: ProtoMessage) -> int:
-    """How many items of the longest list in a reply fit into a message; at least one."""
+    """Returns how many items of a reply's longest list fit into a message, but at least 1."""
     lists = [value for _, value in message.ListFields() if _is_list(value)]
-    room, count = MESSAGE_SIZE_MAX - _MARGIN, 0
+    size_left = MESSAGE_SIZE_MAX - _MARGIN
+    count = 0
     for item in max(lists, key=len, default=()):
-        room -= item.ByteSize() + _ITEM_HEAD_SIZE
-        if room < 0:
+        size_left -= item.ByteSize() + _ITEM_HEAD_SIZE
+        if size_left < 0:
             break
         count += 1
     return max(count, 1)
 
 
 def with_cut_texts(message: ProtoMessage) -> bytes:
-    """The encoded message, with its error texts cut as far as it takes to fit. They stay whole if
-    cutting would not be enough."""
+    """Encodes a message, and truncates its error texts as far as needed to make it fit.
+
+    If truncating would not be enough, the texts are left complete.
+    """
     whole = message.SerializeToString()
     texts = [(owner, name, getattr(owner, name)) for owner, name in _texts_in(message)]
     length = max((len(text) for *_, text in texts), default=0)
@@ -239,13 +274,14 @@ def with_cut_texts(message: ProtoMessage) -> bytes:
         length = max(length // 2, _TEXT_LENGTH_MIN)
         for owner, name, text in texts:
             if len(text) > length + len(CUT_MARK):
-                # The end of a traceback names the error.
+                # Keep the end as well, because a traceback names its error there.
                 setattr(owner, name, text[: length // 2] + CUT_MARK + text[-length // 2 :])
         data = message.SerializeToString()
     return data
 
 
 def _texts_in(message: ProtoMessage) -> Iterator[tuple[ProtoMessage, str]]:
+    """Yields the containing message and the field name of each text that may be truncated."""
     for field, value in message.ListFields():
         if isinstance(value, str) and field.name in _TEXT_FIELDS:
             yield message, field.name
@@ -257,5 +293,8 @@ def _texts_in(message: ProtoMessage) -> Iterator[tuple[ProtoMessage, str]]:
 
 
 def _is_list(value: Any) -> bool:
-    """Whether a field's value is a list of messages: only those have `add`."""
+    """Returns whether a field's value is a list of messages.
+
+    Protobuf gives the method `add` only to such lists.
+    """
     return not isinstance(value, ProtoMessage) and hasattr(value, "add")

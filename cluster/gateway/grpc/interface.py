@@ -1,4 +1,9 @@
-"""The gRPC port: every command as a call, the stream of workers, health and reflection."""
+"""Builds and runs the gateway's gRPC server.
+
+The server offers one method for each command, a stream for workers, and the standard health and
+reflection services. It does not listen on the gRPC port itself. A relay accepts the clients'
+connections, and forwards their bytes to the server (see `relay.py`).
+"""
 
 from __future__ import annotations
 
@@ -28,18 +33,20 @@ from taskq.text.pem import CERTIFICATE, PRIVATE_KEY, pem_of
 
 log = structlog.get_logger("cluster.gateway.grpc.certificates")
 
-# Calls under way, those of all clients together, beside those that wait (api.max_waiting_calls).
+# The maximum number of concurrent calls of all clients, in addition to `api.max_waiting_calls`.
 CALL_COUNT_MAX = 4000
-# When the node stops: for the node's answers, for the calls to end, and for their last bytes.
-ANSWER_SECS, FINISH_SECS, DRAIN_SECS = 0.8, 1.0, 0.2
-# A connection that does not greet in this time is closed. Milliseconds.
+# The timeouts that apply when the node stops.
+ANSWER_SECS = 0.8  # for the node to answer the calls in progress
+FINISH_SECS = 1.0  # for these calls to end
+DRAIN_SECS = 0.2  # for the relay to forward their last bytes
+# A connection that does not complete its handshake in this time is closed.
 HANDSHAKE_MS = 10_000
-# A client that is gone without a word is noticed within these two. Milliseconds.
+# The interval and the timeout of keepalive pings, which detect clients that have vanished.
 PING_MS = 20_000
 PING_ANSWER_MS = 10_000
-# A client that keeps pinging more often than this is disconnected. Milliseconds.
+# A client that keeps pinging at shorter intervals than this is disconnected.
 CLIENT_PING_MS_MIN = 500
-# What a call may send before the gateway reads its message, that is, before its key is checked.
+# How many bytes a call may send before the gateway has checked its API key and starts reading.
 UNREAD_SIZE_MAX = 16 * KIB
 
 
@@ -48,7 +55,8 @@ class GrpcInterface:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        api, auth_enabled = context.settings.api, context.settings.auth_enabled
+        api = context.settings.api
+        auth_enabled = context.settings.auth_enabled
         self._server = grpc.aio.server(
             maximum_concurrent_rpcs=CALL_COUNT_MAX + api.max_waiting_calls,
             options=[
@@ -61,11 +69,11 @@ class GrpcInterface:
                 ("grpc.http2.min_ping_interval_without_data_ms", CLIENT_PING_MS_MIN),
                 ("grpc.keepalive_permit_without_calls", 1),
                 ("grpc.http2.lookahead_bytes", UNREAD_SIZE_MAX),
-                ("grpc.http2.bdp_probe", 0),  # it would raise that to megabytes
+                ("grpc.http2.bdp_probe", 0),  # probing would raise the lookahead to megabytes
             ],
         )
         logging.getLogger("grpc._cython.cygrpc").addFilter(_is_worth_logging)
-        # Waiting calls have bounds of their own, and must not keep other clients out.
+        # Long polls and streams have their own limit, so they do not use up `max_connections`.
         self._relay = Relay(
             lambda: api.max_connections + context.broker.waiting_count, auth_enabled=auth_enabled
         )
@@ -81,7 +89,7 @@ class GrpcInterface:
         self._server.add_generic_rpc_handlers((service, *keyless.handlers))
 
     async def start(self) -> None:
-        """Serves from now on."""
+        """Starts the server, and then the relay."""
         if self._context.certificates is None:
             self._server.add_insecure_port(self._relay.target)
         else:
@@ -89,10 +97,12 @@ class GrpcInterface:
             certificates.watch(self._context.files)
             self._server.add_secure_port(self._relay.target, certificates.credentials)
         await self._server.start()
-        await self._relay.start(socket.socket(fileno=one) for one in self._context.settings.grpc)
+        await self._relay.start(
+            socket.socket(fileno=descriptor) for descriptor in self._context.settings.grpc
+        )
 
     async def stop(self) -> None:
-        """Takes nothing new, and answers what is under way."""
+        """Stops accepting connections, and finishes the calls in progress."""
         self._relay.close()
         self._calls.stop(ANSWER_SECS)
         await self._server.stop(FINISH_SECS)
@@ -100,18 +110,18 @@ class GrpcInterface:
 
 
 def _is_worth_logging(record: logging.LogRecord) -> bool:
-    """The library logs a traceback if it cannot send to a client that has just hung up."""
+    """Filters out the traceback that grpcio logs when it sends to a disconnected client."""
     error = record.exc_info[1] if record.exc_info else None
     return type(error).__name__ != "ExecuteBatchError"
 
 
 class GrpcCertificates:
-    """The port's certificates. Files that have changed are used from the next handshake on."""
+    """Supplies the server's TLS credentials, and updates them when the files change."""
 
     def __init__(self, certificates: PortCertificates) -> None:
         self._certificates = certificates
         self._newest = _configuration_of(certificates.files)
-        self._given = self._newest
+        self._in_use = self._newest
         has_authority = certificates.files.ca_file is not None
         self.credentials = grpc.dynamic_ssl_server_credentials(
             self._newest,
@@ -120,25 +130,30 @@ class GrpcCertificates:
         )
 
     def watch(self, files: WatchedFiles) -> None:
-        """Follows the files."""
-        self._certificates.follow(files, self._renew)  # the node logs refusals
+        """Starts watching the certificate files for changes."""
+        self._certificates.follow(files, self._renew)  # the node logs unusable files
 
     def _renew(self) -> None:
         with suppress(OSError, ValueError):  # the files have changed again
             self._newest = _configuration_of(self._certificates.files)
 
     def _fetch(self) -> grpc.ServerCertificateConfiguration | None:
-        """Called at each handshake, by a thread of gRPC's: what is new, or None."""
+        """Returns the new certificate configuration, or None if it has not changed.
+
+        grpcio calls this from its own thread before each handshake.
+        """
         newest = self._newest
-        if newest is self._given:
+        if newest is self._in_use:
             return None
-        self._given = newest
+        self._in_use = newest
         return newest
 
 
 def _configuration_of(files: PortFiles) -> grpc.ServerCertificateConfiguration:
-    pair = (_pem(files.key_file, PRIVATE_KEY), _pem(files.cert_file, CERTIFICATE))
-    if kind := unusual_key(pair[1]):
+    """Reads the certificate files, and warns about a key that most clients cannot use."""
+    private_key = _pem(files.key_file, PRIVATE_KEY)
+    certificate = _pem(files.cert_file, CERTIFICATE)
+    if kind := unusual_key(certificate):
         log.warning(
             "most gRPC clients cannot connect with this kind of key: use RSA, or ECDSA with P-256"
             " or P-384",
@@ -146,7 +161,7 @@ def _configuration_of(files: PortFiles) -> grpc.ServerCertificateConfiguration:
             kind=kind,
         )
     authority = None if files.ca_file is None else _pem(files.ca_file, CERTIFICATE)
-    return grpc.ssl_server_certificate_configuration([pair], authority)
+    return grpc.ssl_server_certificate_configuration([(private_key, certificate)], authority)
 
 
 def _pem(path: Path, wanted: str) -> bytes:

@@ -1,7 +1,11 @@
-"""The services that need no API key, health and reflection, and the bounds on their calls.
+"""Serves the gRPC health and reflection services, which need no API key.
 
-Their messages are small. The library has one limit for all calls, so the bytes that a connection
-sends are counted while such a call waits for its message.
+Anybody can call these services, so their calls are strictly limited in number and size. grpcio has
+only one message size limit for all services. This module therefore counts the bytes that a
+connection sends while one of these calls is waiting for a message.
+
+Most limits apply only to untrusted connections. A connection becomes trusted with its first call
+that has a valid API key. If authentication is off, all connections are trusted.
 """
 
 from __future__ import annotations
@@ -26,56 +30,58 @@ from taskq.commands import GetCluster
 from taskq.errors import ErrorCode, NotFound, RequestRefused, TaskqError
 from taskq.limits import KIB
 
-# Open calls of connections that are not trusted. A further one ends the oldest, so that a probe is
-# always answered.
+# The maximum number of open calls on untrusted connections. A new call beyond this limit ends the
+# oldest call, so that health probes are always answered.
 CALL_COUNT_MAX = 256
 MESSAGE_SIZE_MAX = 4 * KIB
-# What such a connection may send, for all of its calls, while one of these waits for a message.
+# How many bytes an untrusted connection may send while one of its calls waits for a message.
 AHEAD_SIZE_MAX = 128 * KIB
 # Both versions of reflection have the same messages.
 REFLECTIONS = (reflection.SERVICE_NAME, "grpc.reflection.v1.ServerReflection")
 
 HEALTH = "grpc.health.v1.Health"
-# "" is the server as a whole.
+# The names whose health can be checked. The empty name stands for the whole server.
 SERVICES = ("", f"{PACKAGE}.{SERVICE}")
 HEALTH_TIMEOUT_SECS = 2.0
-# How soon watchers hear of a change. Seconds.
-LOOK_SECS = 2.0
-# Callers need no key, so they share each answer of the node for so long. Seconds.
+# How often a `Watch` call checks for a change of health.
+POLL_SECS = 2.0
+# How long the node's health is cached, so that anonymous callers cannot flood the node.
 SHARED_SECS = 0.2
 _Response = health_pb2.HealthCheckResponse
 
 _TOO_LARGE = f"a message to this service must not be larger than {MESSAGE_SIZE_MAX} bytes"
 
-# A method: from the messages of a call to its replies.
+# A method takes the request messages of a call, and yields the replies.
 Method = Callable[[AsyncIterator[Any]], Any]
 
 
 class _OpenCall:
-    """An open call. `end` interrupts it, and `why` is then the error for the client."""
+    """A call in progress, which can be interrupted with `end`."""
 
     def __init__(
-        self, context: CallContext, connection: RelayedConnection, limit: asyncio.Timeout
+        self, context: CallContext, connection: RelayedConnection, timeout: asyncio.Timeout
     ) -> None:
         self.connection = connection
-        self.why = ""
+        self.why = ""  # the error message for the client, once the call has been interrupted
         self._context = context
-        self._limit = limit
-        self._room = AHEAD_SIZE_MAX
+        self._timeout = timeout
+        self._size_left = AHEAD_SIZE_MAX
 
     def end(self, why: str) -> None:
         if not self.why:
             self.why = why
-            self._limit.reschedule(0)
+            self._timeout.reschedule(0)
 
     def _meter(self, size: int) -> None:
-        self._room -= size
-        if self._room < 0 and not self.connection.is_trusted:
+        """Counts `size` bytes from the connection, and ends the call if it has sent too many."""
+        self._size_left -= size
+        if self._size_left < 0 and not self.connection.is_trusted:
             self.end(_TOO_LARGE)
 
-    async def messages(self, kind: Any) -> AsyncIterator[Any]:
+    async def messages(self, message_class: Any) -> AsyncIterator[Any]:
+        """Yields the request messages of the call, decoded as `message_class`."""
         while True:
-            self._room = AHEAD_SIZE_MAX
+            self._size_left = AHEAD_SIZE_MAX
             self.connection.meters.add(self._meter)
             try:
                 data = await next_message(self._context)
@@ -85,25 +91,27 @@ class _OpenCall:
                 return
             if len(data) > MESSAGE_SIZE_MAX:
                 if not self.connection.is_trusted:
-                    self.connection.close()  # it may have many more, each small until inflated
+                    # The connection may have queued many more highly compressed messages.
+                    self.connection.close()
                 raise RequestRefused(ErrorCode.PAYLOAD_TOO_LARGE, _TOO_LARGE)
-            yield decode(kind, data)
+            yield decode(message_class, data)
 
 
 class HealthService:
-    """The standard health service: a node is serving if it knows a leader.
+    """The standard health service.
 
-    Each method takes the messages of a call, and yields its replies.
+    A node counts as serving if it knows the cluster's leader. Each method takes the request
+    messages of a call, and yields the replies.
     """
 
     def __init__(self, broker: Broker, stopping: asyncio.Event) -> None:
         self._broker = broker
         self._stopping = stopping
-        self._asking: asyncio.Task[bool] | None = None
-        self._asked_at = 0.0
+        self._query: asyncio.Task[bool] | None = None
+        self._queried_at = 0.0
 
     def methods(self) -> dict[str, tuple[Any, Any]]:
-        """Name -> the class of the request, and the method."""
+        """Returns the request class and the implementation of each method, by name."""
         request = health_pb2.HealthCheckRequest
         methods: dict[str, tuple[Any, Any]]
         methods = {"Check": (request, self._check), "Watch": (request, self._watch)}
@@ -112,7 +120,8 @@ class HealthService:
         return methods
 
     async def _check(self, requests: AsyncIterator[Any]) -> AsyncIterator[Any]:
-        if (request := await anext(requests, None)) is None:
+        request = await anext(requests, None)
+        if request is None:
             return
         if request.service not in SERVICES:
             raise NotFound(ErrorCode.NOT_FOUND, f"there is no service {request.service!r}")
@@ -122,29 +131,34 @@ class HealthService:
         yield health_pb2.HealthListResponse(statuses=dict.fromkeys(SERVICES, await self._state()))
 
     async def _watch(self, requests: AsyncIterator[Any]) -> AsyncIterator[Any]:
-        """The state now, and each change, until the node stops."""
-        if (request := await anext(requests, None)) is None:
+        """Yields the current health and then each change, until the node stops."""
+        request = await anext(requests, None)
+        if request is None:
             return
-        said, unknown = None, _Response(status=_Response.SERVICE_UNKNOWN)
+        last_sent = None
+        unknown = _Response(status=_Response.SERVICE_UNKNOWN)
         while True:
             is_last = self._stopping.is_set()
             state = await self._state() if request.service in SERVICES else unknown
-            if state != said:
-                said = state
+            if state != last_sent:
+                last_sent = state
                 yield state
             if is_last:
                 return
             with suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_SECS):
+                async with asyncio.timeout(POLL_SECS):
                     await self._stopping.wait()
 
     async def _state(self) -> Any:
+        """Returns the node's health, and shares one query between concurrent callers."""
         if self._stopping.is_set():
             return _Response(status=_Response.NOT_SERVING)
         now = asyncio.get_running_loop().time()
-        if self._asking is None or (self._asking.done() and now > self._asked_at + SHARED_SECS):
-            self._asking, self._asked_at = asyncio.create_task(self._knows_leader()), now
-        is_serving = await asyncio.shield(self._asking)
+        is_outdated = now > self._queried_at + SHARED_SECS
+        if self._query is None or (self._query.done() and is_outdated):
+            self._query = asyncio.create_task(self._knows_leader())
+            self._queried_at = now
+        is_serving = await asyncio.shield(self._query)
         return _Response(status=_Response.SERVING if is_serving else _Response.NOT_SERVING)
 
     async def _knows_leader(self) -> bool:
@@ -156,36 +170,50 @@ class HealthService:
 
 
 class Keyless:
-    """Serves health and reflection within these bounds. `handlers` is for the server."""
+    """Serves health and reflection, and limits their calls.
+
+    Add `handlers` to the gRPC server.
+    """
 
     def __init__(self, callers: Callers, health: HealthService) -> None:
         self._callers = callers
-        self._calls: dict[_OpenCall, None] = {}  # the oldest first
+        self._calls: dict[_OpenCall, None] = {}  # an ordered set of untrusted calls, oldest first
         for file in (health_pb2.DESCRIPTOR, reflection_pb2.DESCRIPTOR):
             POOL.AddSerializedFile(file.serialized_pb)
-        listed = (*filter(None, SERVICES), HEALTH, reflection.SERVICE_NAME)
-        servicer = reflection.aio.ReflectionServicer(listed, POOL)  # type: ignore[attr-defined]
-        info = self._handler(
+        service_names = (*filter(None, SERVICES), HEALTH, reflection.SERVICE_NAME)
+        servicer = reflection.aio.ReflectionServicer(service_names, POOL)  # type: ignore[attr-defined]
+        reflection_handler = self._handler(
             reflection_pb2.ServerReflectionRequest,
             lambda requests: servicer.ServerReflectionInfo(requests, None),
         )
-        methods = {name: self._handler(*one) for name, one in health.methods().items()}
-        services = {HEALTH: methods} | {one: {"ServerReflectionInfo": info} for one in REFLECTIONS}
-        self.handlers = [grpc.method_handlers_generic_handler(*one) for one in services.items()]
+        health_handlers = {
+            name: self._handler(message_class, method)
+            for name, (message_class, method) in health.methods().items()
+        }
+        services = {HEALTH: health_handlers}
+        for name in REFLECTIONS:
+            services[name] = {"ServerReflectionInfo": reflection_handler}
+        self.handlers = [
+            grpc.method_handlers_generic_handler(name, handlers)
+            for name, handlers in services.items()
+        ]
 
-    def _handler(self, kind: Any, method: Method) -> Any:
-        """On the wire every call is a stream in both directions, so one handler fits all."""
+    def _handler(self, message_class: Any, method: Method) -> Any:
+        """Wraps a method in a gRPC handler.
+
+        On the wire every call is a bidirectional stream, so one kind of handler fits all methods.
+        """
 
         async def handle(_requests: Any, context: CallContext) -> None:
-            await served(context, self._serve(context, kind, method))
+            await served(context, self._serve(context, message_class, method))
 
         return grpc.stream_stream_rpc_method_handler(handle)
 
-    async def _serve(self, context: CallContext, kind: Any, method: Method) -> None:
-        limit = asyncio.timeout(None)
-        call = _OpenCall(context, self._callers.connection_of(context), limit)
+    async def _serve(self, context: CallContext, message_class: Any, method: Method) -> None:
+        timeout = asyncio.timeout(None)
+        call = _OpenCall(context, self._callers.connection_of(context), timeout)
         try:
-            async with limit, aclosing(method(call.messages(kind))) as replies:
+            async with timeout, aclosing(method(call.messages(message_class))) as replies:
                 if not call.connection.is_trusted:
                     self._count(call)
                 async for reply in replies:
@@ -196,6 +224,7 @@ class Keyless:
             self._calls.pop(call, None)
 
     def _count(self, call: _OpenCall) -> None:
+        """Registers an untrusted call, and ends the oldest call if there are too many."""
         self._calls[call] = None
         if len(self._calls) > CALL_COUNT_MAX:
             oldest = next(iter(self._calls))

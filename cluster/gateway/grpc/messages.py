@@ -1,7 +1,10 @@
-"""Classes for the messages of the schema, and the way between them and the registry's tuples.
+"""Builds the protobuf message classes, and converts between them and taskq's own messages.
 
-The classes are made when the gateway starts; no generated code is kept. `POOL` knows them, too, so
-that reflection can describe the service.
+The classes are built from `schema.py` when the gateway starts, so there is no generated code. They
+are registered in `POOL`, from which the reflection service describes the API.
+
+taskq's own commands and replies are named tuples. The class of such a tuple is called its shape.
+Each field has a kind, which describes the field's type and limits (see `taskq.fields`).
 """
 
 from __future__ import annotations
@@ -36,8 +39,10 @@ from taskq.protocol.revive import revive
 from taskq.registry import Message
 
 FILE = "taskq.proto"
-# Longer than any form of a UUID. Parsing makes several copies of a text.
+# This exceeds every notation of a UUID. Longer texts are refused without parsing, because the
+# parser copies its input several times.
 _ID_LENGTH_MAX = 60
+# The kind of an `error` field that has no length limit of its own.
 _ANY_ERROR = Text(FRAME_SIZE_MAX)
 _SCALARS = {
     "string": FieldDescriptorProto.TYPE_STRING,
@@ -50,14 +55,17 @@ _SCALARS = {
 
 
 class BadField(InvalidRequest):
-    """A field has an invalid value; the text names it."""
+    """Raised when a field has an invalid value.
+
+    The message names the field.
+    """
 
     def __init__(self, text: str) -> None:
         super().__init__(ErrorCode.INVALID_REQUEST, text)
 
 
 def describe() -> FileDescriptorProto:
-    """The schema as protobuf describes files."""
+    """Returns the whole schema as a protobuf file descriptor."""
     file = FileDescriptorProto(name=FILE, package=PACKAGE, syntax="proto3")
     enum = file.enum_type.add(name=STATE)
     for name, number in states().items():
@@ -72,29 +80,32 @@ def describe() -> FileDescriptorProto:
             output_type=f".{PACKAGE}.{call.reply}",
         )
         if call is WORK_CALL:
-            method.client_streaming = method.server_streaming = True
+            method.client_streaming = True
+            method.server_streaming = True
     return file
 
 
 def _describe_message(message: Any, shape: Shape) -> None:
-    oneofs = {name: place for place, name in enumerate(dict.fromkeys(_oneofs_of(shape)))}
+    """Adds the fields of `shape` to the descriptor `message`."""
+    oneofs = {name: index for index, name in enumerate(dict.fromkeys(_oneofs_of(shape)))}
     for name in oneofs:
         message.oneof_decl.add(name=name)
     for field in shape.fields:
-        found = message.field.add(name=field.name, number=field.number)
-        found.label = found.LABEL_OPTIONAL
+        descriptor = message.field.add(name=field.name, number=field.number)
+        descriptor.label = descriptor.LABEL_OPTIONAL
         if field.rule == "repeated":
-            found.label = found.LABEL_REPEATED
+            descriptor.label = descriptor.LABEL_REPEATED
         if field.rule == "map":
-            _describe_map(message, found, shape, field)
+            _describe_map(message, descriptor, shape, field)
             continue
-        _set_type(found, field.type)
+        _set_type(descriptor, field.type)
         if field.oneof:
-            found.oneof_index = oneofs[field.oneof]
-    for field, found in zip(shape.fields, message.field, strict=True):
-        if field.rule == "optional":  # stands behind the others, in a oneof of its own
-            found.proto3_optional = True
-            found.oneof_index = len(message.oneof_decl)
+            descriptor.oneof_index = oneofs[field.oneof]
+    for field, descriptor in zip(shape.fields, message.field, strict=True):
+        # proto3 puts each optional field into its own oneof, which must follow the real oneofs.
+        if field.rule == "optional":
+            descriptor.proto3_optional = True
+            descriptor.oneof_index = len(message.oneof_decl)
             message.oneof_decl.add(name=f"_{field.name}")
 
 
@@ -102,25 +113,25 @@ def _oneofs_of(shape: Shape) -> list[str]:
     return [field.oneof for field in shape.fields if field.oneof]
 
 
-def _describe_map(message: Any, found: Any, shape: Shape, field: ProtoField) -> None:
-    """A map is a list of entries, each a message inside of this one."""
+def _describe_map(message: Any, descriptor: Any, shape: Shape, field: ProtoField) -> None:
+    """Describes a map field the way protobuf does, as a list of nested key-value messages."""
     name = "".join(part.capitalize() for part in field.name.split("_")) + "Entry"
     entry = message.nested_type.add(name=name)
     entry.options.map_entry = True
-    for number, (inner, type_) in enumerate((("key", "string"), ("value", field.type)), start=1):
-        part = entry.field.add(name=inner, number=number, label=found.LABEL_OPTIONAL)
+    for number, part_name, type_ in ((1, "key", "string"), (2, "value", field.type)):
+        part = entry.field.add(name=part_name, number=number, label=descriptor.LABEL_OPTIONAL)
         _set_type(part, type_)
-    found.label = found.LABEL_REPEATED
-    found.type = found.TYPE_MESSAGE
-    found.type_name = f".{PACKAGE}.{shape.name}.{name}"
+    descriptor.label = descriptor.LABEL_REPEATED
+    descriptor.type = descriptor.TYPE_MESSAGE
+    descriptor.type_name = f".{PACKAGE}.{shape.name}.{name}"
 
 
-def _set_type(found: Any, type_: str) -> None:
+def _set_type(descriptor: Any, type_: str) -> None:
     if type_ in _SCALARS:
-        found.type = _SCALARS[type_]
+        descriptor.type = _SCALARS[type_]
         return
-    found.type = found.TYPE_ENUM if type_ == STATE else found.TYPE_MESSAGE
-    found.type_name = f".{PACKAGE}.{type_}"
+    descriptor.type = descriptor.TYPE_ENUM if type_ == STATE else descriptor.TYPE_MESSAGE
+    descriptor.type_name = f".{PACKAGE}.{type_}"
 
 
 POOL = DescriptorPool()
@@ -129,7 +140,7 @@ POOL.Add(describe())
 
 @cache
 def class_of(name: str) -> Any:
-    """The class for a message of the schema."""
+    """Returns the protobuf class of the message with this name."""
     return GetMessageClass(POOL.FindMessageTypeByName(f"{PACKAGE}.{name}"))
 
 
@@ -137,12 +148,16 @@ def class_of(name: str) -> Any:
 
 
 def command_of(shape: Any, message: Any) -> Any:
-    """The command that a message stands for. Raises BadField."""
+    """Converts a protobuf message to a command of the class `shape`.
+
+    Raises BadField if a value is invalid.
+    """
     return shape(*[read(message) for read in _readers(shape)])
 
 
 @cache
 def _readers(shape: Any) -> list[Callable[[Any], Any]]:
+    """Returns one function for each field of `shape`, which reads it from a protobuf message."""
     fields = class_of(name_of(shape)).DESCRIPTOR.fields_by_name
     defaults = shape._field_defaults
     return [
@@ -153,14 +168,19 @@ def _readers(shape: Any) -> list[Callable[[Any], Any]]:
 
 def _reader(name: str, kind: Kind, default: Any, *, has_presence: bool) -> Callable[[Any], Any]:
     convert = _from_protobuf(name, kind)
+
+    def read_or_default(message: Any) -> Any:
+        if message.HasField(name):
+            return convert(getattr(message, name))
+        return default
+
     if has_presence:
-        return lambda message: (
-            convert(getattr(message, name)) if message.HasField(name) else default
-        )
+        return read_or_default
     return lambda message: convert(getattr(message, name))
 
 
 def _from_protobuf(name: str, kind: Kind) -> Callable[[Any], Any]:
+    """Returns the function that converts the protobuf value of the field `name`."""
     match kind:
         case Maybe(inner):
             return _from_protobuf(name, inner)
@@ -173,23 +193,32 @@ def _from_protobuf(name: str, kind: Kind) -> Callable[[Any], Any]:
     if isinstance(kind, Id):
         return lambda text: _id_of(name, text)
     if name == "error" and kind == _ANY_ERROR:
-        # The cluster keeps only its end. The rest need not go through the log.
+        # The cluster keeps only the end of an error, so do not replicate the rest.
         return lambda text: text[-ERROR_SIZE_MAX:]
     if isinstance(kind, Text):
         return partial(_text_of, name, kind)
-    if isinstance(kind, Real):  # protobuf has one type for both, and readers should see 4, not 4.0
-        return lambda value: int(value) if value.is_integer() and abs(value) < 2**53 else value
+    if isinstance(kind, Real):
+        return _int_if_whole
     return lambda value: value
+
+
+def _int_if_whole(value: float) -> int | float:
+    """Converts a whole number to an int, so that it is later shown as 4 rather than 4.0."""
+    is_exact = abs(value) < 2**53
+    return int(value) if value.is_integer() and is_exact else value
 
 
 def _list_of(name: str, count_max: int, convert: Callable[[Any], Any], values: Any) -> list[Any]:
     if len(values) > count_max:
         raise BadField(f"{name}: must have at most {count_max} items, got {len(values)}")
-    return [convert(one) for one in values]
+    return [convert(value) for value in values]
 
 
 def _text_of(name: str, kind: Text, text: str) -> str:
-    """The node checks it as well, but a text of megabytes should not be copied to get there."""
+    """Returns `text`, or raises BadField if it is far too long.
+
+    The node does the exact check. This one only avoids copying megabytes of text to the node.
+    """
     if len(text) > max(kind.size_max, KIB):
         raise BadField(f"{name}: must be {kind.allowed()}")
     return text
@@ -206,24 +235,29 @@ def _id_of(name: str, text: str) -> bytes:
 
 
 def message_of(value: Any) -> Any:
-    """The message for a reply or a record of one."""
+    """Converts a reply, or a record inside a reply, to a protobuf message."""
     shape: Any = type(value)
-    found = class_of(name_of(shape))()
-    for put, field in zip(_writers(shape), value, strict=True):
+    message = class_of(name_of(shape))()
+    for write, field in zip(_writers(shape), value, strict=True):
         if field is not None:
-            put(found, field)
-    return found
+            write(message, field)
+    return message
 
 
 def batch_message_of(row: Message, reply_name: str, answers: list[Any]) -> Any:
-    """The message for the answers to a batch."""
-    found = class_of(reply_name)()
+    """Converts the answers to the batch command `row` to a protobuf message."""
+    message = class_of(reply_name)()
     for accepted, fields in answers:
-        answer = found.answers.add()
-        part, shape = (answer.reply, row.member) if accepted else (answer.refusal, Refusal)
+        answer = message.answers.add()
+        if accepted:
+            part = answer.reply
+            shape = row.member
+        else:
+            part = answer.refusal
+            shape = Refusal
         assert shape is not None, row
         part.CopyFrom(message_of(revive(shape, fields)))
-    return found
+    return message
 
 
 @cache
@@ -232,6 +266,7 @@ def _writers(shape: Any) -> list[Callable[[Any, Any], None]]:
 
 
 def _writer(name: str, kind: Kind) -> Callable[[Any, Any], None]:
+    """Returns a function that stores a value in the field `name` of a protobuf message."""
     if isinstance(kind, Maybe):
         kind = kind.inner
     if isinstance(kind, Record):
@@ -246,6 +281,7 @@ def _writer(name: str, kind: Kind) -> Callable[[Any, Any], None]:
 
 
 def _item_of(kind: Kind) -> Callable[[Any], Any]:
+    """Returns the function that converts a single value of this kind for protobuf."""
     if isinstance(kind, Record):
         return lambda fields: message_of(  # inside a command, a record may be a plain list
             kind.shape(*fields) if type(fields) is list else fields

@@ -2,10 +2,10 @@
 
     client --TCP--> the node's listening socket --> Relay --Unix socket--> gRPC server
 
-The library cannot serve an inherited socket. If it opened the port itself, another program could
-take the port while the gateway restarts, or share it through SO_REUSEPORT. So it listens on an
-abstract Unix socket instead, and refuses calls that did not come through here. TLS passes through
-unchanged.
+grpcio cannot serve a socket that the gateway has inherited from its node. If grpcio opened the port
+itself, another program could take the port while the gateway restarts, or share it through
+SO_REUSEPORT. The gRPC server therefore listens on an abstract Unix socket, and refuses calls that
+did not come through this relay. TLS passes through unchanged.
 """
 
 from __future__ import annotations
@@ -17,14 +17,15 @@ from collections.abc import Callable, Iterable
 from typing import cast
 
 BACKLOG = 1024
-# How long the last bytes may wait for a side that does not read them. Seconds.
+# When one side closes, the other side has this long to read the remaining bytes.
 LINGER_SECS = 5.0
+# How many calls of one connection may read their request at the same time.
 READ_COUNT_MAX = 4
 _SCHEME = "unix-abstract:"
 
 
 class _Side(asyncio.Protocol):
-    """One socket of a connection. It writes what it receives to the other one."""
+    """One of the two sockets of a relayed connection, which forwards its data to the other."""
 
     transport: asyncio.Transport
     other: _Side
@@ -50,21 +51,20 @@ class _Side(asyncio.Protocol):
 
 
 class RelayedConnection(_Side):
-    """A client's connection.
-
-    `address`: the client's "host:port". `is_trusted`: a call on it had a valid API key, or the node
-    needs none. Each of `meters` is called with the size of everything that the client sends.
-    A call holds `reading` while it reads its message, which bounds the memory of a connection.
-    """
+    """The client's side of a relayed connection."""
 
     def __init__(self, relay: Relay, *, is_trusted: bool) -> None:
-        self.address = ""
+        self.address = ""  # the client's "host:port"
+        # True once a call has presented a valid API key, or if the node requires no keys.
         self.is_trusted = is_trusted
+        # Callbacks that receive the size of each chunk of data from the client.
         self.meters: set[Callable[[int], None]] = set()
+        # A call holds this while it reads its request, which bounds the connection's memory.
         self.reading = asyncio.Semaphore(READ_COUNT_MAX)
         self._relay = relay
-        self._name = ""
-        self._early: list[bytes] | None = []  # received before the server was reached
+        self._name = ""  # the Unix address under which the gRPC server sees this connection
+        # Data that arrived before the connection to the server was made. None afterwards.
+        self._early: list[bytes] | None = []
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -77,6 +77,7 @@ class RelayedConnection(_Side):
             self.close()
 
     async def _join(self) -> None:
+        """Connects to the gRPC server, and forwards the data that has arrived in the meantime."""
         server = _Side()
         server.other = self
         try:
@@ -84,7 +85,9 @@ class RelayedConnection(_Side):
         except OSError:
             self.close()
             return
-        early, self._early, self.other = self._early, None, server
+        early = self._early
+        self._early = None
+        self.other = server
         if self.transport.is_closing():
             server.transport.abort()
         elif early:
@@ -106,15 +109,16 @@ class RelayedConnection(_Side):
             super().connection_lost(exc)
 
     def close(self) -> None:
-        """Hangs up at once."""
+        """Closes the connection immediately."""
         self.transport.abort()
 
 
 class Relay:
-    """The open connections of the port. The gRPC server must listen on the address `target`.
+    """Accepts the connections of the gRPC port, and keeps track of them.
 
-    At `count_max()` connections, a new one replaces the oldest that is not trusted. So clients
-    without a key cannot keep the others out.
+    The gRPC server must listen on the address `target`. When `count_max()` connections are open, a
+    new connection replaces the oldest untrusted connection. Clients without an API key therefore
+    cannot lock out the others.
     """
 
     def __init__(self, count_max: Callable[[], int], *, auth_enabled: bool) -> None:
@@ -126,7 +130,7 @@ class Relay:
         self._servers: list[asyncio.Server] = []
 
     async def start(self, listeners: Iterable[socket.socket]) -> None:
-        """Accepts connections from now on."""
+        """Starts accepting connections on the listening sockets."""
         loop = asyncio.get_running_loop()
         for listener in listeners:
             server = await loop.create_server(
@@ -137,26 +141,33 @@ class Relay:
             self._servers.append(server)
 
     def close(self) -> None:
-        """Accepts no more connections. Open ones go on until either side ends them."""
+        """Stops accepting connections.
+
+        Open connections continue until either side closes them.
+        """
         for server in self._servers:
             server.close()
 
     async def drain(self, secs: float) -> None:
-        """Waits until the stopped server's last bytes have been passed on, at most so long."""
+        """Waits up to `secs` seconds until the stopped server's last bytes have been forwarded."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + secs
-        while self._connections and loop.time() < deadline:  # noqa: ASYNC110  # once, at the end
+        while self._connections and loop.time() < deadline:  # noqa: ASYNC110  # only at shutdown
             await asyncio.sleep(0.01)
 
     def connection_of(self, peer: str) -> RelayedConnection | None:
-        """The connection that the gRPC server knows as `peer`; None if it is not an open one."""
+        """Returns the open connection that the gRPC server knows as `peer`, or None."""
         return self._connections.get(peer.removeprefix(_SCHEME))
 
     def add(self, connection: RelayedConnection) -> str:
-        """Counts a new connection. Returns its name, which is empty if there is no room."""
+        """Registers a new connection, and returns its unique name.
+
+        Returns an empty string if the limit is reached and all open connections are trusted.
+        """
         if len(self._connections) >= self._count_max():
-            strangers = (name for name, one in self._connections.items() if not one.is_trusted)
-            if (oldest := next(strangers, None)) is None:
+            untrusted = (name for name, other in self._connections.items() if not other.is_trusted)
+            oldest = next(untrusted, None)
+            if oldest is None:
                 return ""
             self._connections.pop(oldest).close()
         name = f"taskq-{secrets.token_hex(8)}"
@@ -164,17 +175,17 @@ class Relay:
         return name
 
     def remove(self, name: str) -> None:
-        """A connection has ended."""
+        """Forgets a connection that has been closed."""
         self._connections.pop(name, None)
 
     async def connect(self, name: str, protocol: asyncio.Protocol) -> None:
         """Connects a protocol to the gRPC server, from the address `name`. Raises OSError."""
-        end = socket.socket(socket.AF_UNIX)
+        sock = socket.socket(socket.AF_UNIX)
         try:
-            end.setblocking(False)
-            end.bind(f"\0{name}")
-            end.connect(f"\0{self._name}")  # a Unix socket connects at once, or not at all
+            sock.setblocking(False)
+            sock.bind(f"\0{name}")
+            sock.connect(f"\0{self._name}")  # a Unix socket connects at once, or not at all
         except OSError:
-            end.close()
+            sock.close()
             raise
-        await asyncio.get_running_loop().create_unix_connection(lambda: protocol, sock=end)
+        await asyncio.get_running_loop().create_unix_connection(lambda: protocol, sock=sock)

@@ -1,7 +1,8 @@
-"""Reads the messages of a call, within bounds of time and memory.
+"""Reads and decodes the messages of a gRPC call, with limits on time and memory.
 
-The library bounds the size of a message, also after decompression. That does not bound its decoded
-form: two bytes can stand for a whole task. So the values of a large message are counted first.
+grpcio limits the size of a message, even after decompression. But the decoded message can be far
+larger, because two bytes can encode a whole task. This module therefore counts the values in a
+large message before decoding it.
 """
 
 from __future__ import annotations
@@ -17,24 +18,31 @@ from cluster.gateway.grpc.statuses import CallContext
 from taskq.errors import ErrorCode, InvalidRequest, RequestRefused
 from taskq.limits import BATCH_COUNT_MAX, HEADER_COUNT_MAX, TERM_COUNT_MAX
 
-# A full batch of tasks, each with all fields, headers and terms.
+# The maximum number of values in one message. This allows a full batch of tasks that use every
+# field, header and option.
 VALUE_COUNT_MAX = BATCH_COUNT_MAX * (32 + HEADER_COUNT_MAX + TERM_COUNT_MAX)
 
-# Wire types of protobuf, and the sizes of those that have a fixed one.
-_VARINT, _DELIMITED = 0, 2
+# Protobuf's wire types.
+_VARINT = 0
+_DELIMITED = 2
+# Wire type -> size in bytes, for the types that have a fixed size.
 _FIXED_SIZES = {1: 8, 5: 4}
 _VARINT_SIZE_MAX = 10
+# The field types that cannot form a packed list.
 _UNPACKED = (FieldDescriptor.TYPE_STRING, FieldDescriptor.TYPE_BYTES, FieldDescriptor.TYPE_MESSAGE)
 
 
 async def next_message(context: CallContext) -> bytes | None:
-    """The next message of a call, still encoded; None after the last one."""
+    """Returns the next encoded message of a call, or None after the last message."""
     data: object = await context.read()
     return data if isinstance(data, bytes) else None
 
 
 async def first_message(context: CallContext, secs: float) -> bytes:
-    """The first message of a call. Raises RequestRefused."""
+    """Returns the first encoded message of a call.
+
+    Raises RequestRefused if no message arrives within `secs` seconds.
+    """
     try:
         async with asyncio.timeout(secs):
             data = await next_message(context)
@@ -46,66 +54,81 @@ async def first_message(context: CallContext, secs: float) -> bytes:
     return data
 
 
-def decode(kind: Any, data: bytes) -> Any:
-    """The message of the class `kind` in `data`. Raises InvalidRequest."""
+def decode(message_class: Any, data: bytes) -> Any:
+    """Decodes `data` as a `message_class`.
+
+    Raises InvalidRequest if the message is malformed or has too many values.
+    """
     try:
-        # A value takes at least two bytes, or one in a packed list.
-        is_large = len(data) > VALUE_COUNT_MAX // 4
-        if is_large and _count(kind.DESCRIPTOR, memoryview(data), VALUE_COUNT_MAX) < 0:
+        # Each value takes at least one byte, so a small message cannot have too many.
+        budget = VALUE_COUNT_MAX
+        if len(data) > VALUE_COUNT_MAX // 4:
+            budget = _subtract_values(message_class.DESCRIPTOR, memoryview(data), budget)
+        if budget < 0:
             text = f"the message has more than {VALUE_COUNT_MAX} values"
             raise InvalidRequest(ErrorCode.INVALID_REQUEST, text)
-        return kind.FromString(data)
+        return message_class.FromString(data)
     except (DecodeError, IndexError):
-        text = f"the message is not a valid {kind.DESCRIPTOR.full_name}"
+        text = f"the message is not a valid {message_class.DESCRIPTOR.full_name}"
         raise InvalidRequest(ErrorCode.INVALID_REQUEST, text) from None
 
 
-def _count(descriptor: Descriptor, data: memoryview, left: int) -> int:
-    """Subtracts the values in a message from `left`, and stops below zero. No message of the schema
-    contains itself, which bounds the depth. Raises DecodeError or IndexError."""
+def _subtract_values(descriptor: Descriptor, data: memoryview, budget: int) -> int:
+    """Subtracts the number of values in an encoded message from `budget`, and returns the rest.
+
+    Counting stops as soon as the budget is negative. The recursion is bounded, because no message
+    of the schema contains itself. Raises DecodeError or IndexError for malformed data.
+    """
     nested, packed = _layout(descriptor)
-    at, end = 0, len(data)
-    while at < end and left >= 0:
-        left -= 1
-        tag, at = _varint(data, at)
-        number, wire_type = tag >> 3, tag & 7
+    offset = 0
+    end = len(data)
+    while offset < end and budget >= 0:
+        budget -= 1
+        tag, offset = _varint(data, offset)
+        # A tag is the field's number, followed by three bits for the wire type.
+        number = tag >> 3
+        wire_type = tag & 7
         if wire_type == _VARINT:
-            _, at = _varint(data, at)
+            _, offset = _varint(data, offset)
         elif wire_type == _DELIMITED:
-            size, at = _varint(data, at)
+            size, offset = _varint(data, offset)
             if number in nested:
-                left = _count(nested[number], data[at : at + size], left)
+                budget = _subtract_values(nested[number], data[offset : offset + size], budget)
             elif number in packed:
-                left -= size // _VARINT_SIZE_MAX  # at least so many
-            at += size
+                budget -= size // _VARINT_SIZE_MAX  # a lower bound for the number of items
+            offset += size
         elif wire_type in _FIXED_SIZES:
-            at += _FIXED_SIZES[wire_type]
+            offset += _FIXED_SIZES[wire_type]
         else:
             raise DecodeError
-    return left
+    return budget
 
 
 @cache
 def _layout(descriptor: Descriptor) -> tuple[dict[int, Descriptor], set[int]]:
-    """By number: the fields that hold messages, and those that may hold packed numbers. An entry
-    of a map counts as one value."""
+    """Returns the fields that hold nested messages, and the fields that may be packed lists.
+
+    Fields are identified by their numbers. Map entries are not treated as nested messages, so each
+    entry counts as one value.
+    """
     nested = {
         field.number: field.message_type
         for field in descriptor.fields
         if field.message_type is not None and not field.message_type.GetOptions().map_entry
     }
-    return nested, {field.number for field in descriptor.fields if field.type not in _UNPACKED}
+    packed = {field.number for field in descriptor.fields if field.type not in _UNPACKED}
+    return nested, packed
 
 
-def _varint(data: memoryview, at: int) -> tuple[int, int]:
-    """The number at a place, and the place behind it."""
-    value = data[at]
+def _varint(data: memoryview, offset: int) -> tuple[int, int]:
+    """Decodes the varint at `offset`, and returns its value and the offset after it."""
+    value = data[offset]
     if value < 0x80:
-        return value, at + 1
+        return value, offset + 1
     value &= 0x7F
     for length in range(1, _VARINT_SIZE_MAX):
-        byte = data[at + length]
+        byte = data[offset + length]
         value |= (byte & 0x7F) << (7 * length)
         if byte < 0x80:
-            return value, at + length + 1
+            return value, offset + length + 1
     raise DecodeError

@@ -1,9 +1,12 @@
-"""The messages and calls of the gRPC service, made from the registry of commands. Pure.
+"""Derives the messages and methods of the gRPC service from the commands in `taskq.registry`.
 
-A command `X` becomes the call `X` with the message `XRequest`; replies keep their names. Each field
-has the name of `docs/protocol.md`; its number is its place. Fields are only ever added at the end,
-so numbers never change their meaning. `messages.py` makes classes of this, and
-`docs/generate/proto.py` writes it down as `taskq.proto`.
+A command `X` becomes the method `X` with the request message `XRequest`. Replies and fields keep
+their names. The number of a field is its position in the command. Fields are only ever added at the
+end, so a number never changes its meaning.
+
+`messages.py` builds protobuf classes from this schema, and `docs/generate/proto.py` writes it to
+`taskq.proto`. Below, a `row` is the registry's description of a command, and a `shape` argument is
+the named tuple class of a command or reply.
 """
 
 from __future__ import annotations
@@ -22,27 +25,29 @@ from taskq.results import ClaimedTask, TaskState
 PACKAGE = "taskq.v1"
 SERVICE = "Taskq"
 INT32_MAX = (1 << 31) - 1
-# What clients may ask for. Hello is not among them: the gateway greets.
+# The categories of messages that become methods. The handshake, `Hello`, is not among them, because
+# the gateway sends it itself.
 SORTS = (Sort.COMMAND, Sort.READ, Sort.CLUSTER)
 STATE = "TaskState"
 STATE_PREFIX = "TASK_STATE_"
 
 
 class ProtoField(NamedTuple):
-    """A field of a message. `type`: a scalar of proto3, or the name of a message or enum. `rule`:
-    "", "optional", "repeated", or "map" (from text to `type`). Fields of the same `oneof` exclude
-    each other."""
+    """A field of a protobuf message."""
 
     name: str
     number: int
-    type: str
-    rule: str = ""
-    oneof: str = ""
-    text: str = ""
+    type: str  # a proto3 scalar type, or the name of a message or enum
+    rule: str = ""  # "", "optional", "repeated", or "map" (from strings to `type`)
+    oneof: str = ""  # fields with the same oneof exclude each other
+    text: str = ""  # the field's comment in `taskq.proto`
 
 
 class Shape(NamedTuple):
-    """A message, with what is said about it."""
+    """A protobuf message.
+
+    `text` is its comment in `taskq.proto`.
+    """
 
     name: str
     text: str
@@ -50,7 +55,7 @@ class Shape(NamedTuple):
 
 
 class Call(NamedTuple):
-    """A method of the service: what goes in and what comes out."""
+    """A method of the service, with the names of its request and reply messages."""
 
     name: str
     request: str
@@ -64,11 +69,12 @@ PAIR = Shape(
     (ProtoField("node_id", 1, "string"), ProtoField("address", 2, "string")),
 )
 
-# The stream of a worker. Its members are messages of the registry, or stand here.
+# The messages that exist only for the workers' stream. Some of their fields refer to messages that
+# are derived from the registry.
 WORK = (
     Shape(
         "WorkBegin",
-        "The worker and its queues; the first message of the stream.\n"
+        "The first message of the stream, which names the worker and its queues.\n"
         "`concurrency` is only displayed. A task keeps its lease while the stream is open.",
         (
             ProtoField("queues", 1, "string", "repeated"),
@@ -79,7 +85,7 @@ WORK = (
     ),
     Shape(
         "WorkRequest",
-        "A message from a worker. `credits`: it can take this many more tasks.",
+        "A message from a worker. `credits` is how many more tasks the worker can take.",
         (
             ProtoField("begin", 1, "WorkBegin", oneof="step"),
             ProtoField("credits", 2, "int32", oneof="step"),
@@ -92,9 +98,9 @@ WORK = (
     ),
     Shape(
         "WorkAnswer",
-        "The answer to a result, a release or an extension: the state of the task after it, or\n"
-        "why it was refused. After a refusal with the code STALE_TOKEN the lease has ended. After\n"
-        "any other the worker still holds the task, and must report it again.",
+        "The answer to a result, a release or an extension. It has either the task's new state or\n"
+        "a refusal. The refusal STALE_TOKEN means that the lease has ended. After any other\n"
+        "refusal, the worker still holds the task, and must report it again.",
         (
             ProtoField("task_id", 1, "string"),
             ProtoField("token", 2, "int64"),
@@ -104,8 +110,8 @@ WORK = (
     ),
     Shape(
         "WorkStop",
-        "Stop working on this task: it is being cancelled, or (`lost`) its lease has ended\n"
-        "and the result would be refused.",
+        "Tells the worker to stop a task. If `lost` is true, the lease has ended, and the result\n"
+        "would be refused. Otherwise the task is being cancelled.",
         (
             ProtoField("task_id", 1, "string"),
             ProtoField("token", 2, "int64"),
@@ -114,8 +120,9 @@ WORK = (
     ),
     Shape(
         "WorkEvent",
-        "A message to a worker. `begun` has the worker's id. `stopping`: an operator has stopped\n"
-        "the worker; it gets no more tasks, and the stream ends when it has finished its own.",
+        "A message to a worker. `begun` has the worker's id. `stopping` means that an operator\n"
+        "has stopped the worker. The worker then gets no more tasks, and the stream ends when its\n"
+        "current tasks have finished.",
         (
             ProtoField("begun", 1, "string", oneof="event"),
             ProtoField("task", 2, "ClaimedTask", oneof="event"),
@@ -136,25 +143,32 @@ WORK_CALL = Call(
 
 @cache
 def rows() -> tuple[Message, ...]:
-    """The commands that are calls, in the order of their codes."""
+    """Returns the commands that become methods, ordered by their message codes."""
     return tuple(row for _, row in sorted(MESSAGES.items()) if row.sort in SORTS)
 
 
 def calls() -> list[Call]:
-    """Every call but `Work`."""
-    return [
-        Call(row.name, name_of(row.shape), reply_name(row), _text_of(row.shape).split("\n\n")[0])
-        for row in rows()
-    ]
+    """Returns every method except the workers' stream, `Work`."""
+    methods = []
+    for row in rows():
+        first_paragraph = _text_of(row.shape).split("\n\n")[0]
+        methods.append(Call(row.name, name_of(row.shape), reply_name(row), first_paragraph))
+    return methods
 
 
 def name_of(shape: type) -> str:
-    """The message for a command or a record. Calls have the plain names of the commands."""
+    """Returns the protobuf message name for a command, a reply or a nested record.
+
+    Commands get the suffix "Request", because their plain names are used for the methods.
+    """
     return f"{shape.__name__}Request" if shape in MESSAGE_OF else shape.__name__
 
 
 def reply_name(row: Message) -> str:
-    """The message that answers a command. A batch has one of its own, which names its members."""
+    """Returns the name of the message that answers a command.
+
+    Each batch command has its own reply message, so that the answers to its members are typed.
+    """
     if row.member is not None:
         return f"{row.name}Reply"
     assert row.reply is not None, row
@@ -163,15 +177,18 @@ def reply_name(row: Message) -> str:
 
 @cache
 def shapes() -> tuple[Shape, ...]:
-    """Every message, each behind those that it is made of."""
-    found: dict[str, Shape] = {}
+    """Returns all messages of the service.
+
+    Nested records come before the messages that contain them.
+    """
+    messages: dict[str, Shape] = {}
     for row in rows():
-        _add(found, row.shape, is_request=True)
+        _add(messages, row.shape, is_request=True)
         if row.member is None:
-            _add(found, row.reply, is_request=False)
+            _add(messages, row.reply, is_request=False)
             continue
-        _add(found, row.member, is_request=False)
-        _add(found, Refusal, is_request=False)
+        _add(messages, row.member, is_request=False)
+        _add(messages, Refusal, is_request=False)
         answer = Shape(
             f"{row.name}Answer",
             "The answer to one member of the batch.",
@@ -180,38 +197,40 @@ def shapes() -> tuple[Shape, ...]:
                 ProtoField("refusal", 2, Refusal.__name__, oneof="answer"),
             ),
         )
-        found[answer.name] = answer
+        messages[answer.name] = answer
         fields = (ProtoField("answers", 1, answer.name, "repeated"),)
         name = reply_name(row)
-        found[name] = Shape(name, "One answer for each member of the batch, in order.", fields)
-    _add(found, ClaimedTask, is_request=False)
-    return (*found.values(), PAIR, *WORK)
+        messages[name] = Shape(name, "One answer for each member of the batch, in order.", fields)
+    _add(messages, ClaimedTask, is_request=False)
+    return (*messages.values(), PAIR, *WORK)
 
 
-def _add(found: dict[str, Shape], shape: Any, *, is_request: bool) -> None:
+def _add(messages: dict[str, Shape], shape: Any, *, is_request: bool) -> None:
+    """Adds the message for `shape` to `messages`, after the messages for its nested records."""
     name = name_of(shape)
-    if name in found:
+    if name in messages:
         return
     defaults = shape._field_defaults
     fields = []
     for number, (field, kind) in enumerate(kinds_of(shape).items(), start=1):
         if inner := record_in(kind):
-            _add(found, inner, is_request=is_request)
+            _add(messages, inner, is_request=is_request)
         type_, rule = _type_of(kind)
-        # Without presence nobody could tell "not said" from zero, which is another value here.
+        # If the default is not zero, an omitted field must be distinguishable from zero.
         if is_request and field in defaults and not rule and defaults[field]:
             rule = "optional"
         fields.append(ProtoField(field, number, type_, rule, text=_note_on(shape, field)))
-    found[name] = Shape(name, _text_of(shape), tuple(fields))
+    messages[name] = Shape(name, _text_of(shape), tuple(fields))
 
 
 def _type_of(kind: Kind) -> tuple[str, str]:
-    """Type and rule of a field."""
+    """Returns the `type` and the `rule` of the `ProtoField` for a field of this kind."""
     match kind:
         case kinds.Maybe(inner):
             return _type_of(inner)[0], "optional"
         case kinds.NodeAddress():
             return PAIR.name, ""
+        # The items of a list cannot have a rule of their own, such as "repeated".
         case kinds.ListOf(inner) if not _type_of(inner)[1]:
             return _type_of(inner)[0], "repeated"
         case kinds.MapOf():
@@ -221,7 +240,8 @@ def _type_of(kind: Kind) -> tuple[str, str]:
         case kinds.StateNumber():
             return STATE, ""
         case kinds.Int():
-            return ("int32" if kind.low >= -INT32_MAX and kind.high <= INT32_MAX else "int64"), ""
+            fits_int32 = kind.low >= -INT32_MAX and kind.high <= INT32_MAX
+            return ("int32" if fits_int32 else "int64"), ""
         case kinds.Real():
             return "double", ""
         case kinds.Bool():
@@ -234,8 +254,10 @@ def _type_of(kind: Kind) -> tuple[str, str]:
 
 
 def _note_on(shape: type, field: str) -> str:
+    """Returns the comment for a field in `taskq.proto`."""
     meaning = re.sub(r"\bnil\b", "unset", meaning_of(shape, field))
-    return f"UUID: {meaning}" if isinstance(core_of(kinds_of(shape)[field]), kinds.Id) else meaning
+    is_id = isinstance(core_of(kinds_of(shape)[field]), kinds.Id)
+    return f"UUID: {meaning}" if is_id else meaning
 
 
 def _text_of(shape: type) -> str:
@@ -243,7 +265,8 @@ def _text_of(shape: type) -> str:
 
 
 def states() -> dict[str, int]:
-    """The values of the enum of task states. proto3 wants a zero: a state that is not known."""
-    return {f"{STATE_PREFIX}UNSPECIFIED": 0} | {
-        f"{STATE_PREFIX}{one.name}": one.value for one in TaskState
-    }
+    """Returns the values of the task state enum, including the zero that proto3 requires."""
+    values = {f"{STATE_PREFIX}UNSPECIFIED": 0}
+    for state in TaskState:
+        values[f"{STATE_PREFIX}{state.name}"] = state.value
+    return values

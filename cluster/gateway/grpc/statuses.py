@@ -1,7 +1,8 @@
-"""How an error looks in gRPC: a status, and the protocol's error code in the trailing metadata.
+"""Converts taskq's errors to gRPC statuses.
 
-Every error of the gateway has a code. The client's library uses the same statuses for its own
-errors, such as a broken connection, and those say nothing about whether the call was carried out.
+Every error from the gateway also carries taskq's error code in its trailing metadata. That
+distinguishes it from the errors of the client's own gRPC library, such as a broken connection.
+Those errors use the same statuses, but do not reveal whether the call was carried out.
 """
 
 from __future__ import annotations
@@ -14,19 +15,21 @@ from grpc import StatusCode
 
 from taskq.errors import ConnectionFailed, ErrorCode, RequestRefused, TaskqError, Unavailable
 
-# What gRPC tells a handler about its call.
+# The object that grpcio passes to the handler of a call.
 CallContext: TypeAlias = "grpc.aio.ServicerContext[Any, Any]"
 Value = TypeVar("Value")
 
 CODE_KEY = "taskq-error"
 RETRY_KEY = "retry-after-ms"
 UNKNOWN_OUTCOME = "OUTCOME_UNKNOWN"
-# Clients accept 8 KiB of metadata. The text is part of it, and each byte may take three there.
+# The longest error message, in bytes. Clients accept 8 KiB of metadata, which includes the message.
+# Percent-encoding can triple the message's size.
 TEXT_SIZE_MAX = 2048
-# When a client whose call the gateway has ended should try again.
+# The retry delay that is suggested to a client when the gateway ends its call.
 RETRY_SECS = 0.5
 
-# Clients repeat UNAVAILABLE by themselves. It stands only for what was certainly not carried out.
+# Clients retry UNAVAILABLE automatically. It is therefore used only for calls that were certainly
+# not carried out.
 STATUSES: dict[str, StatusCode] = {
     ErrorCode.INVALID_REQUEST: StatusCode.INVALID_ARGUMENT,
     ErrorCode.UNSUPPORTED_VERSION: StatusCode.INTERNAL,
@@ -53,41 +56,50 @@ STATUSES: dict[str, StatusCode] = {
 }
 
 
-def node_stops() -> Unavailable:
-    """The error of a call that was not carried out because the node is stopping."""
+def node_stopping_error() -> Unavailable:
+    """Returns the error for a call that was not carried out because the node is stopping."""
     return Unavailable(ErrorCode.UNAVAILABLE, "the node is stopping", RETRY_SECS)
 
 
 def status_of(error: TaskqError) -> tuple[StatusCode, str, tuple[tuple[str, str], ...]]:
-    """The status, text and trailing metadata of an error."""
+    """Returns the gRPC status, the message and the trailing metadata for an error."""
     if isinstance(error, RequestRefused):
-        # Whatever a newer node's code means, the request was not carried out.
+        # A newer node may send an unknown code. It still means that the request was refused.
         status = STATUSES.get(str(error.code), StatusCode.FAILED_PRECONDITION)
-        text, metadata = error.message, [(CODE_KEY, str(error.code))]
+        text = error.message
+        metadata = [(CODE_KEY, str(error.code))]
         if error.retry_after:
             metadata.append((RETRY_KEY, str(round(error.retry_after * 1000))))
     elif isinstance(error, ConnectionFailed):
-        status, text = StatusCode.UNAVAILABLE, str(error)
+        status = StatusCode.UNAVAILABLE
+        text = str(error)
         metadata = [(CODE_KEY, ErrorCode.UNAVAILABLE.value)]
     else:
-        status, text, metadata = StatusCode.UNKNOWN, str(error), [(CODE_KEY, UNKNOWN_OUTCOME)]
+        status = StatusCode.UNKNOWN
+        text = str(error)
+        metadata = [(CODE_KEY, UNKNOWN_OUTCOME)]
     return status, _shortened(text), tuple(metadata)
 
 
 async def served(context: CallContext, work: Awaitable[Value]) -> Value:
-    """The result of the work for a call. If that raises TaskqError, the call ends with it."""
+    """Awaits `work` and returns its result, or aborts the call if it raises TaskqError."""
     try:
         return await work
     except TaskqError as error:
         status = status_of(error)
-        # Its frames hold the message, and a cycle through them would keep that until a collection.
-        error.__traceback__ = error.__context__ = None
+        # The traceback's frames refer to the request. Break that reference cycle, so that the
+        # request is freed without waiting for a garbage collection.
+        error.__traceback__ = None
+        error.__context__ = None
     await context.abort(*status)
     raise AssertionError("abort raises")
 
 
 def _shortened(text: str) -> str:
-    """Keeps both ends: the first names the field, and the last often says what to do."""
+    """Shortens an overlong error message by removing its middle.
+
+    The beginning names the invalid field, and the end often says what to do.
+    """
     data = text.encode("utf-8", "replace")
     if len(data) > TEXT_SIZE_MAX:
         half = TEXT_SIZE_MAX // 2

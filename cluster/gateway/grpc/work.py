@@ -1,11 +1,17 @@
-"""The stream of a worker: credits and results come up, tasks and requests to stop go down.
+"""Serves `Work`, the bidirectional gRPC stream through which a worker processes tasks.
+
+The worker sends credits, each of which allows the gateway to send it one more task. It also sends
+steps: a step is a command about one task, such as its result or an extension of its lease. A step
+that ends the lease is called a report. The gateway sends events: tasks, answers to steps, and
+requests to stop a task.
 
     begin --registered--> open --stream ends, or the node stops--> released, deregistered
                            |                                           ^
                            +--StopWorker--> stopping --no task held----+
 
-Towards the node the gateway is the worker, with one keeper for each stream. So a task keeps its
-lease while the stream is open, and is released when it breaks.
+Towards the node, the gateway acts as the worker. Each stream has a `Keeper`, which claims tasks and
+renews their leases. A task therefore keeps its lease while the stream is open, and is released when
+the stream breaks. A token is the number that identifies one lease.
 """
 
 from __future__ import annotations
@@ -22,8 +28,8 @@ import structlog
 from cluster.gateway.grpc.caller import Callers
 from cluster.gateway.grpc.messages import class_of, command_of, message_of
 from cluster.gateway.grpc.requests import decode, first_message, next_message
-from cluster.gateway.grpc.statuses import RETRY_SECS, CallContext, node_stops, served
-from cluster.gateway.upstream.broker import Broker, instead_of
+from cluster.gateway.grpc.statuses import RETRY_SECS, CallContext, node_stopping_error, served
+from cluster.gateway.upstream.broker import Broker, fallback_for_denied_pause
 from cluster.gateway.upstream.node_client import NodeClient
 from taskq.client.calls.refusals import doubted
 from taskq.client.leases.heartbeats import WorkerLost
@@ -51,27 +57,30 @@ log = structlog.get_logger(__name__)
 
 # If the gateway dies, other workers get its tasks after two of these intervals.
 HEARTBEAT_SECS = 5.0
-# If the node gets no answer from the cluster for so long, the stream ends: another node may work.
+# The stream ends if the cluster does not answer for this long, so the worker can try another node.
 SILENCE_SECS_MAX = 60.0
-# After a refused report, the lease is renewed for so long. Not every worker reads its answers.
+# How long a lease is still renewed after a report was refused, so that the worker can report again.
+# The time is limited, because not every worker reads its answers.
 REPORT_AGAIN_SECS = 4.0
-# Tasks that one stream may hold.
+# The maximum number of tasks and unused credits that one stream may hold together.
 CREDIT_MAX = 1000
-# Events that a worker may leave unread before its own messages are left unread, too.
+# If a worker has more unread events than this, the gateway stops reading from it.
 EVENTS_MAX = 4 * CREDIT_MAX
-# For the last results, and then for deregistering. After that the leases expire.
+# When a stream ends, the timeout for sending its last results, and again for deregistering. Any
+# leases that remain after that simply expire.
 END_SECS = 2.0
-# For the last answers of a stream that ends with an error.
+# How long a failing stream may take to send its last answers.
 LAST_ANSWERS_SECS = 0.2
-# Bytes that wait in the gateway, in each direction. Above it no task is claimed for a worker that
-# does not read, and no message is read while the cluster has not answered the ones before.
+# The maximum number of bytes that a stream buffers in each direction. If unsent events exceed this,
+# no more tasks are claimed. If unanswered steps exceed it, no more messages are read.
 WAITING_SIZE_MAX = 8 * MIB
-# What a waiting message costs beside its own bytes.
+# The estimated memory overhead of one buffered message.
 _OVERHEAD_SIZE = 2048
 
-# Raises when the worker's key is revoked.
+# A coroutine function that raises when the worker's API key is revoked.
 Watch = Callable[[], Coroutine[Any, Any, None]]
 
+# The field of `WorkRequest` -> the command that it contains.
 _STEPS = {
     "result": TaskResult,
     "release": Nack,
@@ -82,7 +91,7 @@ _STEPS = {
 
 
 class Work:
-    """Makes a `_WorkerStream` for each call."""
+    """Handles calls of the method `Work`, by running a `_WorkerStream` for each."""
 
     def __init__(
         self, broker: Broker, callers: Callers, request_secs: float, stopping: asyncio.Event
@@ -93,7 +102,7 @@ class Work:
         self._stopping = stopping
 
     async def serve(self, _requests: Any, context: CallContext) -> None:
-        """One stream, from its first message to its end."""
+        """Serves one stream, from its first message to its end."""
         await served(context, self._serve(context))
 
     async def _serve(self, context: CallContext) -> None:
@@ -107,6 +116,7 @@ class Work:
                 await client.close()
 
     async def _begin(self, context: CallContext) -> Any:
+        """Reads and validates the `WorkBegin` message that must open the stream."""
         first = decode(class_of("WorkRequest"), await first_message(context, self._request_secs))
         if not first.begin.queues:
             text = "begin: the first message must name the worker's queues"
@@ -116,11 +126,16 @@ class Work:
 
 
 def _check(begin: Any) -> None:
-    """Its fields go into a registration and into claims. Raises InvalidRequest."""
+    """Raises InvalidRequest if a field of a `WorkBegin` message is invalid.
+
+    Each field is validated like the field of `ClaimTask` or `RegisterWorker` that it becomes.
+    """
     shapes = {"queues": ClaimTask, "lease_ms": ClaimTask}
-    for field, given in begin.ListFields():
+    for field, raw_value in begin.ListFields():
         kind = kinds_of(shapes.get(field.name, RegisterWorker))[field.name]
-        if not compile_kind(kind)(list(given) if field.name == "queues" else given):
+        value = list(raw_value) if field.name == "queues" else raw_value
+        is_valid = compile_kind(kind)
+        if not is_valid(value):
             text = f"begin: {field.name}: must be {kind.allowed().removeprefix('nil or ')}"
             raise InvalidRequest(ErrorCode.INVALID_REQUEST, text)
 
@@ -137,7 +152,7 @@ class _WorkerStream:
         link = SessionLink(client, begin.name, concurrency, HEARTBEAT_SECS, lease_secs)
         self._worker_id = link.session.worker_id
         holder = Holder(
-            room=self._room,
+            room=self._capacity,
             take=self._take,
             stop=self._stop,
             answered=self._answered,
@@ -146,21 +161,30 @@ class _WorkerStream:
             warn=lambda text: log.debug("a gRPC worker is waiting for the cluster", why=text),
         )
         self._keeper = Keeper(link, holder, begin.name, HEARTBEAT_SECS, SILENCE_SECS_MAX)
-        self._events: asyncio.Queue[bytes] = asyncio.Queue()
-        self._unwritten_size = 0
-        self._task_size = _OVERHEAD_SIZE  # of the largest task of the last claim
-        # The sizes of the steps that the cluster has not answered, by the identity of the step.
-        self._unanswered: dict[int, int] = {}
-        self._unanswered_size = 0
-        self._may_read = asyncio.Event()
-        self._is_dismissed = asyncio.Event()
-        self._credits = 0
-        self._refused: dict[int, asyncio.TimerHandle] = {}  # by token, until it is reported again
-        self._forwarded: set[asyncio.Future[Any]] = set()
+
+        # From the gateway to the worker.
+        self._events: asyncio.Queue[bytes] = asyncio.Queue()  # encoded, and not sent yet
+        self._unwritten_size = 0  # the total size of these events
+        self._task_size = _OVERHEAD_SIZE  # the size of the largest task in the latest claim
+        self._credits = 0  # how many more tasks the worker will accept
+
+        # From the worker to the cluster.
+        self._unanswered: dict[int, int] = {}  # id(step) -> size, until the cluster answers
+        self._unanswered_size = 0  # the total size of these steps
+        self._may_read = asyncio.Event()  # set whenever a buffer has shrunk
+        self._forwarded: set[asyncio.Future[Any]] = set()  # steps that bypass the keeper
+        # Token -> the timer that limits the grace period after a refused report.
+        self._grace_timers: dict[int, asyncio.TimerHandle] = {}
+
+        # Reasons to end the stream.
+        self._is_dismissed = asyncio.Event()  # set when an operator stops the worker
         self._failure: asyncio.Future[TaskqError] = asyncio.Future()
 
     async def run(self, stopping: asyncio.Event, watch_key: Watch) -> None:
-        """Until the client ends the stream. Then releases what it holds. Raises TaskqError."""
+        """Serves the stream until it ends, and then releases the worker's tasks.
+
+        Raises TaskqError if the stream must end with an error.
+        """
         writing = asyncio.create_task(self._write())
         try:
             await self._work(writing, stopping, watch_key)
@@ -176,6 +200,7 @@ class _WorkerStream:
     async def _work(
         self, writing: asyncio.Task[None], stopping: asyncio.Event, watch_key: Watch
     ) -> None:
+        """Registers the worker, waits for a reason to end the stream, and cleans up."""
         tasks: list[asyncio.Future[Any]] = []
         try:
             await self._keeper.register()
@@ -189,12 +214,12 @@ class _WorkerStream:
             for task in done:
                 task.result()
             if stopping.is_set():
-                raise node_stops()
+                raise node_stopping_error()
         finally:
             for task in (*tasks, *self._forwarded):
                 task.cancel()
             await self._keeper.close(END_SECS, END_SECS)
-            for timer in self._refused.values():
+            for timer in self._grace_timers.values():
                 timer.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
@@ -203,21 +228,23 @@ class _WorkerStream:
         self._is_dismissed.set()
 
     async def _finish_if_dismissed(self) -> None:
-        """Returns when an operator has stopped the worker, and it has finished its tasks."""
+        """Waits until an operator has stopped the worker, and its tasks have finished."""
         await self._is_dismissed.wait()
         await self._keeper.until(lambda: not self._keeper.held, None)
         await self._events.join()
 
     def _failed(self, error: TaskqError) -> None:
+        """Ends the stream with an error from the keeper."""
         if isinstance(error, WorkerLost):
             text = f"the cluster has not answered this node for {SILENCE_SECS_MAX:g} s"
             error = Unavailable(ErrorCode.UNAVAILABLE, text, RETRY_SECS)
         if not self._failure.done():
             self._failure.set_result(error)
 
-    # --- down ---------------------------------------------------------------------------------
+    # --- events to the worker -----------------------------------------------------------------
 
     def _put(self, **event: Any) -> None:
+        """Queues a `WorkEvent` with these fields for sending."""
         data = class_of("WorkEvent")(**event).SerializeToString()
         self._unwritten_size += len(data) + _OVERHEAD_SIZE
         self._events.put_nowait(data)
@@ -232,18 +259,23 @@ class _WorkerStream:
             if self._credits and self._events.empty():
                 self._keeper.changed.set()
 
-    def _room(self) -> int:
+    def _capacity(self) -> int:
+        """Returns how many tasks may be claimed now, given the credits and the buffer space."""
         free_size = WAITING_SIZE_MAX - self._unwritten_size
-        return max(0, min(self._credits, -(-free_size // self._task_size)))
+        fitting_count = (free_size + self._task_size - 1) // self._task_size  # rounded up
+        return max(0, min(self._credits, fitting_count))
 
     def _take(self, tasks: list[ClaimedTask]) -> None:
+        """Passes claimed tasks on to the worker."""
         self._credits -= len(tasks)
         self._task_size = max((len(task.payload) for task in tasks), default=0) + _OVERHEAD_SIZE
         for task in tasks:
             self._put(task=message_of(task))
+            # The gateway no longer needs the payload, so free its memory.
             self._keeper.held[task.token].task = task._replace(payload=b"")
 
     def _stop(self, task: ClaimedTask, is_lost: bool) -> None:
+        """Tells the worker to stop a task that is being cancelled, or whose lease is lost."""
         if is_lost:
             self._end_grace(task.token)
             self._keeper.forget(task.token)
@@ -251,31 +283,46 @@ class _WorkerStream:
         self._put(stop=class_of("WorkStop")(task_id=task_id, token=task.token, lost=is_lost))
 
     def _answered(self, holding: Holding, report: Report, answer: Answer) -> Report | None:
-        if (release := instead_of(report, answer)) is not None:
+        """Passes the cluster's answer to a report on to the worker.
+
+        Returns another report if the keeper must send that one instead.
+        """
+        release = fallback_for_denied_pause(report, answer)
+        if release is not None:
             self._unanswered[id(release)] = self._unanswered.pop(id(report))
             return release
         self._answer(report, answer, was_repeated=holding.was_repeated)
         if isinstance(answer, TaskqError) and not isinstance(answer, StaleToken):
-            # Such as RESULT_TOO_LARGE: the task is still the worker's, which may report again.
+            # After an error such as RESULT_TOO_LARGE, the worker still holds the task.
             self._keeper.resume(report.token)
-            self._unless_reported(holding.task, REPORT_AGAIN_SECS, self._lapse)
+            self._unless_reported(holding.task, REPORT_AGAIN_SECS, self._stop_renewing)
         return None
 
     def _unless_reported(
-        self, task: ClaimedTask, secs: float, then: Callable[[ClaimedTask], None]
+        self, task: ClaimedTask, secs: float, callback: Callable[[ClaimedTask], None]
     ) -> None:
-        self._refused[task.token] = asyncio.get_running_loop().call_later(secs, then, task)
+        """Calls `callback(task)` after `secs` seconds, unless the worker reports the task first."""
+        self._grace_timers[task.token] = asyncio.get_running_loop().call_later(secs, callback, task)
 
-    def _lapse(self, task: ClaimedTask) -> None:
-        """Renews a lease no more. Until it ends, the worker can still report or extend it."""
+    def _stop_renewing(self, task: ClaimedTask) -> None:
+        """Stops renewing a lease.
+
+        Until the lease expires, the worker can still report the task or extend the lease.
+        """
         self._keeper.forget(task.token)
         self._unless_reported(task, task.lease_ms / 1000, partial(self._stop, is_lost=True))
 
     def _end_grace(self, token: int) -> None:
-        if (timer := self._refused.pop(token, None)) is not None:
+        """Cancels the timer that was started when a report for this lease was refused."""
+        timer = self._grace_timers.pop(token, None)
+        if timer is not None:
             timer.cancel()
 
     def _answer(self, step: Report | ExtendLease, answer: Answer, *, was_repeated: bool) -> None:
+        """Queues the `WorkAnswer` for a step.
+
+        If the step `was_repeated`, an earlier attempt may have succeeded despite a refusal.
+        """
         self._unanswered_size -= self._unanswered.pop(id(step))
         event = class_of("WorkAnswer")(task_id=str(UUID(bytes=step.task_id)), token=step.token)
         if isinstance(answer, RequestRefused):
@@ -289,18 +336,19 @@ class _WorkerStream:
         self._put(answer=event)
         self._may_read.set()
 
-    # --- up -----------------------------------------------------------------------------------
+    # --- messages from the worker -------------------------------------------------------------
 
     async def _read(self) -> None:
-        """Until the client says no more, and has heard what became of its last steps."""
+        """Handles the worker's messages until it stops sending and all its steps are answered."""
         while (data := await next_message(self._context)) is not None:
             self._take_request(decode(class_of("WorkRequest"), data), len(data))
             del data
-            # Unread tasks must not stop the reading: a worker may send before it receives.
+            # The size of unsent tasks must not pause the reading. That would deadlock a worker that
+            # sends before it receives.
             while self._unanswered_size > WAITING_SIZE_MAX or self._events.qsize() > EVENTS_MAX:
                 self._may_read.clear()
                 await self._may_read.wait()
-        self._keeper.claim_from()
+        self._keeper.claim_from()  # without queues, this stops claiming
         await self._keeper.flush(None)
         if self._forwarded:
             await asyncio.wait(self._forwarded)
@@ -327,18 +375,28 @@ class _WorkerStream:
         self._keeper.changed.set()
 
     def _take_step(self, step: Report | ExtendLease) -> None:
-        """The keeper takes what ends one of its leases. The cluster answers everything else."""
+        """Sends a step to the cluster.
+
+        A report for a lease that the keeper holds goes through the keeper. All other steps are
+        forwarded directly.
+        """
         holding = self._keeper.held.get(step.token)
         is_held = holding is not None and holding.task.task_id == step.task_id
-        if isinstance(step, ExtendLease) or not (is_held and self._keeper.report(step)):
+        is_taken_by_keeper = False
+        if is_held and not isinstance(step, ExtendLease):
+            is_taken_by_keeper = self._keeper.report(step)
+        if not is_taken_by_keeper:
             sent = self._client.send(step)
             self._forwarded.add(sent)
             sent.add_done_callback(partial(self._forward_answer, step))
+        # A new report ends the grace period. So does any step for a lease that is not renewed.
         if holding is None or (is_held and not isinstance(step, ExtendLease)):
             self._end_grace(step.token)
 
     def _forward_answer(self, step: Report | ExtendLease, sent: asyncio.Future[Any]) -> None:
+        """Passes the cluster's answer to a directly forwarded step on to the worker."""
         self._forwarded.discard(sent)
         if not sent.cancelled():
+            # The reply to a lease extension has no state, and means that the task is still leased.
             answer: Any = sent.exception() or getattr(sent.result(), "state", TaskState.LEASED)
             self._answer(step, answer, was_repeated=False)

@@ -1,1 +1,1 @@
-"""The HTTP port of the gateway: connections, limits, and which requests may come in."""
+"""The gateway's HTTP server, with its connection handling, limits and origin checks."""

@@ -1,16 +1,18 @@
-"""Which HTTP requests may come in at all: other web sites must not act through a user's browser.
+"""Refuses HTTP requests that another web site sends through a user's browser.
 
-A browser sends a page's requests to any address, also to a node on the user's own machine. Three
-signs give such a request away:
+A web page can send requests to any address, including a node on the user's own machine. Three
+headers reveal such a request:
 
-- `Origin`: the page is of another site. Allowed are sites in `api.cors_origins`.
-- `Sec-Fetch-Site: cross-site`: the same, from requests without an origin, such as those of images.
-- `Host`: a public name that leads to a private address (DNS rebinding). Then the browser takes the
-  page and the node for one site. If keys are needed, this does no harm: the page has none.
+- `Origin` names another site. Only the sites in `api.cors_origins` are allowed.
+- `Sec-Fetch-Site` is `cross-site`. This covers requests without an origin, such as for images.
+- `Host` is an unknown public name. An attacker can point such a name at a private address (DNS
+  rebinding), so that the browser treats the attacker's page and the node as one site. This is
+  harmless if the node requires API keys, because that page has no key.
 
-A proxy may replace `Host`, so that the node's own page seems to be of another origin. That page is
-known by `Sec-Fetch-Site: same-origin`. Browsers leave this out over plain HTTP, so the page also
-repeats its origin in the header `Taskq-Page`, which the port allows to no other origin.
+A proxy may replace `Host`, which makes the node's own web UI look like another origin. The web UI
+is then recognized by `Sec-Fetch-Site: same-origin`. Browsers omit that header over plain HTTP, so
+the web UI also sends its origin in the header `Taskq-Page`. The CORS rules here never allow another
+origin to set `Taskq-Page`.
 """
 
 from __future__ import annotations
@@ -27,12 +29,12 @@ from cluster.gateway.http.caller import PROXY_HEADERS
 from cluster.gateway.http.problem import Problem
 from taskq.errors import ErrorCode
 
-# No public name ends so (RFC 2606, 6761, 6762 and 8375, and what private networks use).
-PRIVATE_ENDINGS = (
-    *("localhost", "local", "internal", "home.arpa", "test", "lan", "svc", "invalid"),
-)
+# Suffixes that no public host name has. They are reserved by RFC 2606, 6761, 6762 and 8375, or are
+# customary in private networks.
+PRIVATE_ENDINGS = ("localhost", "local", "internal", "home.arpa", "test", "lan", "svc", "invalid")
 PAGE_HEADER = "taskq-page"
-# Browsers ask for the page's modules with an origin, and with no header of the page's choice.
+# The paths of the web UI's JavaScript modules. They are exempt from the origin check, because
+# browsers request modules with `Origin` but without `Taskq-Page`.
 _MODULE = re.compile(r"/page/[0-9a-f]+(/[\w-]+)+\.js")
 _CORS_REQUEST_HEADERS = ("authorization", "content-type", "idempotency-key", "last-event-id")
 _CORS_EXPOSED_HEADERS = b"Location, Link, Retry-After, Taskq-Warning"
@@ -41,11 +43,10 @@ _PREFLIGHT_SECS = 600
 
 
 class OriginCheck:
-    """Refuses requests that a browser sends for another web site.
+    """Refuses requests that a browser sends on behalf of another web site.
 
-    `names` are the public host names under which clients may reach the port; None allows any.
-    `origins` are the sites that are allowed all the same: `preflight` and `cors_headers` tell
-    their browsers what they may send and read (CORS).
+    - `names`: the public host names under which clients may reach the port. None allows any name.
+    - `origins`: the other sites that may send requests (CORS).
     """
 
     def __init__(self, names: Iterable[str] | None, origins: Iterable[str]) -> None:
@@ -56,15 +57,15 @@ class OriginCheck:
     def check(
         self, scheme: str, headers: Headers, path: str = "", forwarded_host: str = ""
     ) -> None:
-        """Raises Problem if the request must not come in."""
+        """Raises Problem if the request's host name or origin is not allowed."""
         host = headers.get("host", "").lower()
         self._check_name(host)
         origin = headers.get("origin")
         if origin is not None:
             if origin in self.allowed or _MODULE.fullmatch(path):
                 return
-            own = origin in (f"{scheme}://{host}", f"{scheme}://{forwarded_host}")
-            if not own and not _is_of_own_page(origin, headers):
+            is_same_origin = origin in (f"{scheme}://{host}", f"{scheme}://{forwarded_host}")
+            if not is_same_origin and not _is_from_web_ui(origin, headers):
                 raise _denied("this origin is not allowed (api.cors_origins)")
             self._check_name(origin.partition("://")[2])
         elif (
@@ -80,6 +81,7 @@ class OriginCheck:
             )
 
     def _is_ours(self, host: str) -> bool:
+        """Returns whether `host` is a configured name, a private name or an IP address."""
         name = _without_port(host)
         if "." not in name or name in self._names or _is_address(name):
             return True
@@ -90,11 +92,14 @@ def _denied(text: str) -> Problem:
     return Problem(403, ErrorCode.PERMISSION_DENIED, text)
 
 
-def _is_of_own_page(origin: str, headers: Headers) -> bool:
+def _is_from_web_ui(origin: str, headers: Headers) -> bool:
+    """Returns whether the headers prove that the node's own web UI sent the request."""
     if not origin.startswith(("http://", "https://")):
         return False
     site = headers.get("sec-fetch-site")
-    return headers.get(PAGE_HEADER) == origin if site is None else site == "same-origin"
+    if site is None:
+        return headers.get(PAGE_HEADER) == origin
+    return site == "same-origin"
 
 
 def _without_port(host: str) -> str:
@@ -112,24 +117,32 @@ def _is_address(name: str) -> bool:
 
 
 def preflight(headers: Headers) -> Response:
-    """Allows the headers that are asked for, because each tracing library adds its own. Never
-    allows those that only the node's own page or a proxy may set."""
-    asked = _HEADER_NAME.findall(headers.get("access-control-request-headers", "").lower())
-    names = [one for one in asked if one != PAGE_HEADER and not PROXY_HEADERS.fullmatch(one)]
-    answer = {
+    """Returns the response to a CORS preflight request.
+
+    It allows the requested headers, because each tracing library adds its own. The exceptions are
+    the headers that only the web UI or a proxy may set.
+    """
+    requested = _HEADER_NAME.findall(headers.get("access-control-request-headers", "").lower())
+    names = [
+        name for name in requested if name != PAGE_HEADER and not PROXY_HEADERS.fullmatch(name)
+    ]
+    response_headers = {
         "Access-Control-Allow-Methods": "GET, POST, PUT, DELETE",
         "Access-Control-Allow-Headers": ", ".join(dict.fromkeys([*_CORS_REQUEST_HEADERS, *names])),
         "Access-Control-Max-Age": str(_PREFLIGHT_SECS),
     }
-    return Response(status_code=204, headers=answer)
+    return Response(status_code=204, headers=response_headers)
 
 
 def cors_headers(allowed: str | None) -> list[tuple[bytes, bytes]]:
-    """Headers of every answer. `allowed`: the origin of a page that may read it."""
-    found = [(b"vary", b"Origin")]
+    """Returns the CORS headers for a response.
+
+    `allowed` is the origin that may read the response, or None if no other origin may.
+    """
+    headers = [(b"vary", b"Origin")]
     if allowed is not None:
-        found += [
+        headers += [
             (b"access-control-allow-origin", allowed.encode("latin-1")),
             (b"access-control-expose-headers", _CORS_EXPOSED_HEADERS),
         ]
-    return found
+    return headers

@@ -1,4 +1,7 @@
-"""The application behind the HTTP port: finds the resource, and makes an answer of every error."""
+"""The ASGI application of the gateway's HTTP port.
+
+It checks each request, routes it to a handler, and turns any error into an error response.
+"""
 
 from __future__ import annotations
 
@@ -30,11 +33,16 @@ _NO_SNIFFING = (b"x-content-type-options", b"nosniff")
 
 
 class Resource:
-    """One path: method -> what answers it. HEAD is GET without the body."""
+    """Serves one path, with a handler for each HTTP method.
+
+    HEAD uses the handler for GET. OPTIONS is answered automatically.
+    """
 
     def __init__(self, methods: Mapping[str, Handler]) -> None:
         self.methods = dict(methods)
-        names = {*methods, "OPTIONS", *(["HEAD"] if "GET" in methods else [])}
+        names = {*methods, "OPTIONS"}
+        if "GET" in methods:
+            names.add("HEAD")
         self.allow = ", ".join(sorted(names))
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -54,12 +62,12 @@ class Resource:
 
 
 class Application:
-    """The ASGI application. It checks size, proxy and origin of a request before it is routed."""
+    """Checks the size, proxy headers and origin of each request, and then routes it."""
 
     def __init__(
         self, routes: Sequence[BaseRoute], origins: OriginCheck, api: Api, keys: KeyCheck
     ) -> None:
-        self._router = Router(routes, redirect_slashes=False, default=_nothing)
+        self._router = Router(routes, redirect_slashes=False, default=_not_found)
         self._origins = origins
         self._proxies = Proxies(api.trusted_proxies)
         self._bodies = Bodies(api.body_size_max, keys)
@@ -67,40 +75,41 @@ class Application:
         self._timeout_secs = api.request_timeout_secs
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        started = False
+        has_response_started = False
         headers = Request(scope).headers
         origin = headers.get("origin")
-        allowed = origin if origin in self._origins.allowed else None
+        allowed_origin = origin if origin in self._origins.allowed else None
         connection: ConnectionControl = (
             scope.get("state", {}).get(STATE_NAME) or ConnectionControl()
         )
         sender = ResponseSender(send, connection, self._timeout_secs)
-        body = scope[SCOPE_NAME] = Body(self._bodies, headers, receive, connection, sender)
+        body = Body(self._bodies, headers, receive, connection, sender)
+        scope[SCOPE_NAME] = body
 
-        async def answer(message: Message) -> None:
-            nonlocal started
+        async def send_response(message: Message) -> None:
+            nonlocal has_response_started
             if message["type"] == "http.response.start":
-                started = True
+                has_response_started = True
                 body.release()
-                always = [_NO_SNIFFING, *cors_headers(allowed)]
-                message["headers"] = [*message.get("headers", []), *always]
+                common_headers = [_NO_SNIFFING, *cors_headers(allowed_origin)]
+                message["headers"] = [*message.get("headers", []), *common_headers]
             await sender.send(message)
 
         try:
-            await self._serve(scope, headers, body, answer)
+            await self._serve(scope, headers, body, send_response)
         except ClientDisconnect:
             return
         except asyncio.CancelledError:
-            # The port ends what has not been answered when the node stops.
-            if started:
+            # When the node stops, the port cancels the requests that are still in progress.
+            if has_response_started:
                 connection.cut_off()
                 return
             text = "the node is stopping; retry later or use another node"
-            stops = Problem(503, ErrorCode.UNAVAILABLE, text, unknown=scope["method"] != "GET")
-            await stops.response()(scope, receive, answer)
+            problem = Problem(503, ErrorCode.UNAVAILABLE, text, unknown=scope["method"] != "GET")
+            await problem.response()(scope, receive, send_response)
             return
         except Exception as error:
-            if started:
+            if has_response_started:
                 raise
             refusal = _problem_of(error).response()
         else:
@@ -108,7 +117,7 @@ class Application:
         finally:
             body.release()
             sender.release()
-        await _refuse(refusal, body, answer)
+        await _refuse(refusal, body, send_response)
 
     async def _serve(self, scope: Scope, headers: Headers, body: Body, send: Send) -> None:
         self._check_size(scope)
@@ -122,8 +131,12 @@ class Application:
             await self._router(scope, body.receive, send)
 
     def _check_size(self, scope: Scope) -> None:
-        """h11 bounds a header that arrives in parts, and not one that is there at once."""
+        """Raises Problem if the URL and the headers are too large.
+
+        The parser, h11, applies its own limit only to headers that arrive in several parts.
+        """
         size = len(scope["raw_path"]) + len(scope["query_string"])
+        # Each header has four more bytes: a colon, a space, and CRLF.
         size += sum(len(name) + len(value) + 4 for name, value in scope["headers"])
         if size > self._header_size_max:
             text = (
@@ -133,11 +146,14 @@ class Application:
 
 
 def _path_of(scope: Scope) -> str:
-    """The path for the router. An escaped slash stays escaped, because it is part of a name:
-    `Resource` unescapes the names. Raises Problem for bytes that are not UTF-8."""
+    """Returns the request's path with normalized percent-escapes, for the router.
+
+    An escaped slash stays escaped, because it is part of a name. `Resource` unescapes the names
+    after routing. Raises Problem if the URL is not valid UTF-8.
+    """
     path: str = scope["raw_path"].decode("ascii")
     try:
-        unquote(scope["query_string"].decode(), errors="strict")
+        unquote(scope["query_string"].decode(), errors="strict")  # only validates the query
         if "%" not in path:
             return path
         names = [unquote(name, errors="strict") for name in path.split("/")]
@@ -147,7 +163,7 @@ def _path_of(scope: Scope) -> str:
 
 
 async def _refuse(response: Response, body: Body, send: Send) -> None:
-    """Sends the whole answer at once, and ends it when the client has sent its body."""
+    """Sends an error response at once, but completes it only after draining the request's body."""
     start = {"status": response.status_code, "headers": response.raw_headers}
     await send({"type": "http.response.start", **start})
     await send({"type": "http.response.body", "body": response.body, "more_body": True})
@@ -155,11 +171,12 @@ async def _refuse(response: Response, body: Body, send: Send) -> None:
     await send({"type": "http.response.body"})
 
 
-async def _nothing(_scope: Scope, _receive: Receive, _send: Send) -> None:
+async def _not_found(_scope: Scope, _receive: Receive, _send: Send) -> None:
     raise Problem(404, ErrorCode.NOT_FOUND, "there is no such resource")
 
 
 def _problem_of(error: Exception) -> Problem:
+    """Converts any exception to an HTTP error, and logs it if it is unexpected."""
     if isinstance(error, Problem):
         return error
     if isinstance(error, TaskqError):

@@ -1,10 +1,13 @@
-"""The bodies of a request and of its response, and the memory that they may hold.
+"""Reads request bodies and sends response bodies within the gateway's memory budgets.
 
     request --> `admit` checks the key --> `read` --> `release`
 
-Until the key is checked, a request's body may have only the size of a login. Its bytes are counted
-as they arrive, and it is read no further while there is no room for them. A response is counted
-until the client has read it.
+Until the API key has been checked, a body may only be large enough for a login. A body reserves
+memory as its bytes arrive, and reading pauses while the budget is exhausted. A response keeps its
+memory reserved until the client has read it.
+
+Budgets and CPU time are shared fairly between tenants. A tenant is the group of API keys that are
+restricted to the same queue pattern.
 """
 
 from __future__ import annotations
@@ -28,34 +31,40 @@ from taskq.errors import ErrorCode, PermissionDenied
 from taskq.limits import KIB, MIB
 from taskq.primitives.slices import Steps, Value
 
-# Where the ASGI scope has the `Body` of its request.
+# The key under which the ASGI scope holds the request's `Body`.
 SCOPE_NAME = "taskq.body"
-# The room for all bodies holds so many of the largest.
+# The budget for all request bodies, as a multiple of the maximum body size.
 LARGEST_COUNT = 2
-# So many times the largest is read of a refused body.
+# How much of a refused body is read and discarded, as a multiple of the maximum body size.
 DISCARDED_COUNT = 4
-# The largest counts as at least so large.
+# For these two multiples, the maximum body size counts as at least this large.
 LARGEST_SIZE_MIN = 4 * MIB
-# A body up to this size never waits for others.
+# A body up to this size never waits for memory.
 SMALL_SIZE = 16 * KIB
+# The size limit for a body before the API key has been checked.
 UNCHECKED_SIZE_MAX = 4 * KIB
-# Work on more bytes than these is heavy.
+# Work on more bytes than this counts as heavy, and `Pacer` throttles it.
 HEAVY_SIZE = MIB
-# How long the rest of a refused body may pause. Seconds.
+# How long to wait for the next part of a body that is being discarded.
 LINGER_SECS = 1.0
-# How long a body waits for room in all. Seconds.
+# How long one body may wait for memory in total.
 BODY_WAIT_SECS = 60.0
+# Smaller parts of a body are merged, because each part has a memory overhead.
 _PART_SIZE_MIN = 4 * KIB
-# A connection copies what it cannot send at once, so it gets no more than this at a time.
+# Responses are written in pieces of this size, because a transport copies the data that it cannot
+# send at once.
 PIECE_SIZE = 64 * KIB
-# While other requests wait for its memory, a client that reads nothing for so long is cut off.
+# A client that reads nothing for this long is disconnected if other requests need its memory.
 STALL_SECS = 2.0
-# Answers that need no key have a fixed size.
+# A budget that counts nothing. It is for responses that need no API key, whose size is fixed.
 _UNCOUNTED = Memory("", 0, sys.maxsize)
 
 
 class Bodies:
-    """What the requests of one port share. `size_max` is the limit of one body, in bytes."""
+    """The budgets and services that all requests of one port share.
+
+    `size_max` is the size limit of one request body, in bytes.
+    """
 
     def __init__(self, size_max: int, keys: KeyCheck) -> None:
         self.size_max = size_max
@@ -67,7 +76,10 @@ class Bodies:
 
 
 class Body:
-    """The body of one request. `is_admitted`: its key was checked. `answer` sends the response."""
+    """Reads the body of one request, and accounts for the memory that it uses.
+
+    `is_admitted` says whether the API key has been checked. `answer` sends the response.
+    """
 
     def __init__(
         self,
@@ -83,16 +95,21 @@ class Body:
         self._receive = receive
         self._connection = connection
         self._tenant = ""
-        self._room = bodies.memory.reservation("", None)
+        self._reservation = bodies.memory.reservation("", None)
         self._wait_secs_left = BODY_WAIT_SECS
-        said = headers.get("content-length", "")
-        self._announced = int(said) if said.isdecimal() else 0
-        self._has_more = bool(self._announced) or "transfer-encoding" in headers
-        self._awaits_continue = "expect" in headers
-        self._received = self._size = 0
+        content_length = headers.get("content-length", "")
+        self._content_length = int(content_length) if content_length.isdecimal() else 0
+        self._has_more = bool(self._content_length) or "transfer-encoding" in headers
+        self._awaits_continue = "expect" in headers  # the client waits for "100 Continue"
+        self._received = 0  # bytes that have arrived
+        self._size = 0  # bytes to reserve, which grows with decompression and parsing
 
     async def admit(self, caller: Caller) -> Rights:
-        """Checks the key. Raises Problem, or what `Broker.call` raises."""
+        """Checks the caller's API key, and returns its rights.
+
+        From then on, the request's memory counts against the caller's tenant. Raises Problem if a
+        required key is missing, and passes on the errors of `Broker.call`.
+        """
         try:
             rights = await self._bodies.keys.check(caller)
         except PermissionDenied as error:
@@ -100,41 +117,50 @@ class Body:
                 raise
             text = f"{error.message}; send it as Authorization: Bearer KEY, or as X-API-Key: KEY"
             raise Problem(401, ErrorCode.UNAUTHENTICATED, text) from None
-        self.is_admitted, self._tenant = True, rights.queues
+        self.is_admitted = True
+        self._tenant = rights.queues
         self._bodies.pacer.note(self._tenant)
         self.release()
-        self._room = self._bodies.memory.reservation(self._tenant, caller.key)
+        self._reservation = self._bodies.memory.reservation(self._tenant, caller.key)
         self.answer.room = self._bodies.answer_memory.reservation(self._tenant, caller.key)
         return rights
 
     async def read(self) -> deque[bytes]:
-        """All parts of the body. Raises Problem, Unavailable or ClientDisconnect."""
-        self._check_unadmitted(self._announced)
+        """Reads the whole body, and returns its parts.
+
+        Raises Problem if the body is too large, Unavailable if no memory becomes free, and
+        ClientDisconnect if the client disconnects.
+        """
+        self._check_unadmitted(self._content_length)
         parts: deque[bytes] = deque()
         while self._has_more:
             message = await self.receive()
             if message["type"] == "http.disconnect":
                 raise ClientDisconnect
             if parts and len(parts[-1]) < _PART_SIZE_MIN:
-                parts[-1] += message["body"]  # each part costs memory of its own
+                parts[-1] += message["body"]
             elif message["body"]:
                 parts.append(message["body"])
         return parts
 
     async def receive(self) -> Message:
-        """The next message, as ASGI has it. Raises Problem if the body is too large."""
+        """Returns the next ASGI message, after reserving memory for it.
+
+        Raises Problem if the body is too large.
+        """
         message = await self._next()
         if message.get("body"):
             self.hold(self._received)
-            await self._find_room()
+            await self._reserve_memory()
         return message
 
-    async def _find_room(self) -> None:
-        if self._room.take(self._size):
+    async def _reserve_memory(self) -> None:
+        """Reserves the memory that the body needs now, waiting if necessary."""
+        if self._reservation.take(self._size):
             return
         began = asyncio.get_running_loop().time()
         with self._connection.held_up():
-            await self._room.wait(self._size, self._wait_secs_left)
+            await self._reservation.wait(self._size, self._wait_secs_left)
         self._wait_secs_left -= asyncio.get_running_loop().time() - began
 
     async def _next(self) -> Message:
@@ -147,18 +173,21 @@ class Body:
         return message
 
     def check_announced(self) -> None:
-        """Raises Problem if the request says that its body is too large."""
-        self._check(self._announced)
+        """Raises Problem if the request's Content-Length exceeds the limit."""
+        self._check(self._content_length)
 
     def hold(self, size: int) -> None:
-        """The body has at least so many bytes. Raises Problem if it must not."""
+        """Records that the body has at least `size` bytes.
+
+        Raises Problem if that size exceeds the limit.
+        """
         self._check(size)
         self._check_unadmitted(size)
         self._size = max(size, self._size)
 
-    def charge(self, more: int) -> None:
-        """The body takes the memory of `more` further bytes."""
-        self._size += more
+    def charge(self, size: int) -> None:
+        """Records that the request uses `size` additional bytes of memory."""
+        self._size += size
 
     def _check_unadmitted(self, size: int) -> None:
         if not self.is_admitted and size > UNCHECKED_SIZE_MAX:
@@ -171,33 +200,42 @@ class Body:
             raise Problem(413, ErrorCode.PAYLOAD_TOO_LARGE, text, headers={"Connection": "close"})
 
     async def paced(self, steps: Steps[Value], size: int = 0) -> Value:
-        """The result of work on this body, or on `size` bytes of the answer. It pauses while
-        there is no room for what it has charged."""
+        """Runs the generator `steps` in short time slices, and returns its result.
+
+        The work pauses whenever it has charged more memory than is free. For work on a response,
+        pass the size of the response as `size`.
+        """
         while True:
             heavy = max(size, self._size) > HEAVY_SIZE
             run = self._bodies.pacer.run
-            found = await run(self._while_room(steps), self._tenant, heavy=heavy)
-            await self._find_room()
-            if found:
-                return found[0]
+            results = await run(self._run_while_memory_lasts(steps), self._tenant, heavy=heavy)
+            await self._reserve_memory()
+            if results:
+                return results[0]
 
-    def _while_room(self, steps: Steps[Value]) -> Steps[list[Value]]:
-        """The result in a list, which is empty if the work must pause."""
+    def _run_while_memory_lasts(self, steps: Steps[Value]) -> Steps[list[Value]]:
+        """Runs `steps` for as long as enough memory is free.
+
+        Returns a list with the result, or an empty list if the work must wait for memory.
+        """
         try:
-            while self._room.take(self._size):
+            while self._reservation.take(self._size):
                 yield next(steps)
         except StopIteration as end:
             return [end.value]
         return []
 
     def release(self) -> None:
-        """The body is not needed any more."""
+        """Frees the memory that was reserved for the request's body."""
         self._size = 0
-        self._room.release()
+        self._reservation.release()
 
     async def discard(self) -> None:
-        """Drops what is still on its way. If the connection were closed with unread data, it
-        would be reset, and the client would lose the answer."""
+        """Reads and drops the rest of the body.
+
+        Closing a connection with unread data would reset it, and the client would lose the
+        response.
+        """
         size_max = DISCARDED_COUNT * self._bodies.largest
         while self._has_more and not self._awaits_continue and self._received < size_max:
             try:
@@ -208,15 +246,16 @@ class Body:
 
 
 def body_of(request: Request) -> Body:
-    """The body of a request."""
+    """Returns the `Body` that the application has attached to a request."""
     body: Body = request.scope[SCOPE_NAME]
     return body
 
 
 class ResponseSender:
-    """Sends the response to one request, and cuts off a client that holds its memory for too long.
+    """Sends the response to one request, and disconnects a client that reads too slowly.
 
-    The client must read what `room` counts within `timeout_secs`.
+    `room` is the memory reservation for the response. The client must read the reserved data within
+    `timeout_secs`.
     """
 
     def __init__(self, send: Send, connection: ConnectionControl, timeout_secs: float) -> None:
@@ -224,31 +263,37 @@ class ResponseSender:
         self._send = send
         self._connection = connection
         self._timeout_secs = timeout_secs
-        self._latest = 0.0  # for all that `room` holds now
+        self._deadline = 0.0  # when the client must have read the reserved data; 0 if not set
 
     async def send(self, message: Message) -> None:
-        """As ASGI has it."""
-        data, is_last = message.get("body", b""), not message.get("more_body", False)
+        """Sends an ASGI message, and splits a large body into pieces."""
+        data = message.get("body", b"")
+        is_last = not message.get("more_body", False)
         if data and is_last:
             self.room.count(len(data))
         if not data or (len(data) <= PIECE_SIZE and not self.room.size):
             await self._send(message)
             return
-        latest = self._latest or asyncio.get_running_loop().time() + self._timeout_secs
+        deadline = self._deadline or asyncio.get_running_loop().time() + self._timeout_secs
         if self.room.size:
-            self._latest = latest
-        for at in range(0, len(data), PIECE_SIZE):
-            end = at + PIECE_SIZE
-            piece = {**message, "body": data[at:end], "more_body": end < len(data) or not is_last}
-            if not await self._is_taken(piece, latest):
+            self._deadline = deadline
+        for start in range(0, len(data), PIECE_SIZE):
+            end = start + PIECE_SIZE
+            piece = {
+                **message,
+                "body": data[start:end],
+                "more_body": end < len(data) or not is_last,
+            }
+            if not await self._try_send(piece, deadline):
                 self._connection.cut_off()
                 return
 
-    async def _is_taken(self, piece: Message, latest: float) -> bool:
-        while (left := latest - asyncio.get_running_loop().time()) > 0:
+    async def _try_send(self, piece: Message, deadline: float) -> bool:
+        """Sends one piece, and returns False if the client does not accept it in time."""
+        while (secs_left := deadline - asyncio.get_running_loop().time()) > 0:
             with suppress(TimeoutError):
-                # The server waits before it writes, so nothing is sent twice.
-                async with asyncio.timeout(min(left, STALL_SECS)):
+                # `_send` waits only before it writes, so a retry never sends data twice.
+                async with asyncio.timeout(min(secs_left, STALL_SECS)):
                     await self._send(piece)
                 return True
             if self.room.is_awaited:
@@ -256,6 +301,6 @@ class ResponseSender:
         return False
 
     def release(self) -> None:
-        """What was counted has been sent, or is not needed any more."""
+        """Frees the reserved memory, after its data has been sent or dropped."""
         self.room.release()
-        self._latest = 0.0
+        self._deadline = 0.0

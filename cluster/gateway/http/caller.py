@@ -1,4 +1,7 @@
-"""Who sent a request: the API key and the address, and what a reverse proxy says about them."""
+"""Identifies the client of an HTTP request by its API key and its address.
+
+Behind a trusted reverse proxy, the address comes from the proxy's forwarding headers.
+"""
 
 from __future__ import annotations
 
@@ -13,28 +16,36 @@ from starlette.types import Scope
 from cluster.gateway.upstream.broker import Caller
 from cluster.gateway.upstream.keys import KEY_LENGTH_MAX
 
-# For clients whose header Authorization belongs to a proxy.
+# An alternative header for the API key, for when a proxy uses `Authorization` itself.
 KEY_HEADER = "X-API-Key"
-# Where the ASGI scope has what the proxy said.
-HOST_NAME, PREFIX_NAME = "taskq.host", "taskq.prefix"
+# The keys under which the ASGI scope holds the host and the path prefix that a proxy forwarded.
+HOST_NAME = "taskq.host"
+PREFIX_NAME = "taskq.prefix"
 PROXY_HEADERS = re.compile("forwarded|x-forwarded-.*|x-real-ip")
+# Matches a path prefix in which no segment begins with a dot.
 _PREFIX = re.compile(r"(/[\w~%@+=:-][\w.~%@+=:-]*)+", re.ASCII)
+# Matches "[IPv6]", "[IPv6]:port" or "IPv4:port".
 _WITH_PORT = re.compile(r"\[(.+)\](?::([0-9]{1,5}))?|([0-9.]+):([0-9]{1,5})")
+# Matches one name=value pair of the header `Forwarded`.
 _PARAMETER = re.compile(r'(\w+)="?([^";]*)')
 _HOP_COUNT_MAX = 20
 
 
 def caller_of(request: Request) -> Caller:
-    """The client of a request. Credentials that cannot be an API key are those of a proxy, and are
-    ignored. `Authorization` takes precedence. The key is not checked yet: see
-    `Body.admit`."""
+    """Returns the API key and the address of a request's client.
+
+    `Authorization` takes precedence over `X-API-Key`. Credentials that cannot be an API key are
+    assumed to be meant for a proxy, and are ignored. The key is checked later, by `Body.admit`.
+    """
     client = request.client
     host, port = ("", 0) if client is None else (client.host, client.port)
     address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     scheme, _, token = request.headers.get("authorization", "").partition(" ")
     bearer = token.strip() if scheme.lower() == "bearer" else ""
-    keys = (bearer, request.headers.get(KEY_HEADER, ""))
-    return Caller(next((key for key in keys if 0 < len(key) <= KEY_LENGTH_MAX), None), address)
+    for key in (bearer, request.headers.get(KEY_HEADER, "")):
+        if 0 < len(key) <= KEY_LENGTH_MAX:
+            return Caller(key, address)
+    return Caller(None, address)
 
 
 class Proxies:
@@ -48,32 +59,37 @@ class Proxies:
         self._networks = tuple(networks)
 
     def apply(self, scope: Scope, headers: Headers) -> None:
-        """Puts into the scope what a trusted proxy says."""
+        """Updates the ASGI scope from the forwarding headers, if a trusted proxy sent them."""
         if not any(map(PROXY_HEADERS.fullmatch, headers)):
             return
         peer = _address_in(scope["client"][0]) if scope.get("client") else None
         if peer is None or not self._trusts(peer[0]):
             return
-        # RFC 7239: one element for each proxy.
+        # The header `Forwarded` has one element for each proxy (RFC 7239).
         elements = [
-            dict(_PARAMETER.findall(one.lower())) for one in _items_of(headers, "forwarded")
+            dict(_PARAMETER.findall(element.lower())) for element in _items_of(headers, "forwarded")
         ]
 
-        def said(name: str) -> list[str]:
+        def forwarded(name: str) -> list[str]:
             items = _items_of(headers, f"x-forwarded-{name}")
-            return items or [one[name] for one in elements if name in one]
+            return items or [element[name] for element in elements if name in element]
 
-        # Each proxy appends its peer. What stands before the last untrusted one is that one's word.
-        for hop in reversed(said("for") or _items_of(headers, "x-real-ip")):
-            if (found := _address_in(hop)) is None:
+        # Each proxy appends the address of its peer. The client is the last untrusted address,
+        # because that client could have forged all earlier entries.
+        for hop in reversed(forwarded("for") or _items_of(headers, "x-real-ip")):
+            endpoint = _address_in(hop)
+            if endpoint is None:
                 break
-            scope["client"] = (str(found[0]), found[1])
-            if not self._trusts(found[0]):
+            address, port = endpoint
+            scope["client"] = (str(address), port)
+            if not self._trusts(address):
                 break
-        if (scheme := next(iter(said("proto")), "").lower()) in ("http", "https"):
+        scheme = next(iter(forwarded("proto")), "").lower()
+        if scheme in ("http", "https"):
             scope["scheme"] = scheme
-        scope[HOST_NAME] = next(iter(said("host")), "").lower()
-        if _PREFIX.fullmatch(prefix := headers.get("x-forwarded-prefix", "").rstrip("/")):
+        scope[HOST_NAME] = next(iter(forwarded("host")), "").lower()
+        prefix = headers.get("x-forwarded-prefix", "").rstrip("/")
+        if _PREFIX.fullmatch(prefix):
             scope[PREFIX_NAME] = prefix
 
     def _trusts(self, address: IPv4Address | IPv6Address) -> bool:
@@ -81,23 +97,30 @@ class Proxies:
 
 
 def prefix_of(request: Request) -> str:
-    """What stands before this port's paths in the client's URLs, such as "/taskq"."""
+    """Returns the path prefix under which a proxy serves this port, such as "/taskq"."""
     prefix: str = request.scope.get(PREFIX_NAME, "")
     return prefix
 
 
 def _items_of(headers: Headers, name: str) -> list[str]:
+    """Returns the last `_HOP_COUNT_MAX` items of a comma-separated header."""
     items = ",".join(headers.getlist(name)).split(",")[-_HOP_COUNT_MAX:]
-    return [one.strip() for one in items if one.strip()]
+    return [item.strip() for item in items if item.strip()]
 
 
 def _address_in(text: str) -> tuple[IPv4Address | IPv6Address, int] | None:
-    """The address and the port, which is 0 if the text has none."""
+    """Parses an IP address and its port, or returns None if the text is invalid.
+
+    The port is 0 if the text has none.
+    """
     port = 0
-    if found := _WITH_PORT.fullmatch(text):
-        text, port = found[1] or found[3], int(found[2] or found[4] or 0)
+    if match := _WITH_PORT.fullmatch(text):
+        ipv6_host, ipv6_port, ipv4_host, ipv4_port = match.groups()
+        text = ipv6_host or ipv4_host
+        port = int(ipv6_port or ipv4_port or 0)
     try:
-        address = ip_address(text.partition("%")[0])
+        address = ip_address(text.partition("%")[0])  # without the IPv6 zone
     except ValueError:
         return None
-    return getattr(address, "ipv4_mapped", None) or address, port
+    mapped_address = getattr(address, "ipv4_mapped", None)
+    return (mapped_address or address), port

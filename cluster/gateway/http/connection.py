@@ -1,4 +1,4 @@
-"""One connection of the HTTP port, with its limits in time, memory and number.
+"""Serves one connection of the gateway's HTTP port, and enforces its timeouts and size limits.
 
     idle --first byte--> request arrives --whole--> answered --> idle
                               |                        |
@@ -28,29 +28,30 @@ from cluster.gateway.http.problem import PROBLEM_TYPE, RETRY_AFTER_SECS, Problem
 from cluster.gateway.http.timer import Timer
 from taskq.limits import KIB
 
-# A client that keeps its connection is expected back within this time.
+# How long an idle connection stays open between two requests.
 KEEP_ALIVE_SECS = 75
-# At the limit, a connection that has been idle for so long gives way to a new one.
+# At the connection limit, a connection that has been idle this long is closed to admit a new one.
 IDLE_SECS_MIN = 1.0
-# At most so many lines are parsed in one round of the event loop. Otherwise a body that comes in
-# thousands of tiny chunks would delay all other clients.
+# The maximum number of lines that are parsed in one iteration of the event loop. Without this
+# limit, a body with thousands of tiny chunks would delay all other clients.
 LINE_COUNT_MAX = 100
-# Reading pauses while more bytes than these wait for the parser or the application.
+# Reading pauses while more than this many bytes are buffered for the parser or the application.
 WAITING_SIZE_MAX = 64 * KIB
 
 
 @dataclass
 class PortState:
-    """What the connections of a port share."""
+    """The state that all connections of a port share."""
 
     application: ASGIApp
     api: Api
-    # Calls that wait have a limit of their own, so their connections do not count.
+    # Returns the number of open long polls and streams. They have their own limit, so their
+    # connections do not count against `api.max_connections`.
     waiting_count: Callable[[], int]
     connections: set[HttpConnection] = field(default_factory=set)
     # The connections that are between two requests, and since when; the oldest first.
     idle_since: dict[HttpConnection, float] = field(default_factory=dict)
-    # One for each request that the application works on.
+    # One task for each request in progress.
     tasks: set[asyncio.Task[None]] = field(default_factory=set)
 
 
@@ -66,16 +67,16 @@ class HttpConnection(asyncio.Protocol, ConnectionControl):
         self._http = h11.Connection(h11.SERVER, port.api.header_size_max)
         # The request whose response is not complete yet.
         self._exchange: Exchange | None = None
-        # What has arrived, and has not been given to h11 yet.
+        # The bytes that have arrived, but have not been passed to h11 yet.
         self._unparsed = bytearray()
-        # What h11 still expects of a body that has a Content-Length.
+        # How many more bytes h11 expects of a body that has a Content-Length.
         self._body_size_left = 0
         # Whether parsing continues in the next round of the event loop.
         self._is_parsing_scheduled = False
         self._is_reading = True
         # Whether the connection closes after the current response.
         self._is_stopping = False
-        # Clear while the client is behind with reading its response.
+        # This event is cleared while the transport's write buffer is full.
         self.writable = asyncio.Event()
         self.writable.set()
         self._idle_timer = Timer(self._loop)  # until the next request begins
@@ -123,7 +124,7 @@ class HttpConnection(asyncio.Protocol, ConnectionControl):
     # --- called by the port and the application --------------------------------------------------
 
     def stop(self) -> None:
-        """Closes the connection, after the response that is under way."""
+        """Closes the connection as soon as no response is in progress."""
         self._is_stopping = True
         if self._exchange is None:
             self._transport.close()
@@ -164,9 +165,10 @@ class HttpConnection(asyncio.Protocol, ConnectionControl):
             self._transport.close()
 
     def regulate_reading(self) -> None:
-        """Pauses reading while too much waits to be parsed or received, and resumes it afterwards.
+        """Pauses reading while too much data is buffered, and resumes it afterwards.
 
-        Otherwise the connection always reads, so that it notices a client that hangs up.
+        At all other times the connection keeps reading, so that it notices when the client
+        disconnects.
         """
         waiting_size = len(self._unparsed)
         if self._exchange is not None:
@@ -183,7 +185,7 @@ class HttpConnection(asyncio.Protocol, ConnectionControl):
     # --- parsing ---------------------------------------------------------------------------------
 
     def _parse(self) -> None:
-        """Parses one piece of what has arrived, and schedules the next piece."""
+        """Parses one piece of the buffered data, and schedules the next piece."""
         self._is_parsing_scheduled = False
         if self._transport.is_closing():
             return
@@ -267,7 +269,7 @@ class HttpConnection(asyncio.Protocol, ConnectionControl):
             self._exchange.end_body()
 
     def _awaits_request(self) -> bool:
-        """Whether a part of the current request has yet to be parsed."""
+        """Returns whether a part of the current request has yet to be parsed."""
         return self._http.their_state in (h11.IDLE, h11.SEND_BODY)
 
     # --- between requests ------------------------------------------------------------------------
@@ -318,6 +320,7 @@ class HttpConnection(asyncio.Protocol, ConnectionControl):
             self._refuse(400, "INVALID_REQUEST", "invalid HTTP request")
 
     def _refuse_slow(self) -> None:
+        """Closes a connection whose request has timed out, with a 408 if a response is due."""
         self._request_timer.stop()
         is_silent = self._http.their_state is h11.IDLE and not self._has_unhandled_data()
         is_answered = self._http.our_state is h11.DONE
@@ -328,7 +331,7 @@ class HttpConnection(asyncio.Protocol, ConnectionControl):
         self._refuse(408, "DEADLINE_EXCEEDED", text)
 
     def _refuse(self, status: int, code: str, text: str) -> None:
-        """Answers instead of the application, and closes."""
+        """Sends an error response without involving the application, and closes the connection."""
         if self._exchange is not None and self._exchange.is_started:
             self.cut_off()
             return
@@ -346,14 +349,17 @@ class HttpConnection(asyncio.Protocol, ConnectionControl):
 
 
 def _announced_size(headers: dict[bytes, bytes]) -> int:
-    """The size of a request's body; 0 if it comes in chunks. h11 has validated the headers."""
+    """Returns the size of a request's body, or 0 if the body is chunked.
+
+    h11 has already validated the headers.
+    """
     if b"transfer-encoding" in headers:
         return 0
     return int(headers.get(b"content-length", 0))
 
 
 def _size_of_first_lines(data: bytearray) -> int:
-    """The size of the first `LINE_COUNT_MAX` lines, or of all the data if it has fewer."""
+    """Returns the size of the first `LINE_COUNT_MAX` lines, or of all data if it has fewer."""
     size = 0
     for _ in range(LINE_COUNT_MAX):
         line_end = data.find(b"\r\n", size)

@@ -1,10 +1,10 @@
-"""What the application may do to the connection of a request, beyond what ASGI offers."""
+"""Lets the HTTP application control a request's connection in ways that ASGI does not offer."""
 
 from __future__ import annotations
 
 from contextlib import AbstractContextManager, nullcontext
 
-# Where the `state` of the ASGI scope has the `ConnectionControl` of its request.
+# The key under which `scope["state"]` holds the request's `ConnectionControl`.
 STATE_NAME = "taskq.connection"
 
 
@@ -12,9 +12,12 @@ class ConnectionControl:
     """Controls the connection of a request. This base class does nothing."""
 
     def held_up(self) -> AbstractContextManager[None]:
-        """Returns a block in which the application does not read. Its duration does not count as
-        the client's time."""
+        """Returns a context manager that suspends the timeout for receiving the request.
+
+        The application uses it while it is not reading, because that delay is not the client's
+        fault.
+        """
         return nullcontext()
 
     def cut_off(self) -> None:
-        """Closes at once, in the middle of a response."""
+        """Closes the connection immediately, even in the middle of a response."""

@@ -1,4 +1,8 @@
-"""One request and its response: translates between the events of h11 and the messages of ASGI."""
+"""Runs the ASGI application for one HTTP request.
+
+`HttpConnection` creates an `Exchange` for each request. The exchange translates between ASGI
+messages and the events of h11, the HTTP parser.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +58,10 @@ class Exchange:
         self._changed.set()
 
     def end(self) -> None:
-        """From now on the application receives a disconnect, and what it sends is dropped."""
+        """Ends the exchange.
+
+        From now on, `receive` returns a disconnect, and `send` drops its messages.
+        """
         self._is_over = True
         self._changed.set()
 
@@ -73,7 +80,10 @@ class Exchange:
                 self._connection.fail_response()
 
     async def receive(self) -> Message:
-        """Returns the next part of the body. After the last part, waits for the end."""
+        """Returns the next part of the request's body.
+
+        After the last part, this waits until the exchange ends, and returns a disconnect.
+        """
         if self._awaits_continue and not self._is_over:
             self._awaits_continue = False
             go_ahead = h11.InformationalResponse(status_code=100, headers=[], reason="Continue")

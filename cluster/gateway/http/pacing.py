@@ -1,8 +1,11 @@
-"""Long work for one request, done in slices between which the loop serves the others.
+"""Runs CPU-heavy work in short time slices, so that one request cannot block the event loop.
 
-Such work is a generator that yields whenever it may be interrupted. The requests of one tenant
-take turns. Heavy work takes turns among all, and pauses between its slices while another tenant
-sends requests.
+The work is written as a generator that yields wherever it may be interrupted. Slices are shared
+between tenants. A tenant is the group of API keys that are restricted to the same queue pattern.
+
+- Ordinary work takes turns with the other work of the same tenant.
+- Heavy work, such as parsing a large body, takes turns with all other heavy work. It also pauses
+  between its slices while another tenant is active.
 """
 
 from __future__ import annotations
@@ -14,28 +17,32 @@ from time import monotonic
 from cluster.gateway.upstream.large_commands import Activity
 from taskq.primitives.slices import Steps, Value
 
-# Most requests are done within their first slice. Seconds.
+# The first slice of ordinary work is long enough for most requests to finish.
 FIRST_SLICE_SECS = 0.002
 SLICE_SECS = 0.0003
 PAUSE_SECS = 0.002
 
 
 class Pacer:
-    """Schedules the slices of all requests of a port. A tenant is the pattern of a key's queues."""
+    """Schedules the time slices of all requests of a port."""
 
     def __init__(self) -> None:
         self._heavy_lock = asyncio.Lock()
         self._tenant_locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._activity = Activity()
+        # `note(tenant)` records that a tenant has sent a request.
         self.note = self._activity.note
 
     async def run(self, steps: Steps[Value], tenant: str, *, heavy: bool) -> Value:
-        """The result of the work."""
+        """Runs the generator `steps` to its end, and returns its result."""
         try:
-            _work(steps, SLICE_SECS if heavy else FIRST_SLICE_SECS)
+            _run_slice(steps, SLICE_SECS if heavy else FIRST_SLICE_SECS)
             while True:
-                await (self.pause(tenant) if heavy else self._give_way(tenant))
-                _work(steps, SLICE_SECS)
+                if heavy:
+                    await self.pause(tenant)
+                else:
+                    await self._give_way(tenant)
+                _run_slice(steps, SLICE_SECS)
         except StopIteration as end:
             value: Value = end.value
             return value
@@ -45,12 +52,14 @@ class Pacer:
             await asyncio.sleep(0)
 
     async def pause(self, tenant: str) -> None:
-        """Returns when it is the turn of the next slice of heavy work."""
+        """Waits until the next slice of heavy work may run."""
         async with self._heavy_lock:
-            await asyncio.sleep(PAUSE_SECS if self._activity.beside(tenant) else 0)
+            is_other_tenant_active = self._activity.has_other_than(tenant)
+            await asyncio.sleep(PAUSE_SECS if is_other_tenant_active else 0)
 
 
-def _work(steps: Steps[Value], secs: float) -> None:
+def _run_slice(steps: Steps[Value], secs: float) -> None:
+    """Advances `steps` for about `secs` seconds, and raises StopIteration when it finishes."""
     end = monotonic() + secs
     next(steps)
     while monotonic() < end:

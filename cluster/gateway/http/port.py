@@ -1,9 +1,9 @@
-"""The HTTP port: serves an ASGI application on sockets that are open already.
+"""Serves an ASGI application on the listening sockets that the gateway inherits from its node.
 
-It uses h11 and no ready-made server. The settings of those limit the header and the time between
-two requests, but not how long a request may take to arrive, or a response to be read. They also
-parse all that has arrived at once. Adding these limits would take a server's private classes, and
-so an upper bound on a package that applications use, too.
+The server is built on the h11 parser, because existing ASGI servers lack three limits. They do not
+limit how long a request takes to arrive, how long a response takes to be read, or how much data is
+parsed at once. Adding these limits would require a server's private classes. taskq would then have
+to pin the version of a package that users' applications also depend on.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ from cluster.gateway.upstream.context import Context
 
 HANDSHAKE_SECS = 10.0
 BACKLOG = 1024
-# When the node stops: how long the responses under way may take.
+# How long the requests in progress may take to finish when the node stops.
 FINISH_SECS = 1.0
-# And then how long it may take to tell the other clients that it stops.
+# How long it may then take to send a 503 for each request that did not finish.
 LAST_SECS = 0.5
 
 
 class HttpInterface:
     """Accepts connections for `application`, with TLS if the node has certificates.
 
-    When the certificates change, the servers of the event loop are made anew on the same sockets.
-    Open connections continue, and no new one is lost.
+    When the certificates change, the asyncio servers are recreated on the same sockets. Open
+    connections continue, and no incoming connection is lost.
     """
 
     def __init__(self, context: Context, application: ASGIApp) -> None:
@@ -43,17 +43,18 @@ class HttpInterface:
         )
 
     async def start(self) -> None:
-        """Serves from now on."""
+        """Starts accepting connections, and watches the certificate files for changes."""
         await self._listen()
         if self._certificates is not None:
-            self._certificates.follow(self._files, self._renew)  # the node logs refusals
+            self._certificates.follow(self._files, self._renew)  # the node logs unusable files
 
     async def _listen(self) -> None:
+        """Replaces the asyncio servers with new ones that use the current certificates."""
         loop = asyncio.get_running_loop()
         tls: dict[str, Any] = {}
         if self._certificates is not None:
             tls = {"ssl": self._certificates.server, "ssl_handshake_timeout": HANDSHAKE_SECS}
-        # The sockets are copies, because a server closes its own.
+        # Closing a server closes its socket, so each server gets a duplicate of the listener.
         for server in self._servers:
             server.close()
         self._servers = []
@@ -67,8 +68,10 @@ class HttpInterface:
         asyncio.get_running_loop().create_task(self._listen())
 
     async def stop(self) -> None:
-        """Closes the port and the idle connections. Requests that are not answered within
-        `FINISH_SECS` are cancelled, which answers them with 503."""
+        """Closes the port and its connections.
+
+        Requests that do not finish within `FINISH_SECS` are cancelled, and get a 503 response.
+        """
         for server in self._servers:
             server.close()
         for listener in self._listeners:

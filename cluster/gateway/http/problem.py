@@ -1,4 +1,7 @@
-"""Errors as RFC 9457 has them, with the code words of the wire as types."""
+"""Represents errors as HTTP responses in the "problem details" format of RFC 9457.
+
+The `type` of a problem is taskq's error code, such as NOT_FOUND.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ from taskq.errors import (
 PROBLEM_TYPE = "application/problem+json"
 JSON_TYPE = "application/json"
 
-# Code word -> status.
+# The HTTP status for each error code.
 STATUSES = {
     ErrorCode.INVALID_REQUEST: 400,
     ErrorCode.UNSUPPORTED_VERSION: 500,
@@ -45,13 +48,21 @@ STATUSES = {
     ErrorCode.UNAVAILABLE: 503,
     ErrorCode.DEADLINE_EXCEEDED: 503,
 }
-# These tell when to come again, also if the node gave no hint. Seconds.
+# Responses with these statuses always have a `Retry-After` of at least `RETRY_AFTER_SECS`.
 RETRY_STATUSES = (429, 503)
 RETRY_AFTER_SECS = 1
 
 
 class Problem(Exception):
-    """A request that is answered with an error. `headers` are added to the answer."""
+    """Raised by a handler to answer its request with an error.
+
+    - `status`: the HTTP status.
+    - `code`: taskq's error code.
+    - `detail`: a human-readable explanation.
+    - `retry_after`: how many seconds the client should wait before it retries.
+    - `unknown`: true if the request may have been carried out despite the error.
+    - `headers`: additional headers for the response.
+    """
 
     def __init__(
         self,
@@ -72,13 +83,13 @@ class Problem(Exception):
         self.headers = dict(headers or {})
 
     def document(self) -> dict[str, Any]:
-        """The body of the answer. `unknown` says that the request may have been carried out."""
+        """Returns the JSON body of the response."""
         title = HTTPStatus(self.status).phrase
         document = {"type": self.code, "title": title, "status": self.status, "detail": self.detail}
         return {**document, "unknown": True} if self.unknown else document
 
     def response(self) -> JSONResponse:
-        """The answer."""
+        """Returns the complete HTTP response."""
         headers = dict(self.headers)
         if self.status in RETRY_STATUSES:
             headers["Retry-After"] = str(max(RETRY_AFTER_SECS, math.ceil(self.retry_after)))
@@ -88,18 +99,23 @@ class Problem(Exception):
 
 
 class BadRequest(Problem):
-    """A request that is invalid. `detail` names the field, and says what is allowed."""
+    """Raised for an invalid request.
+
+    `detail` names the invalid field, and says which values are allowed.
+    """
 
     def __init__(self, detail: str) -> None:
         super().__init__(400, ErrorCode.INVALID_REQUEST, detail)
 
 
 def problem_from(error: TaskqError) -> Problem:
-    """The HTTP answer for an error of the node."""
+    """Converts an error from the node to a `Problem`."""
     if isinstance(error, RequestRefused):
         code = str(error.code)
-        status = STATUSES.get(ErrorCode(code), 500) if code in set(ErrorCode) else 500
-        # Waiting calls beyond their bound must not keep connections instead.
+        status = 500
+        if code in set(ErrorCode):
+            status = STATUSES.get(ErrorCode(code), 500)
+        # Disconnect, so that refused long polls do not use up the connection limit as well.
         headers = {"Connection": "close"} if code == ErrorCode.TOO_MANY_REQUESTS else None
         return Problem(status, code, error.message, retry_after=error.retry_after, headers=headers)
     if isinstance(error, OutcomeUnknown):

@@ -1,4 +1,4 @@
-"""A time limit of a connection, which can be started, stopped and suspended."""
+"""A timer for the timeouts of an HTTP connection, which can be started, stopped and suspended."""
 
 from __future__ import annotations
 
@@ -8,8 +8,11 @@ from contextlib import contextmanager
 
 
 class Timer:
-    """Calls a function after some time. It refers to that function only while it runs, so a closed
-    connection is freed without a garbage collection."""
+    """Calls a function after a delay.
+
+    A stopped timer drops its reference to the function. This breaks the reference cycle with the
+    connection, so a closed connection is freed without a garbage collection.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -17,7 +20,10 @@ class Timer:
         self._callback: Callable[[], None] | None = None
 
     def start(self, secs: float, callback: Callable[[], None]) -> None:
-        """Starts the timer, unless it has been started and not stopped since."""
+        """Starts the timer.
+
+        Further calls do nothing until `stop` has been called.
+        """
         if self._handle is None:
             self._callback = callback
             self._handle = self._loop.call_later(secs, callback)
@@ -31,7 +37,7 @@ class Timer:
 
     @contextmanager
     def suspended(self) -> Iterator[None]:
-        """The time within this block does not count."""
+        """Pauses the timer for the duration of the block."""
         handle = self._handle
         callback = self._callback
         if handle is None or callback is None:

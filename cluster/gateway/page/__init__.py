@@ -1,11 +1,14 @@
-"""The page at `/`: people look at the cluster in a browser, and act on it.
+"""The server side of the web UI at `/`, in which people inspect and manage the cluster.
 
-    browser --files/--> routes.py --session.py: whose key--> views, searches, actions --> asking.py
+- `routes.py` receives the browser's requests.
+- `files.py` serves the HTML, CSS and JavaScript in `files/`.
+- `session.py` handles logins.
+- `views.py` builds the data of each view, which the browser polls every two seconds. The two
+  largest views are in `task.py` and `failures.py`.
+- `survey.py` builds the cluster summary that is shown above every view.
+- `search.py` searches for tasks, and counts them.
+- `actions.py` carries out the actions that a user has confirmed.
+- `asking.py` sends queries to the node, and caches the results.
 
-    views.py     what is asked every 2 s; task.py and failures.py have the two largest views
-    survey.py    what stands above every view, asked once however many look
-    search.py    the search box, and one page of a search or count
-    actions.py   what people have confirmed
-
-`docs/page.md` is for its users.
+The user guide is `docs/page.md`.
 """

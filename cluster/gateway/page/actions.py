@@ -1,15 +1,17 @@
-"""What people do from the page: act on tasks and workflows, pause and resume queues, stop workers,
-and steer schedules, limits, lanes and blocks.
+"""Carries out the actions that users take in the web UI, such as cancelling a task.
 
-The node writes a line of the audit log for each command of an admin. It writes none for what
-programs do all day, such as a cancellation: the line for one from the page is written here.
+`ACTIONS` lists them. Each action takes an `Asker`, which sends commands with the user's API key,
+and the JSON parameters of the request. It sends the same commands as the REST API, so the cluster
+decides what is allowed. To redrive a task is to make it ready again after it has ended.
 
-An action on many tasks goes through them in pieces. Each answer says where to go on, so that the
-page can show how far it is, and stops when it is closed.
+An action on many tasks handles one page per request, and returns a cursor for the next page. The
+browser can therefore show the progress, and closing the browser stops the action.
 
-The page decides nothing about a task: each verb is one message, the same as in REST. `on_tasks`
-sends `ActOnTasks`, which needs feature level 3. `cancel`, `redrive` and `delete` send `CancelTask`,
-`RedriveDead` and `DeleteDead`, which every level has.
+The node writes admin commands to the audit log, but not everyday commands such as a cancellation.
+This module logs those itself when they come from the web UI.
+
+`on_tasks` needs a cluster that has been upgraded to feature level 3. `cancel`, `redrive` and
+`delete` use older commands, which work at every level.
 """
 
 from __future__ import annotations
@@ -54,7 +56,7 @@ from taskq.results import TaskState
 
 audit = structlog.get_logger("audit")
 
-# Why tasks were skipped, in words that follow their count.
+# The reasons for skipping tasks. The web UI shows each text after the number of tasks.
 _REASONS: dict[str, str] = {
     SkipReason.NOT_FOUND: "no longer kept",
     SkipReason.WRONG_STATE: "not in a state that allows the action",
@@ -71,30 +73,42 @@ _REASON_OF_CODE: dict[str, str] = {
     ErrorCode.ALREADY_EXISTS: SkipReason.KEY_HELD,
 }
 
-Asked = Mapping[str, Any]
-Action = Callable[[Asker, Asked], Awaitable[dict[str, Any]]]
+# The JSON parameters of a request.
+Params = Mapping[str, Any]
+Action = Callable[[Asker, Params], Awaitable[dict[str, Any]]]
 
 
-async def on_tasks(asker: Asker, asked: Asked) -> dict[str, Any]:
-    """Carries out `action` on the `task_ids` that have been in `state` since the time `as_of`, or
-    on one page of the tasks that matched `filter` at that time. `by_id` says that a person has
-    chosen a single task, which is redriven even if its parent has run its undos."""
-    given, as_of = {"action": asked.get("action")}, asked.get("as_of")
+async def on_tasks(asker: Asker, params: Params) -> dict[str, Any]:
+    """Applies an action to selected tasks, or to one page of the tasks that match a filter.
+
+    The parameters are:
+
+    - `action`: what to do with the tasks.
+    - `as_of`: the time at which the user saw the tasks.
+    - `task_ids` and `state`: select these tasks, if they have been in that state since `as_of`.
+    - `filter` and `after`: alternatively, select the next page of tasks that matched at `as_of`.
+    - `by_id`: true if the user chose a single task. That task is redriven even if its parent
+      workflow has already run its compensations.
+    """
+    fields = {"action": params.get("action")}
+    as_of = params.get("as_of")
     if type(as_of) is not int or not 0 < as_of <= WALL_MS_MAX:
         raise Problem(400, ErrorCode.INVALID_REQUEST, "as_of must be a time in milliseconds")
-    if asked.get("task_ids") and asked.get("state"):
-        given |= {"task_ids": asked["task_ids"], "if_state": asked["state"]}
-        command = command_of(ActOnTasks, given, as_of_wall_ms=as_of)
-    elif "task_ids" not in asked and isinstance(wanted := asked.get("filter"), dict):
-        page = {"as_of_wall_ms": as_of, "after": cursor_of(asked.get("after"))}
-        command = command_of(ActOnTasks, given, **filter_from(wanted)._asdict(), **page)
+    if params.get("task_ids") and params.get("state"):
+        fields |= {"task_ids": params["task_ids"], "if_state": params["state"]}
+        command = command_of(ActOnTasks, fields, as_of_wall_ms=as_of)
+    elif "task_ids" not in params and isinstance(params.get("filter"), dict):
+        page = {"as_of_wall_ms": as_of, "after": cursor_of(params.get("after"))}
+        conditions = filter_from(params["filter"])._asdict()
+        command = command_of(ActOnTasks, fields, **conditions, **page)
     else:
         raise Problem(400, ErrorCode.INVALID_REQUEST, "expected: task_ids and state, or filter")
     acted: Acted = await asker.act(command)
     is_undone = [skipped.reason for skipped in acted.skipped] == [SkipReason.UNDONE]
-    if is_undone and asked.get("by_id") is True and len(command.task_ids) == 1:
+    if is_undone and params.get("by_id") is True and len(command.task_ids) == 1:
+        # Without a condition on the state, the node treats the task as explicitly chosen.
         acted = await asker.act(command._replace(if_state=None))
-    reasons = [(one.reason, one.message) for one in acted.skipped]
+    reasons = [(skipped.reason, skipped.message) for skipped in acted.skipped]
     return {
         "done": acted.done,
         "asked": acted.stopping,
@@ -104,24 +118,37 @@ async def on_tasks(asker: Asker, asked: Asked) -> dict[str, Any]:
     }
 
 
-async def stop_worker(asker: Asker, asked: Asked) -> dict[str, Any]:
+async def stop_worker(asker: Asker, params: Params) -> dict[str, Any]:
     """Asks the worker `worker_id` to finish its tasks and to exit."""
-    await asker.act(StopWorker(id_of(_text(asked, "worker_id"), "worker")))
+    await asker.act(StopWorker(id_of(_text(params, "worker_id"), "worker")))
     return {}
 
 
-async def cancel(asker: Asker, asked: Asked) -> dict[str, Any]:
-    """Cancels `task`, or asks it to stop; with `force` it ends at once."""
-    task_id, force = _text(asked, "task"), asked.get("force") is True
-    about = {"task_id": task_id, "force": True} if force else {"task_id": task_id}
-    reply = await _audited(asker, CancelTask(id_of(task_id), force), about)
+async def cancel(asker: Asker, params: Params) -> dict[str, Any]:
+    """Cancels `task`.
+
+    A running task is asked to stop, or is ended immediately if `force` is true.
+    """
+    task_id = _text(params, "task")
+    force = params.get("force") is True
+    audit_fields: dict[str, Any] = {"task_id": task_id}
+    if force:
+        audit_fields["force"] = True
+    reply = await _audited(asker, CancelTask(id_of(task_id), force), audit_fields)
     return {"state": TaskState(reply.state).name.lower(), "requested": reply.requested}
 
 
-async def signal(asker: Asker, asked: Asked) -> dict[str, Any]:
-    """Sends `task` the signal `name`. Its `value` is a text of JSON, and is not logged."""
-    about = {"task_id": _text(asked, "task"), "name": asked.get("name"), "key": asked.get("key")}
-    data = _text({"value": "null", **asked}, "value").encode()
+async def signal(asker: Asker, params: Params) -> dict[str, Any]:
+    """Sends the signal `name` to `task`.
+
+    `value` is JSON text, and is not written to the audit log.
+    """
+    audit_fields = {
+        "task_id": _text(params, "task"),
+        "name": params.get("name"),
+        "key": params.get("key"),
+    }
+    data = _text(params, "value").encode() if "value" in params else b"null"
     if not is_short(data):
         raise Problem(400, ErrorCode.INVALID_REQUEST, "the value is too long: use `taskq signal`")
     try:
@@ -129,91 +156,106 @@ async def signal(asker: Asker, asked: Asked) -> dict[str, Any]:
     except ValueError:
         text = 'the value must be JSON, such as "Ann" with its quotes, 17 or {"by": "Ann"}'
         raise Problem(400, ErrorCode.INVALID_REQUEST, text) from None
-    command = command_of(Signal, about, value=value)
+    command = command_of(Signal, audit_fields, value=value)
     try:
         await paced(await signal_check(asker.act, command))
     except ValueError as error:
         raise BadRequest(f"the signal was not sent ({error})") from None
     except NotFound:
-        pass  # the send tells that, and is audited
-    return {"known": (await _audited(asker, command, about)).known}
+        pass  # sending the signal raises the same error, and also records it in the audit log
+    reply = await _audited(asker, command, audit_fields)
+    return {"known": reply.known}
 
 
-async def run_again(asker: Asker, asked: Asked) -> dict[str, Any]:
-    """Calls the function of `task` with the fields of `again_form`, once for each `key`."""
-    if (role := (await asker.rights())[0]) and not may_send(role, MESSAGE_OF[Enqueue]):
+async def run_again(asker: Asker, params: Params) -> dict[str, Any]:
+    """Submits a new call of the function of `task`, with the arguments that the user edited.
+
+    The parameters include the fields from `functions.again_form`. `key` is an idempotency key, so a
+    repeated request submits no second task.
+    """
+    role, _ = await asker.rights()
+    if role and not may_send(role, MESSAGE_OF[Enqueue]):
         raise Problem(403, ErrorCode.PERMISSION_DENIED, "a submit needs the role producer")
-    details = await asker.act(DescribeTask(id_of(_text(asked, "task"))))
-    old = details.tasks[0]
+    details = await asker.act(DescribeTask(id_of(_text(params, "task"))))
+    original = details.tasks[0]
     function = read_function(
-        await asker.act(command_of(GetFunction, {"queue": old.queue, "name": old.name}))
+        await asker.act(command_of(GetFunction, {"queue": original.queue, "name": original.name}))
     )
-    form = {name: _text(asked, name) for name in ("kwargs", *asked.keys() & MADE_OF_ARGUMENTS)}
+    option_names = params.keys() & MADE_OF_ARGUMENTS
+    form = {name: _text(params, name) for name in ("kwargs", *option_names)}
     try:
         task = await paced(new_task(function, details, form))
     except ValueError as error:
         raise BadRequest(f"the arguments are not valid ({error})") from None
-    command = Enqueue([task._replace(id=id_of_key(old.queue, _text(asked, "key")))], True)
-    task_id, joined = task_in(await _audited(asker, command, {"again": asked["task"]}))
+    new_id = id_of_key(original.queue, _text(params, "key"))
+    command = Enqueue([task._replace(id=new_id)], atomic=True)
+    task_id, joined = task_in(await _audited(asker, command, {"again": params["task"]}))
     return {"id": str(UUID(bytes=task_id)), "joined": joined}
 
 
-async def redrive(asker: Asker, asked: Asked) -> dict[str, Any]:
-    """Makes dead tasks ready again: one `task`, or those of a `group` of failures."""
-    return await _on_dead(asker, asked, RedriveDead)
+async def redrive(asker: Asker, params: Params) -> dict[str, Any]:
+    """Redrives one dead `task`, or a page of the dead tasks in a `group` of failures."""
+    return await _on_dead(asker, params, RedriveDead)
 
 
-async def delete(asker: Asker, asked: Asked) -> dict[str, Any]:
-    """Deletes dead tasks: one `task`, or those of a `group` of failures."""
-    return await _on_dead(asker, asked, DeleteDead)
+async def delete(asker: Asker, params: Params) -> dict[str, Any]:
+    """Deletes one dead `task`, or a page of the dead tasks in a `group` of failures."""
+    return await _on_dead(asker, params, DeleteDead)
 
 
-def _sending(shape: type) -> Action:
-    """An action that is one command, with the fields that it has in REST."""
+def _command_action(shape: type) -> Action:
+    """Returns an action that sends one command of the class `shape`.
 
-    async def act(asker: Asker, asked: Asked) -> dict[str, Any]:
-        await _audited(asker, command_of(shape, asked), asked)
+    The action's parameters are the same as in the REST API.
+    """
+
+    async def act(asker: Asker, params: Params) -> dict[str, Any]:
+        await _audited(asker, command_of(shape, params), params)
         return {}
 
     return act
 
 
-async def trigger_schedule(asker: Asker, asked: Asked) -> dict[str, Any]:
-    """Submits the task of the schedule `name`. `made` is false if another has its unique key."""
-    command = command_of(TriggerSchedule, asked)
-    return {"made": (await _audited(asker, command, asked)).task_id == command.id}
+async def trigger_schedule(asker: Asker, params: Params) -> dict[str, Any]:
+    """Submits the task of the schedule `name` now.
+
+    In the result, `made` is false if an existing task already holds the task's unique key.
+    """
+    command = command_of(TriggerSchedule, params)
+    reply = await _audited(asker, command, params)
+    return {"made": reply.task_id == command.id}
 
 
 ACTIONS: dict[str, Action] = {
     "tasks": on_tasks,
     "stop_worker": stop_worker,
-    "pause": _sending(PauseQueue),
-    "resume": _sending(ResumeQueue),
+    "pause": _command_action(PauseQueue),
+    "resume": _command_action(ResumeQueue),
     "cancel": cancel,
     "redrive": redrive,
     "delete": delete,
     "signal": signal,
     "run_again": run_again,
-    "redrive_from": _sending(RedriveFrom),
-    "pause_schedule": _sending(PauseSchedule),
-    "resume_schedule": _sending(ResumeSchedule),
+    "redrive_from": _command_action(RedriveFrom),
+    "pause_schedule": _command_action(PauseSchedule),
+    "resume_schedule": _command_action(ResumeSchedule),
     "trigger_schedule": trigger_schedule,
-    "put_limit": _sending(PutLimit),
-    "close_limit": _sending(CloseLimit),
-    "weigh_lane": _sending(WeighLane),
-    "block": _sending(BlockTasks),
-    "unblock": _sending(UnblockTasks),
+    "put_limit": _command_action(PutLimit),
+    "close_limit": _command_action(CloseLimit),
+    "weigh_lane": _command_action(WeighLane),
+    "block": _command_action(BlockTasks),
+    "unblock": _command_action(UnblockTasks),
 }
 
 
-async def _audited(asker: Asker, command: Any, about: Asked) -> Any:
-    """The reply to a command, which gets a line of the audit log: from the node, or from here."""
+async def _audited(asker: Asker, command: Any, audit_fields: Params) -> Any:
+    """Sends a command and returns its reply, making sure that it appears in the audit log."""
     row = MESSAGE_OF[type(command)]
-    if row.role is Role.ADMIN:
+    if row.role is Role.ADMIN:  # the node logs admin commands itself
         return await asker.act(command)
     key = asker.caller.key
     who = "anyone" if key is None else f"sha256:{sha256(key.encode()).hexdigest()[:8]}"
-    fields = {**about, "client": asker.caller.address, "who": who}
+    fields = {**audit_fields, "client": asker.caller.address, "who": who}
     try:
         reply = await asker.act(command)
     except TaskqError as error:
@@ -225,31 +267,40 @@ async def _audited(asker: Asker, command: Any, about: Asked) -> Any:
 
 
 async def _on_dead(
-    asker: Asker, asked: Asked, command: Callable[[list[bytes]], Any]
+    asker: Asker, params: Params, command: Callable[[list[bytes]], Any]
 ) -> dict[str, Any]:
+    """Sends the batch `command` for one dead `task`, or for the next page of a `group`."""
     after = None
-    if "task" in asked:
-        chosen = [id_of(_text(asked, "task"))]
+    if "task" in params:
+        task_ids = [id_of(_text(params, "task"))]
     else:
-        chosen, _, after = await select_group(asker, asked)
-    answers = (await asker.act(command(chosen))).answers if chosen else []
+        task_ids, _, after = await select_group(asker, params)
+    answers = []
+    if task_ids:
+        answers = (await asker.act(command(task_ids))).answers
     refusals = [Refusal(*fields) for accepted, fields in answers if not accepted]
-    if refusals and "task" in asked:
+    if refusals and "task" in params:
         raise as_exception(refusals[0])
-    reasons = [(_REASON_OF_CODE.get(one.code, one.code), one.message) for one in refusals]
+    reasons = [
+        (_REASON_OF_CODE.get(refusal.code, refusal.code), refusal.message) for refusal in refusals
+    ]
     skipped = _skipped(reasons, single=False)
-    return {"done": len(chosen) - len(refusals), "skipped": skipped, "after": after}
+    return {"done": len(task_ids) - len(refusals), "skipped": skipped, "after": after}
 
 
 def _skipped(reasons: Sequence[tuple[str, str]], *, single: bool) -> list[tuple[str, int]]:
-    """How many tasks were skipped for each reason. A single task gets the node's own message, and
-    so do reasons of later versions."""
+    """Returns each explanation for skipping tasks, with the number of tasks that it applies to.
+
+    `reasons` has a reason code and the node's message for each task. That message is shown if the
+    action was for a `single` task, or if this version does not know the code.
+    """
     texts = (text if single else _REASONS.get(reason, text) for reason, text in reasons)
     return list(Counter(texts).items())
 
 
-def _text(asked: Asked, name: str) -> str:
-    value = asked.get(name)
+def _text(params: Params, name: str) -> str:
+    """Returns the parameter `name`, or raises Problem if it is not a string."""
+    value = params.get(name)
     if not isinstance(value, str):
         raise Problem(400, ErrorCode.INVALID_REQUEST, f"{name} must be a string")
     return value

@@ -1,5 +1,7 @@
-"""How the page asks the node: in one person's name, also while nobody leads, and once for all who
-look at the same time. Also reads the parameters that several views share.
+"""Sends the web UI's queries and commands to the node, and caches the results.
+
+`Asker` sends them with the API key of the logged-in user. `AnswerCache` lets users with the same
+key share results. The functions at the end parse the request parameters that several views use.
 """
 
 from __future__ import annotations
@@ -21,38 +23,46 @@ from taskq.results import ClusterStatus, History, PingReply
 
 T = TypeVar("T")
 
-# The query of a view's address.
-Asked = Mapping[str, str]
+# The query parameters in the URL of a view.
+Params = Mapping[str, str]
 
-# Rows of a list that are shown at once.
+# How many rows of a list are shown at once.
 PAGE_COUNT = 50
-# Pages of the node that are joined to fill one of a view.
+# How many of the node's pages are joined at most to fill one page of a view.
 JOINED_COUNT = 5
-# The node gives up a question after this time, and then says what it knows by itself. Seconds.
+# The timeout of a query. After it, the query is repeated against this node's local state.
 VIEW_TIMEOUT_SECS = 1.5
 ACTION_TIMEOUT_SECS = 20.0
-# What went on during a minute is known when it is over.
+# The cluster records its history once a minute.
 MINUTE_MS = 60_000
+# How long the history is cached.
 PAST_SECS = 20.0
+# How long the results of expensive queries are cached.
 COSTLY_SECS = 10.0
-_NOBODY = frozenset({ErrorCode.NO_LEADER, ErrorCode.UNAVAILABLE, ErrorCode.DEADLINE_EXCEEDED})
+# The errors that mean that no leader has answered.
+_NO_LEADER_CODES = frozenset(
+    {ErrorCode.NO_LEADER, ErrorCode.UNAVAILABLE, ErrorCode.DEADLINE_EXCEEDED}
+)
 
-# How old an answer may be. A page asks every 2 s. Seconds.
+# How long a result is cached by default. A browser polls every two seconds.
 AGE_SECS = 1.5
-# One that took long to make lives so many times as long: making it takes a small part of the time.
+# A slow result is cached for this multiple of the time that it took to compute. That limits the
+# share of time spent on recomputing it.
 COST_FACTOR = 10
-# But no longer than this: it may only have waited for an election. Seconds.
+# The upper limit of that extension, since a result may have been slow only due to an election.
 COSTLY_AGE_SECS_MAX = 5.0
 CACHED_COUNT_MAX = 300
-# A view of more bytes is shared only while it is being made.
+# A larger view is shared by concurrent requests, but is not cached afterwards.
 CACHED_SIZE_MAX = 256 * 1024
+# The maximum number of digits in a numeric parameter.
+_DIGIT_COUNT_MAX = 15
 
 
 class Asker:
-    """Sends the questions and commands of one request of the page.
+    """Sends the queries and commands for one request of the web UI.
 
-    `stale` becomes true when the leader does not answer. From then on, questions are answered by
-    this node alone, so that the page still shows something during an election.
+    `stale` becomes true when the leader does not answer. From then on, queries use this node's
+    local state, which may be outdated. The web UI therefore still works during an election.
     """
 
     def __init__(self, broker: Broker, caller: Caller, cache: AnswerCache) -> None:
@@ -62,105 +72,126 @@ class Asker:
         self._cache = cache
 
     async def cluster(self) -> ClusterStatus:
-        """The members as the leader knows them, else as this node does. Asked first."""
+        """Returns the cluster's members and leader.
+
+        Call this before other queries, because it sets `stale` if there is no leader.
+        """
         status: ClusterStatus = await self.ask(GetCluster())
         self.stale = self.stale or not status.leader
         return status
 
     async def rights(self) -> tuple[str, str]:
-        """Role and queues of the person's key; both empty if nobody needs one."""
+        """Returns the role and the queue pattern of the user's API key.
+
+        Both are empty if authentication is off.
+        """
         reply: PingReply = await self._broker.call(self.caller, Ping(), VIEW_TIMEOUT_SECS)
         return reply.role, reply.queues
 
     async def history(self, queues: Sequence[str], now_wall_ms: int, hours: int) -> History:
-        """What went on in some queues, or in all together, during the last hours. It changes once a
-        minute, and is asked for as often."""
-        since = now_wall_ms // MINUTE_MS * MINUTE_MS - hours * 60 * MINUTE_MS
-        command = GetHistory(list(queues), max(since, 0))
-        name = (self.caller.key, *queues, since, self.stale)
-        found: History = await self._cache.take(name, lambda: self.ask(command), PAST_SECS)
-        return found
+        """Returns the per-minute statistics of the last `hours`, cached for `PAST_SECS`.
 
-    async def now_and_then(self, name: Hashable, make: Callable[[], Awaitable[Any]]) -> Any:
-        """What costs the node more than other questions: made anew only after `COSTLY_SECS`."""
-        return await self._cache.take((self.caller.key, name, self.stale), make, COSTLY_SECS)
+        If `queues` is empty, the statistics cover all queues together.
+        """
+        minute_start = now_wall_ms // MINUTE_MS * MINUTE_MS
+        since = minute_start - hours * 60 * MINUTE_MS
+        command = GetHistory(list(queues), max(since, 0))
+        cache_key = (self.caller.key, *queues, since, self.stale)
+        history: History = await self._cache.take(cache_key, lambda: self.ask(command), PAST_SECS)
+        return history
+
+    async def cached(self, name: Hashable, compute: Callable[[], Awaitable[Any]]) -> Any:
+        """Returns the result of the expensive `compute`, cached under `name` for `COSTLY_SECS`."""
+        return await self._cache.take((self.caller.key, name, self.stale), compute, COSTLY_SECS)
 
     async def ask(self, command: Any) -> Any:
-        """The reply to a question. Raises what `Broker.call` raises."""
+        """Returns the reply to a query, from this node's local state if no leader answers.
+
+        Passes on the other errors of `Broker.call`.
+        """
         if not self.stale:
             try:
                 return await self._broker.call(self.caller, command, VIEW_TIMEOUT_SECS)
             except (ConnectionFailed, OutcomeUnknown):
                 self.stale = True
             except RequestRefused as error:
-                if error.code not in _NOBODY:
+                if error.code not in _NO_LEADER_CODES:
                     raise
                 self.stale = True
         return await self._broker.call(self.caller, command._replace(stale=True), VIEW_TIMEOUT_SECS)
 
-    async def filled(self, question: Any) -> tuple[list[Any], bytes | None]:
-        """The rows and the cursor of a listing. The node's pages may be short or empty before the
-        end, so a few are joined, up to the question's `limit`."""
+    async def read_page(self, query: Any) -> tuple[list[Any], bytes | None]:
+        """Returns up to `query.limit` rows of a listing, and the cursor for the next rows.
+
+        The node may return short or empty pages before the end of a listing, so this joins several
+        pages.
+        """
         rows: list[Any] = []
         after = None
         for _ in range(JOINED_COUNT):
-            found, after = await self.ask(question)
-            rows += found
-            if after is None or len(found) >= question.limit:
+            page_rows, after = await self.ask(query)
+            rows += page_rows
+            if after is None or len(page_rows) >= query.limit:
                 break
-            question = question._replace(after=after, limit=question.limit - len(found))
+            query = query._replace(after=after, limit=query.limit - len(page_rows))
         return rows, after
 
     async def act(self, command: Any) -> Any:
-        """The leader's reply to a command, or to a question that an action relies on."""
+        """Sends a command, or a query that an action relies on, and returns the leader's reply."""
         return await self._broker.call(self.caller, command, ACTION_TIMEOUT_SECS)
 
 
 class _Cached:
+    """An entry of the `AnswerCache`."""
+
     __slots__ = ("age_secs", "until", "value")
 
     def __init__(self, value: asyncio.Future[Any], age_secs: float) -> None:
         self.value = value
-        self.age_secs = age_secs
-        self.until = float("inf")  # it is being made
+        self.age_secs = age_secs  # how long the finished value is cached at least
+        self.until = float("inf")  # the time of expiry, which is set when the value is finished
 
 
 class AnswerCache:
-    """Answers that people who look at the same time share, so that the node is asked once."""
+    """A short-lived cache, so that many open browsers cause only one query to the node."""
 
     def __init__(self) -> None:
         self._answers: dict[Hashable, _Cached] = {}
 
     async def take(
-        self, name: Hashable, make: Callable[[], Awaitable[Any]], age_secs: float = AGE_SECS
+        self, name: Hashable, compute: Callable[[], Awaitable[Any]], age_secs: float = AGE_SECS
     ) -> Any:
-        """What `make` makes, or what it made for another one within `age_secs`. Errors are not
-        kept."""
+        """Returns the result that is cached under `name`, or calls `compute` to produce it.
+
+        Concurrent callers share one computation. The result is cached for `age_secs`, or longer if
+        it was slow to compute. Errors are not cached.
+        """
         loop = asyncio.get_running_loop()
         answer = self._answers.get(name)
         if answer is None or answer.until < loop.time():
             self._answers.pop(name, None)
             while len(self._answers) >= CACHED_COUNT_MAX:
                 del self._answers[next(iter(self._answers))]
-            answer = self._answers[name] = _Cached(asyncio.ensure_future(make()), age_secs)
-            answer.value.add_done_callback(partial(self._made, name, answer, loop.time()))
-        # The others still wait if this one goes away.
+            answer = _Cached(asyncio.ensure_future(compute()), age_secs)
+            self._answers[name] = answer
+            answer.value.add_done_callback(partial(self._on_computed, name, answer, loop.time()))
+        # Cancelling this caller must not cancel the computation, which others may be awaiting.
         return await shielded(answer.value)
 
-    def _made(
+    def _on_computed(
         self, name: Hashable, answer: _Cached, began: float, value: asyncio.Future[Any]
     ) -> None:
+        """Sets the expiry of a finished entry, or removes it if it failed or is too large."""
         if value.cancelled() or value.exception() is not None or _is_large(value.result()):
             if self._answers.get(name) is answer:
                 del self._answers[name]
             return
         now = asyncio.get_running_loop().time()
-        answer.until = now + max(
-            answer.age_secs, min(COST_FACTOR * (now - began), COSTLY_AGE_SECS_MAX)
-        )
+        cost_based_secs = min(COST_FACTOR * (now - began), COSTLY_AGE_SECS_MAX)
+        answer.until = now + max(answer.age_secs, cost_based_secs)
 
     def forget(self) -> None:
-        """Something was changed: what was known may be old."""
+        """Clears the cache, after a change that may have outdated its results."""
         self._answers.clear()
 
 
@@ -168,42 +199,49 @@ def _is_large(value: Any) -> bool:
     return isinstance(value, bytes) and len(value) > CACHED_SIZE_MAX
 
 
-def command_of(shape: type, given: Mapping[str, Any], **fixed: Any) -> Any:
-    """A message made of fields as REST names them, and of `fixed` ones. Raises Problem."""
+def command_of(shape: type, properties: Mapping[str, Any], **fixed: Any) -> Any:
+    """Builds a command of the class `shape` from JSON properties, as the REST API does.
+
+    `fixed` sets fields of the command directly. Raises Problem if a property is invalid.
+    """
     try:
-        return with_ids(read_command(shape, given, fixed))
+        return with_ids(read_command(shape, properties, fixed))
     except ValueError as error:
         raise BadRequest(str(error)) from None
 
 
-def queue_of(asked: Mapping[str, Any]) -> str | None:
-    """The `queue` of a request; None for all queues. Raises Problem if the name is invalid."""
-    question: ListDead = command_of(ListDead, {"queue": asked.get("queue") or None})
-    return question.queue
+def queue_of(params: Mapping[str, Any]) -> str | None:
+    """Returns the parameter `queue`, or None for all queues.
+
+    Raises Problem if the name is invalid.
+    """
+    # The query is built only to validate the name.
+    query: ListDead = command_of(ListDead, {"queue": params.get("queue") or None})
+    return query.queue
 
 
 def number_of(text: str | None, default: int) -> int:
-    """A positive number of a query, or the default."""
-    if text is None or not text.isdecimal() or len(text) > 15:
+    """Parses a positive integer parameter, and returns `default` if it is missing or invalid."""
+    if text is None or not text.isdecimal() or len(text) > _DIGIT_COUNT_MAX:
         return default
     return int(text) or default
 
 
-def page_of(rows: Sequence[T], asked: Asked) -> tuple[Sequence[T], dict[str, int]]:
-    """The rows of the numbered `page`, and where that is among all."""
-    last = max(1, -(-len(rows) // PAGE_COUNT))
-    number = min(number_of(asked.get("page"), 1), last)
+def page_of(rows: Sequence[T], params: Params) -> tuple[Sequence[T], dict[str, int]]:
+    """Returns the rows that the parameter `page` selects, and the numbers for the pager."""
+    last_page = max(1, (len(rows) + PAGE_COUNT - 1) // PAGE_COUNT)
+    number = min(number_of(params.get("page"), 1), last_page)
     shown = rows[(number - 1) * PAGE_COUNT : number * PAGE_COUNT]
-    return shown, {"count": len(rows), "page": number, "last_page": last}
+    return shown, {"count": len(rows), "page": number, "last_page": last_page}
 
 
 def cursor_text(after: bytes | None) -> str | None:
-    """A cursor as the browser gets it."""
+    """Encodes the cursor of a listing for the browser."""
     return None if after is None else after.hex()
 
 
 def cursor_of(text: Any) -> bytes | None:
-    """Where a listing goes on, from the text of `cursor_text`."""
+    """Decodes a cursor that `cursor_text` has encoded, or raises Problem."""
     if not text:
         return None
     try:
@@ -213,7 +251,10 @@ def cursor_of(text: Any) -> bytes | None:
 
 
 def id_of(text: str, what: str = "task") -> bytes:
-    """The id of a task or a worker. Raises Problem if the text is not one."""
+    """Parses the id of a task or a worker, or raises Problem.
+
+    `what` names the type of the id in the error message.
+    """
     try:
         return UUID(text).bytes
     except ValueError:

@@ -1,4 +1,9 @@
-"""Dead and retrying tasks, grouped by name and cause: their view, and the tasks of one group."""
+"""Groups failed tasks by their name and error, for the web UI.
+
+A failed task is either retrying or dead. A dead task has failed for good. This module
+builds the view of the groups. It also finds the dead tasks of one group, so that a user can act on
+all of them.
+"""
 
 from __future__ import annotations
 
@@ -9,8 +14,8 @@ from typing import Any, NamedTuple
 from cluster.gateway.http.problem import BadRequest
 from cluster.gateway.page.asking import (
     PAGE_COUNT,
-    Asked,
     Asker,
+    Params,
     cursor_of,
     cursor_text,
     number_of,
@@ -25,27 +30,35 @@ from taskq.results import FailureGroup, TaskState, TaskView
 from taskq.text.error_text import ErrorCause, any_message, cause_of
 from taskq.text.failure_groups import group_of_one
 
-# Failed tasks that the view groups, and groups that it shows.
+# Roughly how many failed tasks the view examines.
 SEEN_MAX = 5_000
+# How many groups the view shows.
 GROUP_COUNT = 100
-# Dead tasks of one queue, and retrying ones, that are grouped wherever they are among the others.
+# How many dead tasks, and how many retrying tasks, are listed directly for a single queue.
 LISTED_MAX = 500
-# Dead tasks that one request looks at, and acts on.
+# How many dead tasks one request examines when it counts a group or acts on it.
 PIECE_COUNT = 500
-# A group has stopped occurring if its last failure is so much older than the last of all.
+# A group counts as inactive if its last failure is this much older than the newest failure.
 RECENT_MS = 3_600_000
 
-# Groups, the largest first, and whether they are of all failed tasks.
-Grouped = tuple[tuple[Failure, ...], bool]
+
+class Grouped(NamedTuple):
+    """The result of grouping failed tasks."""
+
+    groups: tuple[Failure, ...]  # the largest first
+    complete: bool  # whether all failed tasks were examined
 
 
-async def failures(asker: Asker, survey: Survey, asked: Asked) -> dict[str, Any]:
-    """The failures of one `queue` or of all, and the exact counts of the queues that have most."""
-    queue = queue_of(asked)
-    failing = [one for one in survey.queues if one.dead + one.retrying]
-    failing = [one for one in failing if queue in (None, one.name)]
-    failing.sort(key=lambda one: (-one.dead - one.retrying, one.name))
-    rows = [{"name": one.name, "dead": one.dead, "retrying": one.retrying} for one in failing]
+async def failures(asker: Asker, survey: Survey, params: Params) -> dict[str, Any]:
+    """Returns the failure groups of one `queue` or of all queues.
+
+    The result also has the exact counts of the queues with the most failures.
+    """
+    queue = queue_of(params)
+    failing = [view for view in survey.queues if view.dead + view.retrying]
+    failing = [view for view in failing if queue in (None, view.name)]
+    failing.sort(key=lambda view: (-view.dead - view.retrying, view.name))
+    rows = [{"name": view.name, "dead": view.dead, "retrying": view.retrying} for view in failing]
     return {
         "failures": await failure_groups(asker, queue, SEEN_MAX, GROUP_COUNT),
         "queues": rows[:PAGE_COUNT],
@@ -56,13 +69,16 @@ async def failures(asker: Asker, survey: Survey, asked: Asked) -> dict[str, Any]
 async def failure_groups(
     asker: Asker, queue: str | None, seen_max: int, shown_count: int
 ) -> dict[str, Any]:
-    """The groups among about `seen_max` tasks: first those that still occur, and then by size."""
-    make = partial(_grouped, asker, queue, seen_max)
-    groups, complete = await asker.now_and_then(("failures", queue, seen_max), make)
-    latest = max((wall_ms_of(one.last_at) for one in groups), default=0)
-    ordered = sorted(groups, key=lambda one: wall_ms_of(one.last_at) < latest - RECENT_MS)
+    """Groups about `seen_max` failed tasks, and returns the first `shown_count` groups.
+
+    Active groups come before inactive groups. Within each, the largest groups come first.
+    """
+    compute = partial(_grouped, asker, queue, seen_max)
+    groups, complete = await asker.cached(("failures", queue, seen_max), compute)
+    latest = max((wall_ms_of(group.last_at) for group in groups), default=0)
+    ordered = sorted(groups, key=lambda group: wall_ms_of(group.last_at) < latest - RECENT_MS)
     return {
-        "groups": [_group(one) for one in ordered[:shown_count]],
+        "groups": [_group_row(group) for group in ordered[:shown_count]],
         "count": len(groups),
         "seen": _task_count(groups),
         "complete": complete,
@@ -70,115 +86,148 @@ async def failure_groups(
 
 
 async def _grouped(asker: Asker, queue: str | None, seen_max: int) -> Grouped:
-    """The node groups the latest failures of all queues, among which those of one queue may not
-    be. So the tasks of a queue are listed, and the better of both answers counts."""
+    """Groups the failed tasks of one queue, or of all queues if `queue` is None.
+
+    The node examines only the latest failures of the whole cluster, which may not include those of
+    `queue`. The queue's tasks are therefore also listed directly, and the more complete result is
+    used.
+    """
     if queue is None:
-        return await _latest(asker, None, seen_max)
-    listed = await _listed(asker, queue)
-    if listed[1]:
+        return await _group_latest_failures(asker, None, seen_max)
+    listed = await _group_listed_tasks(asker, queue)
+    if listed.complete:
         return listed
-    latest = await _latest(asker, queue, seen_max)
-    return max(listed, latest, key=lambda one: (one[1], _task_count(one[0])))
+    latest = await _group_latest_failures(asker, queue, seen_max)
+    return max(listed, latest, key=lambda result: (result.complete, _task_count(result.groups)))
 
 
 def _task_count(groups: Iterable[Failure]) -> int:
-    return sum(one.dead + one.retrying for one in groups)
+    return sum(group.dead + group.retrying for group in groups)
 
 
-async def _listed(asker: Asker, queue: str) -> Grouped:
-    found: list[FailureGroup] = []
+async def _group_listed_tasks(asker: Asker, queue: str) -> Grouped:
+    """Lists the failed tasks of a queue, and groups them in the gateway."""
+    groups: list[FailureGroup] = []
     complete = True
     for state in (TaskState.DEAD, TaskState.RETRYING):
-        views, after = await asker.filled(ListTasks(queue, state.value, limit=LISTED_MAX))
-        found += map(_alone, views)
+        views, after = await asker.read_page(ListTasks(queue, state.value, limit=LISTED_MAX))
+        groups += map(_single_task_group, views)
         complete = complete and after is None
-    return added_up(found), complete
+    return Grouped(added_up(groups), complete)
 
 
-def _alone(view: TaskView) -> FailureGroup:
-    """A group of one task, as the node would make it."""
-    cause, runs = _cause(view), view.attempts
-    when = view.ended_wall_ms or (runs[-1].ended_wall_ms if runs else 0)
-    alike = (one.ended_wall_ms for one in runs if cause_of(one.error).group == cause.group)
-    worker = (runs[-1].worker_name, runs[-1].release) if runs else ("", "")
+def _single_task_group(view: TaskView) -> FailureGroup:
+    """Returns a group that contains only this task, in the form that the node would return."""
+    cause = _cause(view)
+    last_failed_at = view.ended_wall_ms
+    worker = ("", "")
+    if view.attempts:
+        last_run = view.attempts[-1]
+        last_failed_at = last_failed_at or last_run.ended_wall_ms
+        worker = (last_run.worker_name, last_run.release)
+    times_of_same_error = (
+        run.ended_wall_ms for run in view.attempts if cause_of(run.error).group == cause.group
+    )
+    first_failed_at = next(times_of_same_error, last_failed_at)
     return group_of_one(
-        view.task_id, view.name, view.state, cause, (next(alike, when), when), worker
+        view.task_id, view.name, view.state, cause, (first_failed_at, last_failed_at), worker
     )
 
 
 def _cause(view: TaskView) -> ErrorCause:
-    errors = [one.error or one.outcome for one in view.attempts] or [""]
+    """Returns the cause of the task's latest failure."""
+    errors = [attempt.error or attempt.outcome for attempt in view.attempts] or [""]
     return cause_of(errors[-1], view.reason)
 
 
-async def _latest(asker: Asker, queue: str | None, seen_max: int) -> Grouped:
+async def _group_latest_failures(asker: Asker, queue: str | None, seen_max: int) -> Grouped:
+    """Fetches the node's groups for roughly the latest `seen_max` failed tasks."""
     command = ListFailures(queue)
-    found: list[FailureGroup] = []
-    seen = page_count = 0
+    groups: list[FailureGroup] = []
+    seen = 0
+    page_count = 0
     while True:
         page = await asker.ask(command)
-        found += page.groups
-        seen, page_count = seen + page.seen, page_count + 1
-        # For a limited key, `seen` leaves out the tasks of others that a page has passed.
-        if page.after is None or max(seen, (page_count - 1) * FAILURE_SCAN_MAX) >= seen_max:
-            return added_up(found), page.after is None
+        groups += page.groups
+        seen += page.seen
+        page_count += 1
+        # `seen` omits the tasks that the API key may not read, so count full pages as well.
+        examined = max(seen, (page_count - 1) * FAILURE_SCAN_MAX)
+        if page.after is None or examined >= seen_max:
+            return Grouped(added_up(groups), complete=page.after is None)
         command = command._replace(after=page.after)
 
 
-def _group(one: Failure) -> dict[str, Any]:
+def _group_row(group: Failure) -> dict[str, Any]:
+    """Returns the JSON object for one group."""
+    # If the error's place in the code is known, the group covers every message from that place.
+    # Tasks that were not examined may have other messages than those seen so far.
+    wildcard = any_message(group.place)
     return {
-        "name": one.name,
-        "error": one.error,
-        # Tasks that were not examined may have other messages.
-        "message": any_message(one.place) or one.message,
-        "example": one.example,
-        "varied": one.message == any_message(one.place) != "",
-        "workers": one.workers,
-        "releases": one.releases,
-        "dead": one.dead,
-        "retrying": one.retrying,
-        "first": wall_ms_of(one.began_at),
-        "last": wall_ms_of(one.last_at),
-        "task": str(one.task_id),
+        "name": group.name,
+        "error": group.error,
+        "message": wildcard or group.message,
+        "example": group.example,
+        "varied": wildcard != "" and group.message == wildcard,
+        "workers": group.workers,
+        "releases": group.releases,
+        "dead": group.dead,
+        "retrying": group.retrying,
+        "first": wall_ms_of(group.began_at),
+        "last": wall_ms_of(group.last_at),
+        "task": str(group.task_id),
     }
 
 
 class GroupPage(NamedTuple):
-    """The tasks of the group among `seen` dead ones, and where to go on; None at the end."""
+    """The members of a group that were found in one page of dead tasks."""
 
     task_ids: list[bytes]
-    seen: int
-    after: str | None
+    seen: int  # how many dead tasks were examined
+    after: str | None  # the cursor of the next page, or None at the end
 
 
-async def count_group(asker: Asker, asked: Asked) -> dict[str, Any]:
-    """One page of the count of tasks that died up to `died_until`, or up to now."""
-    now = number_of(asked.get("died_until"), 0) or (await asker.act(GetStats())).wall_ms
-    group = [asked.get(name, "") for name in ("name", "error", "message")]
-    page = await _group_page(asker, asked, group, now)
+async def count_group(asker: Asker, params: Params) -> dict[str, Any]:
+    """Counts the members of a group in one page of dead tasks.
+
+    Only tasks that died up to `died_until` count. The default is the cluster's current time.
+    """
+    now = number_of(params.get("died_until"), default=0)
+    if not now:
+        now = (await asker.act(GetStats())).wall_ms
+    group = [params.get(name, "") for name in ("name", "error", "message")]
+    page = await _group_page(asker, params, group, now)
     return {"count": len(page.task_ids), "seen": page.seen, "after": page.after, "now": now}
 
 
-async def select_group(asker: Asker, asked: Mapping[str, Any]) -> GroupPage:
-    """The next tasks of `group` that died up to `until`. Raises Problem."""
-    group, until = asked.get("group"), asked.get("until")
+async def select_group(asker: Asker, params: Mapping[str, Any]) -> GroupPage:
+    """Returns the next page of the tasks in `group` that died up to the time `until`.
+
+    Raises Problem if these parameters are invalid.
+    """
+    group = params.get("group")
+    until = params.get("until")
     if not isinstance(group, list) or len(group) != 3 or type(until) is not int:
         raise BadRequest("expected: task, or group (name, error, message) and until")
-    return await _group_page(asker, asked, group, until)
+    return await _group_page(asker, params, group, until)
 
 
 async def _group_page(
-    asker: Asker, asked: Mapping[str, Any], group: Sequence[str], until: int
+    asker: Asker, params: Mapping[str, Any], group: Sequence[str], until: int
 ) -> GroupPage:
-    """Reads the dead tasks in the order in which they died, with a message that every feature level
-    has. A task that died after `until` is left alone: otherwise one that fails again at once would
-    be redriven for ever."""
-    page = await asker.act(ListDead(queue_of(asked), cursor_of(asked.get("after")), PIECE_COUNT))
-    views = [one for one in page.tasks if one.ended_wall_ms <= until]
-    chosen = [
-        one.task_id
-        for one in views
-        if one.name == group[0] and _cause(one).matches(str(group[1]), str(group[2]))
+    """Reads one page of dead tasks in the order of their deaths, and picks the group's members.
+
+    Tasks that died after `until` are ignored. Otherwise a task that fails again immediately would
+    be retried forever. This uses `ListDead`, which clusters of every version support.
+    """
+    page = await asker.act(ListDead(queue_of(params), cursor_of(params.get("after")), PIECE_COUNT))
+    views = [view for view in page.tasks if view.ended_wall_ms <= until]
+    name, error, message = group
+    task_ids = [
+        view.task_id
+        for view in views
+        if view.name == name and _cause(view).matches(str(error), str(message))
     ]
-    over = len(views) < len(page.tasks)
-    return GroupPage(chosen, len(views), None if over else cursor_text(page.after))
+    has_passed_until = len(views) < len(page.tasks)
+    after = None if has_passed_until else cursor_text(page.after)
+    return GroupPage(task_ids, len(views), after)

@@ -1,6 +1,7 @@
-"""The files of the page, as they are sent: under an address that changes with their content.
+"""Serves the static files of the web UI.
 
-So a browser keeps them for good, and takes the new ones after an upgrade.
+The URL of every file except `index.html` contains a hash of all the files. A browser can therefore
+cache the files forever, and still loads the new ones after an upgrade.
 """
 
 from __future__ import annotations
@@ -20,10 +21,11 @@ TYPES = {
     ".js": "text/javascript; charset=utf-8",
     ".svg": "image/svg+xml",
 }
-# What stands in index.html for the folder of the other files.
-PLACE = "{files}"
+# The placeholder in `index.html` for the URL prefix of the other files.
+PLACEHOLDER = "{files}"
 
-# Nothing but our own files, and no text that becomes markup or a script.
+# The Content-Security-Policy. It allows only our own files, and forbids turning text into markup or
+# scripts.
 POLICY = "; ".join(
     (
         "default-src 'none'",
@@ -38,46 +40,54 @@ POLICY = "; ".join(
         "trusted-types 'none'",
     )
 )
-SAFETY = {
+SECURITY_HEADERS = {
     "Content-Security-Policy": POLICY,
     "Cross-Origin-Opener-Policy": "same-origin",
     "Cross-Origin-Resource-Policy": "same-origin",
     "Referrer-Policy": "no-referrer",
     "X-Frame-Options": "DENY",
 }
-FOR_GOOD = "public, max-age=31536000, immutable"
+CACHE_FOREVER = "public, max-age=31536000, immutable"
 
 
 class Files:
-    """The files, read once. Their hash, `version`, is in the address of all but the page."""
+    """Holds the static files in memory.
+
+    `version` is the hash of their names and contents.
+    """
 
     def __init__(self, folder: Path = FOLDER) -> None:
         paths = sorted(path for path in folder.rglob("*") if path.suffix in TYPES)
-        found = {path.relative_to(folder).as_posix(): path.read_bytes() for path in paths}
+        contents = {path.relative_to(folder).as_posix(): path.read_bytes() for path in paths}
         digest = sha256()
-        for name, content in found.items():
+        for name, content in contents.items():
             digest.update(f"{name} {len(content)} ".encode() + content)
         self.version = digest.hexdigest()[:16]
-        page = found.pop("index.html").replace(PLACE.encode(), f"page/{self.version}".encode())
-        self._page = page
-        self._files = found
+        template = contents.pop("index.html")
+        self._page = template.replace(PLACEHOLDER.encode(), f"page/{self.version}".encode())
+        self._files = contents
 
-    def page(self, known: str | None) -> Response:
-        """The page; `known` is the tag of the one that the browser has."""
-        tag = f'"{self.version}"'
-        headers = {**SAFETY, "Cache-Control": "no-cache", "ETag": tag}
-        if known is not None and tag in known:
+    def page(self, if_none_match: str | None) -> Response:
+        """Responds with `index.html`, or with 304 if the browser already has this version."""
+        etag = f'"{self.version}"'
+        headers = {**SECURITY_HEADERS, "Cache-Control": "no-cache", "ETag": etag}
+        if if_none_match is not None and etag in if_none_match:
             return Response(status_code=304, headers=headers)
         return Response(self._page, headers=headers, media_type=TYPES[".html"])
 
     def file(self, version: str, name: str) -> Response:
-        """One of the others. Raises Problem if there is none of that name.
+        """Responds with the file `name`, or raises Problem if it does not exist.
 
-        While a cluster is upgraded, the page may come from one node and its files from another.
-        Then they are those of this node, and are not kept."""
+        During an upgrade, `index.html` may come from a node with a different `version`. The browser
+        then gets this node's file, but must not cache it.
+        """
         content = self._files.get(name)
         if content is None:
             raise Problem(404, ErrorCode.NOT_FOUND, "the page has no such file")
-        kept = FOR_GOOD if version == self.version else "no-store"
-        kind = TYPES[Path(name).suffix]
-        return Response(content, headers={**SAFETY, "Cache-Control": kept}, media_type=kind)
+        cache_control = CACHE_FOREVER if version == self.version else "no-store"
+        media_type = TYPES[Path(name).suffix]
+        return Response(
+            content,
+            headers={**SECURITY_HEADERS, "Cache-Control": cache_control},
+            media_type=media_type,
+        )

@@ -1,4 +1,9 @@
-"""What the page shows of published functions, and the call that runs an ended task again."""
+"""Describes published functions for the web UI, and implements its "run again" form.
+
+An app publishes a function by storing its options and types in the cluster. With that definition, a
+user can edit the arguments of an ended task and submit them as a new task. A task's `terms` are its
+further options, such as `unique` or `tags`, stored as strings.
+"""
 
 from __future__ import annotations
 
@@ -22,14 +27,15 @@ from taskq.results import FINAL_STATES, TaskDetails
 from taskq.telemetry.trace_context import TRACEPARENT, TRACESTATE
 from taskq.typed.codec import CONTENT_TYPE_HEADER
 
-# Of arguments that can be edited. Characters.
+# The size of the largest payload that can be edited in the form.
 EDITED_LENGTH_MAX = 65_536
-# A name may be published in many queues, such as one for each tenant. So many are shown.
+# How many queues are shown for one function. It may be published in many, such as one per tenant.
 QUEUE_COUNT = 3
-# Arguments, signals and values of one function that are shown.
+# How many arguments, signals and values are shown for one function.
 SHOWN_COUNT = 40
-# Steps of a check between which other requests are served.
+# How many steps `paced` runs before it lets the event loop serve other requests.
 _SLICE_COUNT = 200
+# The terms that the new task inherits, each with the function that parses its stored string.
 _KEPT_TERMS: dict[str, Callable[[str], Any]] = {
     "lane": str,
     "lane_concurrency": int,
@@ -41,7 +47,10 @@ _KEPT_TERMS: dict[str, Callable[[str], Any]] = {
 
 
 async def paced(steps: Steps[Value]) -> Value:
-    """The result of work that a tenant's schema can make long."""
+    """Runs the generator `steps` without blocking the event loop, and returns its result.
+
+    This is used for validation, which can take long with a complex published schema.
+    """
     try:
         while True:
             for _ in range(_SLICE_COUNT):
@@ -53,78 +62,91 @@ async def paced(steps: Steps[Value]) -> Value:
 
 
 async def queues_by_name(asker: Asker, queue: str | None) -> dict[str, list[str]]:
-    """The names of the first thousand published functions, each with its queues."""
-    found: dict[str, list[str]] = {}
-    for one in (await asker.ask(ALL_NAMES._replace(queue=queue))).functions:
-        found.setdefault(one.name, []).append(one.queue)
-    return found
+    """Maps the names of the first thousand published functions to their queues."""
+    queues: dict[str, list[str]] = {}
+    for function in (await asker.ask(ALL_NAMES._replace(queue=queue))).functions:
+        queues.setdefault(function.name, []).append(function.queue)
+    return queues
 
 
 async def functions_named(asker: Asker, name: str, queues: list[str]) -> list[dict[str, Any]]:
-    """The function of this name in each of the first queues."""
+    """Describes the function `name` as it is published in each of the first few `queues`."""
+    if not queues:
+        return []
 
-    async def make() -> list[dict[str, Any]]:
-        found = [await find_function(asker.ask, one, name) for one in queues[:QUEUE_COUNT]]
-        return [shown_function(one) for one in found if one]
+    async def describe() -> list[dict[str, Any]]:
+        functions = [await find_function(asker.ask, queue, name) for queue in queues[:QUEUE_COUNT]]
+        return [shown_function(function) for function in functions if function]
 
-    return await asker.now_and_then(("function", name, *queues), make) if queues else []
+    descriptions: list[dict[str, Any]] = await asker.cached(("function", name, *queues), describe)
+    return descriptions
 
 
 def shown_function(function: PublishedFunction) -> dict[str, Any]:
-    """Its options and types, as pairs of a name and a text."""
+    """Returns a function's options and types for display, mostly as (name, text) pairs."""
 
-    def typed(schemas: Mapping[str, Any]) -> list[tuple[str, str]]:
+    def type_texts(schemas: Mapping[str, Any]) -> list[tuple[str, str]]:
         pairs = list(schemas.items())[:SHOWN_COUNT]
-        return [(name, type_text(one, function.definitions)) for name, one in pairs]
+        return [(name, type_text(schema, function.definitions)) for name, schema in pairs]
 
-    listed = []
-    for name, text in typed({name: one.schema for name, one in function.arguments.items()}):
-        one = function.arguments[name]
-        has_default = one.parameter.default is not one.parameter.empty
-        default = (
-            f" = {json.dumps(one.parameter.default, ensure_ascii=False)}" if has_default else ""
-        )
-        listed.append((name if one.required else f"{name}?", text + default))
-    if function.further:
-        listed += typed({"…": function.further.schema})
-    options = {name: _option_text(one) for name, one in function.options.items()}
+    argument_rows = []
+    schemas = {name: argument.schema for name, argument in function.arguments.items()}
+    for name, text in type_texts(schemas):
+        argument = function.arguments[name]
+        default = ""
+        if argument.parameter.default is not argument.parameter.empty:
+            default = f" = {json.dumps(argument.parameter.default, ensure_ascii=False)}"
+        label = name if argument.required else f"{name}?"
+        argument_rows.append((label, text + default))
+    if function.further:  # the function takes **kwargs
+        argument_rows += type_texts({"…": function.further.schema})
+    options = {name: _option_text(value) for name, value in function.options.items()}
+    options |= dict.fromkeys(function.computed, "computed by the app")
     return {
         "queue": function.queue,
         "summary": function.summary,
-        "arguments": listed,
+        "arguments": argument_rows,
         "result": type_text(function.result, function.definitions),
-        "options": list(
-            (options | dict.fromkeys(function.computed, "computed by the app")).items()
-        ),
-        "signals": typed(function.signals),
-        "values": typed(function.values),
+        "options": list(options.items()),
+        "signals": type_texts(function.signals),
+        "values": type_texts(function.values),
     }
 
 
 def _option_text(value: Any) -> str:
-    if isinstance(value, dict | list):
-        return ", ".join(map(str, value.values() if isinstance(value, dict) else value))
+    if isinstance(value, dict):
+        return ", ".join(map(str, value.values()))
+    if isinstance(value, list):
+        return ", ".join(map(str, value))
     return value if isinstance(value, str) else json.dumps(value)
 
 
 async def again_form(function: PublishedFunction, details: TaskDetails) -> dict[str, str] | None:
-    """The fields with which a task can be run again: `kwargs`, and the options that the node
-    cannot make of them. None if it has not ended, or its arguments are not all there."""
-    view, payload = details.tasks[0], details.payload or b""
-    is_whole = len(payload) == view.size <= EDITED_LENGTH_MAX
+    """Returns the initial fields of the form that runs a task again.
+
+    The fields are `kwargs`, and any options that the gateway cannot derive from the arguments.
+    Returns None if the task has not ended, or if its arguments are incomplete or unreadable.
+    """
+    view = details.tasks[0]
+    payload = details.payload or b""
+    is_whole = len(payload) == view.size and view.size <= EDITED_LENGTH_MAX
     if view.state not in FINAL_STATES or function.is_encrypted or not is_whole:
         return None
     try:
-        args, named = arguments(dict, payload, view.headers)  # as for any function that is not raw
-        named = function.by_name(args) | named
-        form = {"kwargs": json.dumps(named, indent=2, ensure_ascii=False, allow_nan=False)}
-        form["kwargs"].encode()  # it may have a lone surrogate
+        # `dict` stands in for any function that takes decoded arguments rather than raw bytes.
+        args, kwargs = arguments(dict, payload, view.headers)
+        kwargs = function.by_name(args) | kwargs
+        form = {"kwargs": json.dumps(kwargs, indent=2, ensure_ascii=False, allow_nan=False)}
+        form["kwargs"].encode()  # raises for a lone surrogate
     except (PayloadError, TypeError, ValueError, RecursionError):
         return None
-    if "unique" in details.terms and "unique" not in function.options:  # its caller has given it
+    # Offer a unique key that came from the original caller rather than from the decorator.
+    if "unique" in details.terms and "unique" not in function.options:
         form["unique"] = details.terms["unique"]
-    with suppress(ValueError):  # the person may want to correct just that
-        for _ in MADE_OF_ARGUMENTS:
+    # Build the task on trial, to find the options that the user must supply. Invalid arguments
+    # are no obstacle, because the user may want to correct them.
+    with suppress(ValueError):
+        for _ in MADE_OF_ARGUMENTS:  # each round adds at least one of these options
             try:
                 await paced(new_task(function, details, form))
                 break
@@ -136,25 +158,37 @@ async def again_form(function: PublishedFunction, details: TaskDetails) -> dict[
 def new_task(
     function: PublishedFunction, details: TaskDetails, form: Mapping[str, str]
 ) -> Steps[NewTask]:
-    """The call of such a form. It keeps the app's own headers, which may name a tenant, and what
-    the old submit has added to the function's options. Raises ValueError."""
-    old, terms = details.tasks[0], details.terms
-    named = yield from JsonParser(text_of([form["kwargs"].encode()], "utf-8")).document(())
-    if not isinstance(named, dict):
+    """Builds the new task from a submitted "run again" form.
+
+    The task inherits the app's own headers, which may identify a tenant. It also inherits the
+    original task's options that the function itself does not set. Raises ValueError if the form is
+    invalid. Run this generator with `paced`.
+    """
+    original = details.tasks[0]
+    terms = details.terms
+    parser = JsonParser(text_of([form["kwargs"].encode()], "utf-8"))
+    kwargs = yield from parser.document(contents=())
+    if not isinstance(kwargs, dict):
         raise ValueError('they must be an object, such as {"order": 17}')
     options: dict[str, Any] = {
         name: form[name] or None for name in ("unique", "lane") if name in form
     }
     if "tags" in form:
         options["tags"] = read_tags(form["tags"])
-    kept: dict[str, Any] = {"priority": old.priority, "max_retries": old.max_retries}
-    kept |= {name: read(terms[name]) for name, read in _KEPT_TERMS.items() if name in terms}
-    own = {*function.options, *function.computed}
-    options = {name: one for name, one in kept.items() if name not in own} | options
+    inherited: dict[str, Any] = {"priority": original.priority, "max_retries": original.max_retries}
+    inherited |= {name: parse(terms[name]) for name, parse in _KEPT_TERMS.items() if name in terms}
+    set_by_function = {*function.options, *function.computed}
+    inherited = {name: value for name, value in inherited.items() if name not in set_by_function}
+    options = inherited | options
     options["headers"] = {
-        name: value
-        for name, value in old.headers.items()
-        if name.startswith(HEADER_PREFIX) or not name.startswith("taskq-")
-        if name not in (CONTENT_TYPE_HEADER, TRACEPARENT, TRACESTATE)
+        name: value for name, value in original.headers.items() if _is_app_header(name)
     }
-    return NewTask(*(yield from function.spec(named, options)).command())
+    spec = yield from function.spec(kwargs, options)
+    return NewTask(*spec.command())
+
+
+def _is_app_header(name: str) -> bool:
+    """Returns whether the app set this header, directly or through a carried context variable."""
+    if name in (CONTENT_TYPE_HEADER, TRACEPARENT, TRACESTATE):
+        return False
+    return name.startswith(HEADER_PREFIX) or not name.startswith("taskq-")

@@ -1,4 +1,8 @@
-"""The resources of the page: its files, who looks, what they see, and what they do."""
+"""Defines the HTTP routes of the web UI: static files, logins, views, searches and actions.
+
+A view is the JSON data for one screen, which the browser polls. A scan is one page of a search or a
+count. An action changes something in the cluster.
+"""
 
 from __future__ import annotations
 
@@ -30,17 +34,17 @@ from taskq.errors import ErrorCode
 
 T = TypeVar("T")
 
-# Nothing that a person saw stays in the browser.
-NOT_KEPT = {"Cache-Control": "no-store"}
+# The browser must not store any of the cluster's data.
+NO_STORE = {"Cache-Control": "no-store"}
 
 
 def page_routes(context: Context, streams: Streams) -> list[BaseRoute]:
-    """The routes of `/` and of everything below `/page/`."""
+    """Returns the routes for `/` and for everything below `/page/`."""
     page = _PageHandlers(context, streams)
     return [
         Route("/", Resource({"GET": page.index})),
         Route("/page/session", Resource({"POST": page.log_in, "DELETE": page.log_out})),
-        Route("/page/view/{view}", Resource({"GET": page.look})),
+        Route("/page/view/{view}", Resource({"GET": page.view_data})),
         Route("/page/scan/{scan}", Resource({"GET": page.scan})),
         Route("/page/output/{task_id}", Resource({"GET": page.output})),
         Route("/page/act/{act}", Resource({"POST": page.act})),
@@ -49,7 +53,7 @@ def page_routes(context: Context, streams: Streams) -> list[BaseRoute]:
 
 
 class _PageHandlers:
-    """One method for each route."""
+    """Handles the requests of the web UI, with one method for each route."""
 
     def __init__(self, context: Context, streams: Streams) -> None:
         settings = context.settings
@@ -63,76 +67,80 @@ class _PageHandlers:
         self._auth_enabled = settings.auth_enabled
 
     async def index(self, request: Request) -> Response:
-        """The page itself."""
+        """Serves `index.html`."""
         return self._files.page(request.headers.get("if-none-match"))
 
     async def file(self, request: Request) -> Response:
-        """What the page is made of."""
+        """Serves a script, a style sheet or an image."""
         return self._files.file(request.path_params["version"], request.path_params["name"])
 
     async def log_in(self, request: Request) -> Response:
-        """Takes `{"key": ...}` if the node does."""
-        caller = self._logins.caller_of_anybody(request)
-        key = key_of((await read_object(request)).get("key"))
+        """Sets the login cookie, if the node accepts the API key in the body `{"key": ...}`."""
+        caller = self._logins.anonymous_caller(request)
+        body = await read_object(request)
+        key = key_of(body.get("key"))
+        # This query raises if the key is invalid.
         await self._asker(caller._replace(key=key)).cluster()
-        response = JSONResponse({}, headers=NOT_KEPT)
+        response = JSONResponse({}, headers=NO_STORE)
         self._logins.begin(request, response, key)
         return response
 
     async def log_out(self, request: Request) -> Response:
-        """Forgets the key."""
-        self._logins.caller_of_anybody(request)
-        response = JSONResponse({}, headers=NOT_KEPT)
+        """Deletes the login cookie."""
+        self._logins.anonymous_caller(request)  # refuses requests from other web sites
+        response = JSONResponse({}, headers=NO_STORE)
         self._logins.end(request, response)
         return response
 
-    async def look(self, request: Request) -> Response:
-        """What a view shows, with what stands above each of them."""
+    async def view_data(self, request: Request) -> Response:
+        """Serves the data of a view, together with the cluster summary that every view shows."""
         caller = await self._logins.admit(request)
-        name, asked = request.path_params["view"], dict(request.query_params)
-        view = _named(VIEWS, name, "view")
+        name = request.path_params["view"]
+        params = dict(request.query_params)
+        view = _find_or_404(VIEWS, name, "view")
 
-        async def make() -> bytes:
-            surveyed: Survey = await self._cache.take(
+        async def build() -> bytes:
+            summary: Survey = await self._cache.take(
                 (caller.key,), lambda: survey(self._asker(caller))
             )
             asker = self._asker(caller)
-            asker.stale = surveyed.stale
-            found = await view(asker, surveyed, asked)
+            asker.stale = summary.stale
+            data = await view(asker, summary, params)
             if asker.stale:
-                self._cache.forget()  # who leads is about to change
-            head = {**surveyed.head(), "login": self._auth_enabled, "files": self._files.version}
-            return json.dumps({"head": head, **found}, ensure_ascii=False).encode()
+                self._cache.forget()  # the leader is probably changing
+            head = {**summary.head(), "login": self._auth_enabled, "files": self._files.version}
+            return json.dumps({"head": head, **data}, ensure_ascii=False).encode()
 
-        content = await self._cache.take((caller.key, name, *sorted(asked.items())), make)
-        return Response(content, headers=NOT_KEPT, media_type="application/json")
+        content = await self._cache.take((caller.key, name, *sorted(params.items())), build)
+        return Response(content, headers=NO_STORE, media_type="application/json")
 
     async def scan(self, request: Request) -> Response:
-        """One page of a search or a count."""
+        """Serves one page of a search or a count."""
         caller = await self._logins.admit(request)
-        scan = _named(SCANS, request.path_params["scan"], "search")
-        found = await scan(self._asker(caller), dict(request.query_params))
-        return JSONResponse(found, headers=NOT_KEPT)
+        scan = _find_or_404(SCANS, request.path_params["scan"], "search")
+        data = await scan(self._asker(caller), dict(request.query_params))
+        return JSONResponse(data, headers=NO_STORE)
 
     async def output(self, request: Request) -> Response:
-        """The output of a task, as it is written."""
+        """Streams the output of a task while it is being written."""
         return await self._output.answer(request, self._logins.caller(request))
 
     async def act(self, request: Request) -> Response:
-        """Carries out what somebody has confirmed."""
+        """Carries out an action that the user has confirmed."""
         caller = await self._logins.admit(request)
-        act = _named(ACTIONS, request.path_params["act"], "action")
+        act = _find_or_404(ACTIONS, request.path_params["act"], "action")
         try:
             outcome = await act(self._asker(caller), await read_object(request))
         finally:
             self._cache.forget()
-        return JSONResponse(outcome, headers=NOT_KEPT)
+        return JSONResponse(outcome, headers=NO_STORE)
 
     def _asker(self, caller: Caller) -> Asker:
         return Asker(self._broker, caller, self._cache)
 
 
-def _named(table: Mapping[str, T], name: str, what: str) -> T:
+def _find_or_404(table: Mapping[str, T], name: str, what: str) -> T:
+    """Returns `table[name]`, or raises a 404. `what` is the noun for the error message."""
     if name not in table:
         raise Problem(404, ErrorCode.NOT_FOUND, f"the page has no such {what}")
     return table[name]

@@ -1,4 +1,4 @@
-"""What several views show of a task: its row in a table, and the sentence about why it waits."""
+"""Formats tasks for the tables of the web UI, and explains why a task is waiting."""
 
 from __future__ import annotations
 
@@ -15,47 +15,56 @@ from taskq.text.waiting_text import waiting_text, waiting_words
 
 LINE_LENGTH_MAX = 500
 _FIELDS = ("id", "state", "queue", "name", "attempt", "submitted", "started", "ended")
+_SEARCH_FIELDS = (*_FIELDS, "tags", "due", "cancel_requested", "suspended")
 # These marks go around the parts of a sentence that users wrote. `files/parts/dom.js` isolates each
 # such part, so that right-to-left text in it cannot reorder the rest of the sentence. They are
 # Unicode noncharacters, and are never displayed.
-OPEN, CLOSE = "\ufdd0", "\ufdd1"
+OPEN = "\ufdd0"
+CLOSE = "\ufdd1"
 _ESCAPED = {ord(mark): f"\\u{ord(mark):04x}" for mark in (OPEN, CLOSE)}
 _WRITTEN_BY_USERS = ("worker_name", "error", "held_by", "note", "cancel_note")
 
 
 def brief(view: TaskView) -> dict[str, Any]:
-    """A task of a listing."""
+    """Returns the table row for a task from a listing."""
     error = error_line(view.attempts[-1]) if view.attempts else ""
-    found = converted(view, PAGE)
-    return {name: found[name] for name in _FIELDS} | {"error": error or _line(view.reason)}
+    fields = converted(view, PAGE)
+    return {name: fields[name] for name in _FIELDS} | {"error": error or _truncated(view.reason)}
 
 
 def error_line(run: Attempt) -> str:
-    """A run's error in one line."""
-    return _line(stack_summary(run.error) or run.error.rstrip().rpartition("\n")[2])
+    """Summarizes the error of an attempt in one line."""
+    last_line = run.error.rstrip().rpartition("\n")[2]
+    return _truncated(stack_summary(run.error) or last_line)
 
 
 def search_row(row: TaskRow, wall_ms: int) -> dict[str, Any]:
-    """A task that a search found, with its tags and the beginning of its arguments. An action
-    on it gives `as_of`, the time at which it was read."""
-    found = converted(row, PAGE)
-    text = None if row.payload is None else shown_arguments(row.payload, row.size, row.headers)
-    return {
-        name: found[name] for name in (*_FIELDS, "tags", "due", "cancel_requested", "suspended")
-    } | {
-        "error": _line(row.reason),
-        "arguments": text and _line(text),
+    """Returns the table row for a search result, with its tags and the start of its arguments.
+
+    `wall_ms` is the time of the search. The browser sends it back as `as_of` with any action on the
+    row, so that the action can skip a task that has changed since.
+    """
+    fields = converted(row, PAGE)
+    arguments = None
+    if row.payload is not None:
+        arguments = shown_arguments(row.payload, row.size, row.headers)
+    if arguments:
+        arguments = _truncated(arguments)
+    return {name: fields[name] for name in _SEARCH_FIELDS} | {
+        "error": _truncated(row.reason),
+        "arguments": arguments,
         "arguments_hidden": row.payload_hidden,
         "as_of": wall_ms,
     }
 
 
 def described_row(details: TaskDetails) -> dict[str, Any]:
-    """The same row, of a task that was asked for by its id."""
+    """Returns a row like `search_row`, for a task that was fetched by its id."""
     view = details.tasks[0]
     shared = {name: getattr(view, name) for name in TaskRow._fields if name in TaskView._fields}
+    shared["reason"] = view.reason or details.causes[0].error
     row = TaskRow(
-        **shared | {"reason": view.reason or details.causes[0].error},
+        **shared,
         tags=read_tags(details.terms.get("tags", "")),
         payload=details.payload,
         payload_hidden=details.payload_hidden,
@@ -63,29 +72,34 @@ def described_row(details: TaskDetails) -> dict[str, Any]:
     return search_row(row, details.wall_ms)
 
 
-def _line(text: str) -> str:
+def _truncated(text: str) -> str:
     return text if len(text) <= LINE_LENGTH_MAX else f"{text[:LINE_LENGTH_MAX]}..."
 
 
 def wall_ms_of(moment: datetime | None) -> int:
-    """A time as the browser gets it: Unix milliseconds, or 0 for none."""
+    """Converts a time to Unix milliseconds for the browser, and None to 0."""
     return 0 if moment is None else round(moment.timestamp() * 1000)
 
 
 def why_text(cause: Cause, now_wall_ms: int) -> str:
-    """One or two sentences; empty for a task that has ended."""
+    """Explains in one or two sentences why a task is waiting.
+
+    The text is empty for a task that has ended.
+    """
     return waiting_text(_marked(cause), now_wall_ms)
 
 
 def why_words(cause: Cause) -> str:
-    """A few words for a row of a table."""
+    """Explains in a few words why a task is waiting, for a table cell."""
     return waiting_words(_marked(cause))
 
 
 def _marked(cause: Cause) -> Cause:
-    parts: dict[str, Any] = {name: _own(getattr(cause, name)) for name in _WRITTEN_BY_USERS}
+    """Returns the cause with its user-written texts marked for isolation."""
+    parts: dict[str, Any] = {name: _isolated(getattr(cause, name)) for name in _WRITTEN_BY_USERS}
     return cause._replace(**parts)
 
 
-def _own(text: str) -> str:
+def _isolated(text: str) -> str:
+    """Wraps a text in `OPEN` and `CLOSE`, unless it is plain ASCII."""
     return text if text.isascii() else f"{OPEN}{text.translate(_ESCAPED)}{CLOSE}"

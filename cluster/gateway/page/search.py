@@ -1,7 +1,10 @@
-"""Finds tasks: the search box, and searches and counts with the filter in the page's address.
+"""Implements the web UI's search box, and its filtered searches and counts of tasks.
 
-A search or count is a scan: one request reads one bounded page, and the browser asks for the next.
-Unlike views, scans are never cached, because an action relies on the time of its count.
+A filtered search or count is called a scan. Each request of a scan reads one bounded page, and the
+browser then requests the next page. Scans are never cached, because a bulk action applies to the
+tasks that matched at the time of the count.
+
+A tag marks a task for searching. It may consist of a label and a value, as in `customer:42`.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ from typing import Any
 from uuid import UUID
 
 from cluster.gateway.http.problem import BadRequest
-from cluster.gateway.page.asking import PAGE_COUNT, Asked, Asker, cursor_of, cursor_text, number_of
+from cluster.gateway.page.asking import PAGE_COUNT, Asker, Params, cursor_of, cursor_text, number_of
 from cluster.gateway.page.failures import count_group
 from cluster.gateway.page.rows import described_row, search_row, why_text
 from cluster.gateway.page.survey import Survey
@@ -26,42 +29,48 @@ from taskq.messages.search import CountPage, CountTasks, Filter, SearchPage, Sea
 from taskq.text.tag import ANY_LABEL, has_value, short_tag
 from taskq.text.wait_notes import awaited_signals
 
+# How many matching queues the search box shows.
 QUEUE_COUNT = 10
-# Tasks that are shown for each tag.
+# How many tasks are shown for each tag.
 ROW_COUNT = 20
-# Tags with one value that get a section of their own.
+# How many matching tags get a section of their own.
 TAG_COUNT = 10
 ID_DIGITS = 32
 _ID_BEGINNING = re.compile(f"[0-9a-f]{{4,{ID_DIGITS}}}")
-# The name in the address -> the field.
+# The name of a filter parameter in the URL -> its field in `Filter`.
 _FIELDS = {
-    one.field.removesuffix("_wall_ms"): one for one in fields_of(Filter, frozenset(Filter._fields))
+    field.field.removesuffix("_wall_ms"): field
+    for field in fields_of(Filter, frozenset(Filter._fields))
 }
 
-Scan = Callable[[Asker, Asked], Awaitable[dict[str, Any]]]
+Scan = Callable[[Asker, Params], Awaitable[dict[str, Any]]]
 
 
-async def tasks(asker: Asker, asked: Asked) -> dict[str, Any]:
-    """Up to `limit` tasks that match the filter, the newest first."""
-    limit = min(number_of(asked.get("limit"), PAGE_COUNT), PAGE_COUNT)
-    wanted = filter_from(asked)._asdict()
-    page = await asker.ask(SearchTasks(**wanted, after=cursor_of(asked.get("after")), limit=limit))
+async def tasks(asker: Asker, params: Params) -> dict[str, Any]:
+    """Returns up to `limit` tasks that match the filter, newest first."""
+    limit = min(number_of(params.get("limit"), PAGE_COUNT), PAGE_COUNT)
+    conditions = filter_from(params)._asdict()
+    page = await asker.ask(
+        SearchTasks(**conditions, after=cursor_of(params.get("after")), limit=limit)
+    )
     rows = {row.task_id: search_row(row, page.wall_ms) for row in page.tasks}
-    if ids := [row.task_id for row in page.tasks if row.suspended]:
-        causes, now = await asker.ask(ExplainTasks(ids))
-        for task_id, cause in zip(ids, causes, strict=True):
+    suspended_ids = [row.task_id for row in page.tasks if row.suspended]
+    if suspended_ids:
+        causes, now = await asker.ask(ExplainTasks(suspended_ids))
+        for task_id, cause in zip(suspended_ids, causes, strict=True):
             rows[task_id] |= {"why": why_text(cause, now), "signals": awaited_signals(cause.note)}
     return {"tasks": list(rows.values()), **_progress(page)}
 
 
-async def count(asker: Asker, asked: Asked) -> dict[str, Any]:
-    """How many tasks of one page match the filter."""
-    question = CountTasks(**filter_from(asked)._asdict(), after=cursor_of(asked.get("after")))
-    page = await asker.act(question)
+async def count(asker: Asker, params: Params) -> dict[str, Any]:
+    """Returns how many tasks in one page of the scan match the filter."""
+    query = CountTasks(**filter_from(params)._asdict(), after=cursor_of(params.get("after")))
+    page = await asker.act(query)
     return {"count": page.matched, **_progress(page)}
 
 
 def _progress(page: SearchPage | CountPage) -> dict[str, Any]:
+    """Returns the fields that tell the browser how far a scan has got."""
     return {
         "after": cursor_text(page.after),
         "seen": page.seen,
@@ -74,67 +83,79 @@ def _progress(page: SearchPage | CountPage) -> dict[str, Any]:
 SCANS: dict[str, Scan] = {"tasks": tasks, "count": count, "group": count_group}
 
 
-def filter_from(given: Mapping[str, Any]) -> Filter:
-    """`unnamed` selects the tasks whose name is empty. Raises Problem for an invalid condition."""
-    values: dict[str, Any] = {"name": ""} if given.get("unnamed") else {}
-    if isinstance(given.get("tag"), str):
-        given = {**given, "tag": short_tag(given["tag"])}
+def filter_from(params: Mapping[str, Any]) -> Filter:
+    """Builds a task filter from request parameters.
+
+    The parameter `unnamed` selects tasks with an empty name. Raises Problem if a condition is
+    invalid.
+    """
+    values: dict[str, Any] = {"name": ""} if params.get("unnamed") else {}
+    if isinstance(params.get("tag"), str):
+        params = {**params, "tag": short_tag(params["tag"])}
     for name, field in _FIELDS.items():
-        if given.get(name) is not None:
+        if params.get(name) is not None:
             try:
-                values[field.field] = field.read(given[name])
+                values[field.field] = field.read(params[name])
             except ValueError:
                 text = f"invalid filter: {name} must be {field.json_type.allowed}"
                 raise BadRequest(text) from None
     return Filter(**values)
 
 
-async def lookup(asker: Asker, survey: Survey, asked: Asked) -> dict[str, Any]:
-    """What the search box finds for `q`: tasks by their id, its beginning or a tag, queues and
-    names. `task` is set if `q` is the whole id of a task.
+async def lookup(asker: Asker, survey: Survey, params: Params) -> dict[str, Any]:
+    """Returns the results of the search box for the text `q`.
 
-    Each of these is a look into an index, so the cost does not depend on the number of tasks.
+    The text can match a task id or its prefix, a tag, a queue name or a task name. If it is the
+    complete id of a task, the result's `task` is that id. Tasks are found through indexes, so the
+    cost does not depend on their number.
     """
-    text = filter_from({"text": asked.get("q", "").strip()}).text or ""
+    text = filter_from({"text": params.get("q", "").strip()}).text or ""
     digits = text.replace("-", "").lower()
     ids = await _by_id(asker, digits)
-    queues = [one.name for one in survey.queues if text and text.lower() in one.name.lower()]
-    searches = bool(text) and survey.status.level >= LEVEL
+    queues = [queue.name for queue in survey.queues if text and text.lower() in queue.name.lower()]
+    # A cluster that has not been upgraded to this feature level has no search indexes.
+    can_search = bool(text) and survey.status.level >= LEVEL
+    is_task_id = ids["tasks"] and len(digits) == ID_DIGITS
     return {
-        "task": str(UUID(digits)) if ids["tasks"] and len(digits) == ID_DIGITS else None,
+        "task": str(UUID(digits)) if is_task_id else None,
         "ids": ids,
-        "tagged": await _by_tags(asker, text) if searches else [],
-        "name": searches and await _is_name(asker, text),
+        "tagged": await _by_tags(asker, text) if can_search else [],
+        "name": can_search and await _is_name(asker, text),
         "queues": queues[:QUEUE_COUNT],
         "queue_count": len(queues),
     }
 
 
 async def _by_id(asker: Asker, digits: str) -> dict[str, Any]:
+    """Returns the tasks whose ids begin with the hexadecimal `digits`."""
     if not _ID_BEGINNING.fullmatch(digits):
         return {"tasks": [], "complete": True}
-    first, last = (bytes.fromhex(digits.ljust(ID_DIGITS, rest)) for rest in "0f")
-    found = await asker.ask(FindTasks(first, last))
+    first = bytes.fromhex(digits.ljust(ID_DIGITS, "0"))
+    last = bytes.fromhex(digits.ljust(ID_DIGITS, "f"))
+    matches = await asker.ask(FindTasks(first, last))
     rows = []
-    for task_id in reversed(found.task_ids):
+    for task_id in reversed(matches.task_ids):
         try:
             rows.append(described_row(await asker.ask(DescribeTask(task_id, KIB))))
-        except NotFound:  # it was removed just now
+        except NotFound:  # the task has just been removed
             continue
-    return {"tasks": rows, "complete": not found.more}
+    return {"tasks": rows, "complete": not matches.more}
 
 
 async def _by_tags(asker: Asker, text: str) -> list[dict[str, Any]]:
-    """The tasks with the text as a tag, or as the value of a tag. If these are many, the last entry
-    is for any label, because older tasks may have other labels."""
-    anywhere = short_tag(ANY_LABEL + text)
-    page = await asker.ask(SearchTasks(tag=anywhere, payload_size_max=0))
-    found = (tag for row in page.tasks for tag in row.tags if has_value(tag, text))
-    tags = list(dict.fromkeys([short_tag(text), *found]))
+    """Returns a section of tasks for each tag that equals `text` or has it as its value.
+
+    The matching tags are discovered from the newest tasks. If there may be more tags, a final
+    section covers the value under any label.
+    """
+    any_label_tag = short_tag(ANY_LABEL + text)
+    page = await asker.ask(SearchTasks(tag=any_label_tag, payload_size_max=0))
+    matching_tags = (tag for row in page.tasks for tag in row.tags if has_value(tag, text))
+    tags = list(dict.fromkeys([short_tag(text), *matching_tags]))
     if page.after is not None or len(tags) > TAG_COUNT:
-        tags[TAG_COUNT:] = [anywhere]
-    questions = [SearchTasks(tag=tag, limit=ROW_COUNT) for tag in tags]
-    pages = await asyncio.gather(*map(asker.ask, questions))
+        tags[TAG_COUNT:] = [any_label_tag]
+    queries = [SearchTasks(tag=tag, limit=ROW_COUNT) for tag in tags]
+    pages = await asyncio.gather(*map(asker.ask, queries))
     return [
         {
             "tag": tag,
@@ -147,6 +168,8 @@ async def _by_tags(asker: Asker, text: str) -> list[dict[str, Any]]:
 
 
 async def _is_name(asker: Asker, text: str) -> bool:
+    """Returns whether any task has the name `text`."""
     if len(text) > TASK_NAME_SIZE_MAX:
         return False
-    return bool((await asker.ask(SearchTasks(name=text, limit=1, payload_size_max=0))).tasks)
+    page = await asker.ask(SearchTasks(name=text, limit=1, payload_size_max=0))
+    return bool(page.tasks)

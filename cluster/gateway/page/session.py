@@ -1,15 +1,14 @@
-"""Who looks at the page: the API key, sealed into a cookie.
+"""Handles logins to the web UI, by storing the user's API key in an encrypted cookie.
 
-    log in   key --the node takes it--> sealed --> cookie (HttpOnly, SameSite=Strict)
-    request  cookie --> key --> the node, which checks it anew
+The gateway keeps no session state. It decrypts the cookie for each request, and the node checks the
+key again. Every node that has the key can decrypt the cookie, so a login works on all nodes.
 
-Nothing is kept here, and every node that has the key opens what another one has sealed: the page
-goes on through any of them. The cookie has no path, so a browser gives it that of the page's
-requests, also under the sub-path of a proxy.
+The cookie has no `Path`, so the browser derives the path from the URL of the login. That also works
+when a proxy adds a path prefix.
 
-Other web sites cannot use the cookie. A browser sends it with requests of the same site alone, and
-to that belong other ports of the same host. So each request needs the header `Taskq-Page`, too:
-pages of other origins cannot set it, because the port allows it to none of them.
+Other web sites cannot use the cookie. It is `HttpOnly` and `SameSite=Strict`, but browsers treat
+other ports of the same host as the same site. Each request must therefore also have the header
+`Taskq-Page`, which the gateway's CORS rules never allow another origin to set.
 """
 
 from __future__ import annotations
@@ -34,21 +33,27 @@ from cluster.gateway.upstream.memory import ROOM_WAIT_SECS
 from taskq.errors import ErrorCode
 from taskq.limits import MIB
 
-# A working day. Then the key is asked for again.
+# A login lasts for a long working day. After that, the user must enter the key again.
 LIFE_SECS = 12 * 3600
-# A view or a search is made of many replies. It counts as this large until it is made.
+# The memory to reserve while a view or a search is built from the node's many replies.
 VIEW_SIZE = 8 * MIB
 
 
 class Logins:
-    """Seals and opens the cookies. `secrets` returns one for each API key that the node has now."""
+    """Creates, reads and deletes login cookies.
+
+    `secrets` returns the encryption secret for each of the node's current API keys.
+    """
 
     def __init__(self, secrets: Callable[[], Sequence[bytes]], *, auth_enabled: bool) -> None:
         self._secrets = secrets
         self._auth_enabled = auth_enabled
 
-    def caller_of_anybody(self, request: Request) -> Caller:
-        """Whoever is at the browser. Raises Problem if it is another site's page."""
+    def anonymous_caller(self, request: Request) -> Caller:
+        """Returns the client of a request, without requiring a login.
+
+        Raises Problem if the request does not come from the web UI.
+        """
         if PAGE_HEADER not in request.headers:
             text = (
                 "this URL is for the web page, which sends the header Taskq-Page; programs must"
@@ -58,8 +63,10 @@ class Logins:
         return caller_of(request)
 
     async def admit(self, request: Request) -> Caller:
-        """As `caller`, if the node still accepts the key, once there is room for the answer.
-        Raises as `Body.admit` and `Reservation.wait` do."""
+        """Returns the logged-in user, after checking the key and reserving memory for the response.
+
+        Passes on the errors of `caller`, `Body.admit` and `Reservation.wait`.
+        """
         caller = self.caller(request)
         body = body_of(request)
         await body.admit(caller)
@@ -68,49 +75,65 @@ class Logins:
         return caller
 
     def caller(self, request: Request) -> Caller:
-        """The person who is logged in. Raises Problem if nobody is. The cookie takes precedence
-        over a header, which may be a proxy's."""
-        caller = self.caller_of_anybody(request)
+        """Returns the logged-in user, or raises Problem if a required login is missing.
+
+        The cookie takes precedence over a key in a header, because that header may be meant for a
+        proxy.
+        """
+        caller = self.anonymous_caller(request)
         if not self._auth_enabled:
             return caller
         for name, secret in self._cookies(request).items():
             with suppress(InvalidToken, ValueError):
-                key = _seal(secret).decrypt(request.cookies[name], ttl=LIFE_SECS).decode()
+                key = _cipher(secret).decrypt(request.cookies[name], ttl=LIFE_SECS).decode()
                 return caller._replace(key=key)
         if caller.key is None:
             raise Problem(401, ErrorCode.UNAUTHENTICATED, "log in with an API key")
         return caller
 
     def begin(self, request: Request, response: Response, key: str) -> None:
-        """Puts the cookie into an answer, in place of any earlier login."""
+        """Adds the login cookie for `key` to a response, and deletes any other login cookie."""
         secret = secret_of(key)
-        for name in self._cookies(request).keys() - {_name(secret)}:
-            _set(request, response, name, "", 0)
-        sealed = _seal(secret).encrypt(key.encode()).decode()
-        _set(request, response, _name(secret), sealed, LIFE_SECS)
+        for name in self._cookies(request).keys() - {_cookie_name(secret)}:
+            _set_cookie(request, response, name, value="", secs=0)
+        encrypted_key = _cipher(secret).encrypt(key.encode()).decode()
+        _set_cookie(request, response, _cookie_name(secret), encrypted_key, LIFE_SECS)
 
     def end(self, request: Request, response: Response) -> None:
-        """Takes the cookie away."""
+        """Makes the response delete the browser's login cookies."""
         for name in self._cookies(request):
-            _set(request, response, name, "", 0)
+            _set_cookie(request, response, name, value="", secs=0)
 
     def _cookies(self, request: Request) -> dict[str, bytes]:
-        """The request's cookies that are for keys of this node, each with its secret. Browsers
-        share cookies between the ports of a host, where another cluster may be."""
-        sent = request.cookies
-        return {_name(one): one for one in self._secrets() if _name(one) in sent} if sent else {}
+        """Returns the request's login cookies for this node's keys, as a map from name to secret.
+
+        Other login cookies may belong to another cluster, because browsers share cookies between
+        all ports of a host.
+        """
+        cookies = request.cookies
+        if not cookies:
+            return {}
+        return {
+            _cookie_name(secret): secret
+            for secret in self._secrets()
+            if _cookie_name(secret) in cookies
+        }
 
 
-def _name(secret: bytes) -> str:
+def _cookie_name(secret: bytes) -> str:
     return f"taskq-{secret[:6].hex()}"
 
 
-def _seal(secret: bytes) -> Fernet:
+def _cipher(secret: bytes) -> Fernet:
     return Fernet(urlsafe_b64encode(sha256(secret).digest()))
 
 
-def _set(request: Request, response: Response, name: str, value: str, secs: int) -> None:
-    # A proxy that ends TLS may not say so, but the browser does.
+def _set_cookie(request: Request, response: Response, name: str, value: str, secs: int) -> None:
+    """Sets a cookie that expires after `secs` seconds.
+
+    A lifetime of 0 deletes the cookie.
+    """
+    # A proxy that terminates TLS may not forward the scheme, but the browser's origin reveals it.
     secure = request.scope["scheme"] == "https" or "https://" in request.headers.get("origin", "")
     response.set_cookie(
         name, value, secs, path=None, secure=secure, httponly=True, samesite="strict"
@@ -118,7 +141,10 @@ def _set(request: Request, response: Response, name: str, value: str, secs: int)
 
 
 def key_of(value: object) -> str:
-    """A key as somebody typed it. Raises Problem if it can be none."""
+    """Returns the API key that a user typed, without surrounding whitespace.
+
+    Raises Problem if the value cannot be a key.
+    """
     key = value.strip() if isinstance(value, str) else ""
     if not key or len(key) > KEY_LENGTH_MAX or not key.isprintable():
         raise BadRequest(f"an API key must be 1 to {KEY_LENGTH_MAX} characters long")

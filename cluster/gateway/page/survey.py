@@ -1,6 +1,8 @@
-"""How the cluster is, for one key: the members, the counts, all queues, and what needs attention.
+"""Collects the cluster summary that the web UI shows above every view.
 
-Every view shows the sentence that comes of it, so it is made once for all of them (`AnswerCache`).
+The summary is called a survey. It covers the cluster's members, the task counts, all queues, and
+the queues that need attention. It contains only what the user's API key may read. `routes.py`
+caches it, so all views with the same key share one survey.
 """
 
 from __future__ import annotations
@@ -17,17 +19,22 @@ from taskq.limits import EXPLAIN_COUNT_MAX, LIST_LIMIT_MAX
 from taskq.membership.quorum import relied_on, voters
 from taskq.results import Cause, ClusterStatus, History, QueueView, Stats, WaitCode
 
-# Stuck queues that the headline names; the rest are only counted.
+# How many stuck queues the headline names. The rest are only counted.
 NAMED_COUNT = 3
-# As far as plots go back.
+# How many hours of history the charts show.
 PAST_HOURS = 6
-# For so long the headline mentions failed runs, also if their tasks are gone or have recovered.
+# How long the headline mentions failed attempts, even if their tasks have recovered or are gone.
 FAILED_MINUTES = 5
-# A queue that is this far behind needs attention. The alert TaskqQueueBehind has the same bound.
+# A queue needs attention if its oldest ready task has waited this long. The alert TaskqQueueBehind
+# uses the same threshold.
 BEHIND_MS = 300_000
 
-GOOD, WARN, BAD = "good", "warn", "bad"
-_SHOUTED = re.compile("^[A-Z ]+:")
+# The levels of severity.
+GOOD = "good"
+WARN = "warn"
+BAD = "bad"
+# Matches the upper-case prefix with which the command line begins an alarming status.
+_UPPER_CASE_PREFIX = re.compile("^[A-Z ]+:")
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,29 +44,38 @@ class Survey:
     status: ClusterStatus
     stats: Stats
     queues: Sequence[QueueView]
-    # The queues that need attention, the farthest behind first: name -> why their tasks wait.
+    # The queues that need attention, each with the reason why its tasks wait. The queue that is
+    # furthest behind comes first.
     stuck: dict[str, Cause]
-    # Nobody leads, so this is only what the node that was asked knows.
+    # True if no leader answered, so the data is this node's local state and may be outdated.
     stale: bool
     # The role of the key, and the pattern of its queues.
     rights: tuple[str, str]
-    # Of all queues together.
+    # The recent history of all queues together.
     past: History
-    # Every queue that may be stuck was examined.
+    # Whether every queue that might be stuck was examined.
     complete: bool
 
     def head(self) -> dict[str, Any]:
-        """What stands above every view."""
-        status, stats = self.status, self.stats
+        """Returns the JSON data for the header above every view."""
+        status = self.status
+        stats = self.stats
         members = list(status.members)
-        whole = all(map(relied_on, voters(members)))
+        role, queue_pattern = self.rights
+        if not status.leader:
+            level = BAD
+        elif all(map(relied_on, voters(members))):  # every voting member is healthy
+            level = GOOD
+        else:
+            level = WARN
+        status_text = verdict(status, members, ())
         return {
             "now": stats.wall_ms,
             "elapsed": stats.elapsed_ms,
             "totals": stats.totals,
             "states": stats.states,
-            "completed": self._lately("completed", 1),
-            "failed": self._lately("failed", FAILED_MINUTES),
+            "completed": self._recent_sum("completed", minutes=1),
+            "failed": self._recent_sum("failed", FAILED_MINUTES),
             "failed_minutes": FAILED_MINUTES,
             "queues": stats.queues,
             "workers": stats.workers,
@@ -67,12 +83,10 @@ class Survey:
             "leader": status.leader,
             "leader_unknown": bool(hiding_a_leader(status)),
             "stale": self.stale,
-            "role": self.rights[0],
-            "scope": self.rights[1],
-            "cluster": _SHOUTED.sub(
-                lambda found: found[0].capitalize(), verdict(status, members, ())
-            ),
-            "level": BAD if not status.leader else GOOD if whole else WARN,
+            "role": role,
+            "scope": queue_pattern,
+            "cluster": _UPPER_CASE_PREFIX.sub(lambda match: match[0].capitalize(), status_text),
+            "level": level,
             "needs": [
                 {"queue": name, "level": level_of(cause, BEHIND_MS), "code": cause.code}
                 for name, cause in list(self.stuck.items())[:NAMED_COUNT]
@@ -80,22 +94,23 @@ class Survey:
             "need_count": len(self.stuck),
             "needs_complete": self.complete,
             "feature_level": status.level,
-            # A key for some queues gets no totals, so it cannot rule workflows out.
+            # A key that is restricted to some queues gets no totals, so workflows may exist.
             "may_have_workflows": not self.stats.totals or "steps" in self.stats.totals,
         }
 
-    def _lately(self, name: str, minutes: int) -> int:
-        """The sum of a series of the history, over the last steps that are recent."""
+    def _recent_sum(self, name: str, minutes: int) -> int:
+        """Returns the sum of the history's series `name` over the last `minutes`."""
         past = self.past
         if not past.times:
             return 0
         since = self.stats.wall_ms - (minutes + 1) * past.step_ms
-        steps = list(zip(past.times, getattr(past.series[0], name), strict=True))[-minutes:]
-        return sum(value for ended, value in steps if ended > since)
+        values = getattr(past.series[0], name)
+        samples = list(zip(past.times, values, strict=True))
+        return sum(value for ended_at, value in samples[-minutes:] if ended_at > since)
 
 
 def level_of(cause: Cause, behind_ms: int = 0) -> str:
-    """How much a queue needs attention."""
+    """Returns the severity for a queue whose tasks have waited `behind_ms` because of `cause`."""
     if cause.code == WaitCode.NO_WORKER and not cause.unheard:
         return BAD
     if cause.code in (WaitCode.PAUSED, WaitCode.DISK_FULL, WaitCode.UNKNOWN_NAME, WaitCode.BLOCKED):
@@ -104,56 +119,78 @@ def level_of(cause: Cause, behind_ms: int = 0) -> str:
 
 
 def behind(queue: QueueView) -> int:
-    """For how many milliseconds its oldest task has been ready."""
+    """Returns how long the queue's oldest ready task has been waiting, in milliseconds."""
     return queue.oldest_ready_ms or 0
 
 
 def ready(queue: QueueView) -> int:
-    """Tasks that could run now."""
+    """Returns how many of the queue's tasks are ready to run."""
     return queue.ready_high + queue.ready_normal + queue.ready_low
 
 
 async def survey(asker: Asker) -> Survey:
-    """Looks at everything. Raises what `Broker.call` raises."""
+    """Queries the node for a new survey.
+
+    Passes on the errors of `Broker.call`.
+    """
     status = await asker.cluster()
     stats: Stats = await asker.ask(GetStats())
     queues = await _queues(asker)
     suspects = _suspects(queues)
     causes = await causes_of(asker, list(suspects)[:EXPLAIN_COUNT_MAX])
     past = await asker.history([], stats.wall_ms, PAST_HOURS)
-    if suspects:  # their ages count up to now, and the last entry may be days old
-        stats = stats._replace(wall_ms=(await asker.ask(ExplainQueues([min(suspects)]))).wall_ms)
-    stuck = {name: one for name, one in causes.items() if level_of(one, suspects[name]) != GOOD}
+    if suspects:
+        # Waiting times must be measured up to now. The time in `stats` is that of the last log
+        # entry, which may be days old, so take the current time from another reply.
+        explained = await asker.ask(ExplainQueues([min(suspects)]))
+        stats = stats._replace(wall_ms=explained.wall_ms)
+    stuck = {
+        name: cause for name, cause in causes.items() if level_of(cause, suspects[name]) != GOOD
+    }
     complete = len(causes) == len(suspects)
     return Survey(status, stats, queues, stuck, asker.stale, await asker.rights(), past, complete)
 
 
 async def _queues(asker: Asker) -> list[QueueView]:
-    """All queues: there are 10,000 at most, unless somebody has set another limit."""
+    """Returns all queues.
+
+    By default, a cluster has at most 10,000.
+    """
     queues: list[QueueView] = []
     command = ListQueues(limit=LIST_LIMIT_MAX)
     while True:
-        found, after = await asker.ask(command)
-        queues += found
+        page, after = await asker.ask(command)
+        queues += page
         if after is None:
             return queues
         command = command._replace(after=after)
 
 
 def _suspects(queues: Sequence[QueueView]) -> dict[str, int]:
-    """Queues that are behind, or have ready tasks of which none runs: name -> how far behind."""
+    """Maps the name of each queue that might be stuck to how far it is behind, in milliseconds.
+
+    A queue with ready tasks might be stuck if it is paused, runs nothing, or is far behind.
+    """
     waiting = sorted(filter(ready, queues), key=backlog)
-    found = (one for one in waiting if one.paused or not one.leased or behind(one) >= BEHIND_MS)
-    return {one.name: behind(one) for one in found}
+    suspects = (
+        queue for queue in waiting if queue.paused or not queue.leased or behind(queue) >= BEHIND_MS
+    )
+    return {queue.name: behind(queue) for queue in suspects}
 
 
 def backlog(queue: QueueView) -> tuple[int, int]:
-    """Sorts queues by how far they are behind. Seconds would reorder them at each look."""
+    """Returns a sort key that puts the queues with the worst backlog first.
+
+    It uses whole minutes, because seconds would reorder the queues at every refresh.
+    """
     return -(behind(queue) // MINUTE_MS), -ready(queue)
 
 
 async def causes_of(asker: Asker, names: Sequence[str]) -> dict[str, Cause]:
-    """Why the next tasks of these queues wait, at most `EXPLAIN_COUNT_MAX`."""
+    """Returns why the next task of each named queue is waiting.
+
+    Pass at most `EXPLAIN_COUNT_MAX` names.
+    """
     if not names:
         return {}
     explained = await asker.ask(ExplainQueues(list(names)))

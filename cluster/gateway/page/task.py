@@ -1,5 +1,10 @@
-"""The view of one task: its life, arguments, result and log, why it waits, and for a workflow the
-time line and the graph of its steps.
+"""Builds the web UI's view of a single task.
+
+The view shows the task's attempts, arguments, result and log, and why the task is waiting. For a
+workflow, it also shows the recorded steps as a timeline and as a graph.
+
+The timeline consists of `Entry` objects. An entry may have parts, such as the child tasks that were
+awaited together. A long timeline is abridged, and a `Gap` replaces each range of omitted entries.
 """
 
 from __future__ import annotations
@@ -10,7 +15,7 @@ from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
 
-from cluster.gateway.page.asking import PAGE_COUNT, Asked, Asker, id_of, page_of
+from cluster.gateway.page.asking import PAGE_COUNT, Asker, Params, id_of, page_of
 from cluster.gateway.page.functions import again_form, shown_function
 from cluster.gateway.page.rows import brief, error_line, wall_ms_of, why_text
 from cluster.gateway.page.survey import Survey, level_of
@@ -43,190 +48,233 @@ from taskq.workflows.shown.outline import (
 )
 from taskq.workflows.shown.values import read_values, shown_value
 
-# How much of a payload and of a result is shown at first. Bytes.
+# How many bytes of a payload or result are shown by default.
 SHOWN_SIZE_MAX = 65_536
-# Of each value that the task has published.
+# How many characters are shown of each value that the task has published.
 PUBLISHED_LENGTH_MAX = 4_000
 ERROR_LENGTH_MAX = 20_000
-# Of a step's value, so many bytes are shown.
+# How many bytes of a step's value are shown in its row.
 VALUE_SIZE = 300
-# While a signal is awaited, the latest steps say what it is about: so many can be opened, each with
-# so many bytes.
-LATEST_COUNT, LATEST_VALUE_SIZE = 20, 16 * KIB
+# While a workflow waits for a signal, its latest steps help the user decide what to send. This
+# many steps can be expanded to show a longer value.
+LATEST_COUNT = 20
+LATEST_VALUE_SIZE = 16 * KIB
 # A longer value may not fit the two lines of its row.
 SHORT_SIZE = 60
-# Steps in one question. A task with more is read only now and then.
+# How many steps one query reads. The timeline of a task with more steps is cached for longer.
 READ_COUNT = 500
-# Entries of an abridged time line, and parts of each.
-ROW_COUNT, PART_COUNT = 30, 4
-# Gathers whose parts are shown in it.
+# How many entries an abridged timeline shows.
+ROW_COUNT = 30
+# How many parts it shows for one entry.
+PART_COUNT = 4
+# Only this many of the latest entries with parts are expanded.
 OPEN_COUNT = 5
 
 
-async def task(asker: Asker, _survey: Survey, asked: Asked) -> dict[str, Any]:
-    """The task with this `id`. With `whole`, its arguments and result are not cut."""
-    task_id = id_of(asked.get("id", ""))
-    size_max = DESCRIBED_SIZE_MAX if "whole" in asked else SHOWN_SIZE_MAX
+async def task(asker: Asker, _survey: Survey, params: Params) -> dict[str, Any]:
+    """Returns the view of the task with the parameter `id`.
+
+    With the parameter `whole`, the arguments and the result are shown in full.
+    """
+    task_id = id_of(params.get("id", ""))
+    size_max = DESCRIBED_SIZE_MAX if "whole" in params else SHOWN_SIZE_MAX
     details = await asker.ask(DescribeTask(task_id, size_max))
     view = details.tasks[0]
     cause = details.causes[0]
-    arguments, cut = None, False
+    arguments = None
+    arguments_cut = False
     if details.payload is not None:
         arguments = shown_arguments(details.payload, view.size, view.headers, None)
-        cut = len(details.payload) < view.size and not sealed.is_shown(arguments)
-    result = (await asker.ask(QueryStatus(task_id))).result if view.has_result else None
-    found = {
+        arguments_cut = len(details.payload) < view.size and not sealed.is_shown(arguments)
+    result = None
+    if view.has_result:
+        result = (await asker.ask(QueryStatus(task_id))).result
+    values = await read_values(asker.ask, ReadValues(task_id), omitted_as=b"too large to show")
+    document = {
         **converted(view, PAGE),
         **brief(view),
         "parent": details.parent and str(UUID(bytes=details.parent)),
         "as_of": details.wall_ms,
         "terms": shown_terms(details.terms),
-        "attempts": [attempt(one) | {"line": error_line(one)} for one in view.attempts],
+        "attempts": [attempt(run) | {"line": error_line(run)} for run in view.attempts],
         "arguments": arguments,
-        "arguments_cut": cut,
+        "arguments_cut": arguments_cut,
         "arguments_hidden": details.payload_hidden,
         "why": why_text(cause, details.wall_ms),
         "why_level": level_of(cause),
         "worker_name": cause.worker_name,
-        "result": None if result is None else sealed.shown(result) or _text(result, size_max),
+        "result": _result_text(result, size_max),
         "result_cut": len(result or b"") > size_max and not sealed.shown(result),
         "result_size": len(result or b""),
         "values": [
             {"name": named.name, "text": shown_value(named.value, PUBLISHED_LENGTH_MAX)}
-            for named in await read_values(
-                asker.ask, ReadValues(task_id), omitted_as=b"too large to show"
-            )
+            for named in values
         ],
         "has_output": details.has_output,
         "log": await _log(asker, view) if details.has_log else None,
     }
-    is_retried = view.retries and any(failed_step(one.error) for one in view.attempts)
-    has_rows = details.has_steps or (is_retried and view.state not in FINAL_STATES)
-    steps = await _workflow(asker, details, asked) if has_rows else None
+    has_retried_step = view.retries and any(failed_step(run.error) for run in view.attempts)
+    has_timeline = details.has_steps or (has_retried_step and view.state not in FINAL_STATES)
+    steps = await _workflow(asker, details, params) if has_timeline else None
     function = await find_function(asker.ask, view.queue, view.name)
     return {
-        "task": found,
+        "task": document,
         "workflow": steps,
-        "function": function and shown_function(function),
-        "again": function and await again_form(function, details),
+        "function": shown_function(function) if function else None,
+        "again": await again_form(function, details) if function else None,
         "now": details.wall_ms,
     }
 
 
-def attempt(one: Attempt) -> dict[str, Any]:
-    """A run, with the end of its error."""
-    cut = "..." * (len(one.error) > ERROR_LENGTH_MAX)
-    return converted(one, PAGE) | {"error": cut + one.error[-ERROR_LENGTH_MAX:]}
+def attempt(run: Attempt) -> dict[str, Any]:
+    """Returns the JSON object for an attempt, and keeps only the end of a long error."""
+    error = run.error
+    if len(error) > ERROR_LENGTH_MAX:
+        error = "..." + error[-ERROR_LENGTH_MAX:]
+    return converted(run, PAGE) | {"error": error}
 
 
-def _text(result: bytes, size_max: int) -> str:
+def _result_text(result: bytes | None, size_max: int) -> str | None:
+    """Returns up to `size_max` bytes of a result as text, or a placeholder if it is encrypted."""
+    if result is None:
+        return None
+    placeholder = sealed.shown(result)
+    if placeholder:
+        return placeholder
     shown = result[:size_max].decode("utf-8", "backslashreplace")
     return shown if len(result) <= size_max else f"{shown}..."
 
 
 async def _log(asker: Asker, view: TaskView) -> dict[str, Any]:
-    """The kept log, by attempt. `others` has those of the runs that the task does not list."""
-    client = SimpleNamespace(call=asker.ask)
-    found = await read_log(client, view.task_id, None)
-    listed = {one.number for one in view.attempts}
+    """Returns the task's stored log, grouped by attempt.
+
+    `others` holds the lines of the attempts that the task no longer lists.
+    """
+    client = SimpleNamespace(call=asker.ask)  # `read_log` needs only this method of a client
+    log = await read_log(client, view.task_id, None)
+    listed = {run.number for run in view.attempts}
     runs: dict[int, list[str]] = {}
-    for line in found.lines:
-        runs.setdefault(line.attempt if line.attempt in listed else 0, []).append(line.text)
+    for line in log.lines:
+        number = line.attempt if line.attempt in listed else 0  # 0 collects the others
+        runs.setdefault(number, []).append(line.text)
     shown = {number: _log_lines(lines) for number, lines in runs.items()}
     others = shown.pop(0, None)
-    return {"attempts": shown, "others": others, "dropped": found.dropped, "hidden": found.hidden}
+    return {"attempts": shown, "others": others, "dropped": log.dropped, "hidden": log.hidden}
 
 
 def _log_lines(lines: list[str]) -> dict[str, Any]:
-    text = "\n".join(dict.fromkeys(lines) if all(map(sealed.is_shown, lines)) else lines)
-    return {"text": text, "count": len(lines)}
+    shown = lines
+    if all(map(sealed.is_shown, lines)):
+        # All lines are placeholders for encrypted text, so drop the duplicates.
+        shown = list(dict.fromkeys(lines))
+    return {"text": "\n".join(shown), "count": len(lines)}
 
 
-async def _workflow(asker: Asker, details: TaskDetails, asked: Asked) -> dict[str, Any]:
-    """The steps: abridged, with the graph; or the numbered `page` of all rows."""
+async def _workflow(asker: Asker, details: TaskDetails, params: Params) -> dict[str, Any]:
+    """Returns the steps of a workflow as an abridged timeline and a graph.
+
+    With the parameter `page`, returns that page of the full timeline, and no graph.
+    """
     view = details.tasks[0]
-    head: StepPage = await asker.ask(ReadSteps(view.task_id, limit=1, value_size_max=0))
+    # This small query only fetches the number of steps and other metadata.
+    summary: StepPage = await asker.ask(ReadSteps(view.task_id, limit=1, value_size_max=0))
     cause = details.causes[0]
     note = cause.note if cause.code == WaitCode.SUSPENDED else ""
 
-    async def make() -> dict[str, Any]:
-        question = ReadSteps(view.task_id, limit=READ_COUNT, value_size_max=VALUE_SIZE)
-        task = await read_pages(asker.ask, question)
+    async def build() -> dict[str, Any]:
+        query = ReadSteps(view.task_id, limit=READ_COUNT, value_size_max=VALUE_SIZE)
+        task = await read_pages(asker.ask, query)
         entries = outline(task, datetime_of(view.submitted_wall_ms), note)
         entries = with_retries(task_status(view), entries)
         values = await _latest_values(asker, task) if awaited_signals(note) else {}
-        found = await _time_line(asker, entries, asked, values)
-        graph = None if "page" in asked else await _graph(asker, task, entries)
-        return found | {"graph": graph}
+        timeline = await _timeline(asker, entries, params, values)
+        graph = None if "page" in params else await _graph(asker, task, entries)
+        return timeline | {"graph": graph}
 
-    if head.count <= READ_COUNT:
-        shown = await make()
+    if summary.count <= READ_COUNT:
+        shown = await build()
     else:
-        name = view.task_id, head.origin, head.generation, view.state in FINAL_STATES
-        shown = await asker.now_and_then((*name, asked.get("page")), make)
-    about = {"step_count": head.count, "size": head.size, "hidden": head.hidden}
-    signals = sorted(awaited_signals(note), key=lambda name: name != asked.get("signal"))
-    return {**shown, **about, "signals": signals}
+        cache_key = view.task_id, summary.origin, summary.generation, view.state in FINAL_STATES
+        shown = await asker.cached((*cache_key, params.get("page")), build)
+    metadata = {"step_count": summary.count, "size": summary.size, "hidden": summary.hidden}
+    # The signal that the URL names comes first.
+    signals = sorted(awaited_signals(note), key=lambda name: name != params.get("signal"))
+    return {**shown, **metadata, "signals": signals}
 
 
 async def _latest_values(asker: Asker, task: TaskSteps) -> dict[int, str]:
-    """The values of the latest steps that rows may cut, by the numbers of their results."""
+    """Fetches longer values for the latest steps whose rows may truncate them.
+
+    The keys of the result are the steps' numbers.
+    """
     latest = task.steps[-LATEST_COUNT:]
-    cut = {one.number: one for one in latest if one.value and one.size > SHORT_SIZE}
-    if not cut:
+    truncated = {step.number: step for step in latest if step.value and step.size > SHORT_SIZE}
+    if not truncated:
         return {}
-    question = ReadSteps(task.id.bytes, latest[0].made - 1, LATEST_COUNT, LATEST_VALUE_SIZE)
-    page: StepPage = await asker.ask(question)
-    return {
-        one.number: value_text(replace(cut[one.number], value=one.value, size=one.size))
-        for one in page.steps
-        if one.number in cut and one.name == cut[one.number].name
-    }
+    after = latest[0].made - 1  # `made` is the step's position in the order of creation
+    page: StepPage = await asker.ask(
+        ReadSteps(task.id.bytes, after, LATEST_COUNT, LATEST_VALUE_SIZE)
+    )
+    values = {}
+    for step in page.steps:
+        original = truncated.get(step.number)
+        if original is not None and original.name == step.name:
+            values[step.number] = value_text(replace(original, value=step.value, size=step.size))
+    return values
 
 
-async def _time_line(
-    asker: Asker, entries: Sequence[Entry], asked: Asked, values: dict[int, str]
+async def _timeline(
+    asker: Asker, entries: Sequence[Entry], params: Params, values: dict[int, str]
 ) -> dict[str, Any]:
-    every = [(depth, one) for top in entries for depth, one in _with_parts(top, top.parts)]
-    chosen: Sequence[tuple[int, Entry | Gap]]
-    if "page" in asked:
-        chosen, pages = page_of(every, asked)
+    """Returns the rows of the abridged timeline, or of one `page` of the full timeline."""
+    all_rows = [row for parent in entries for row in _with_parts(parent, parent.parts)]
+    visible: Sequence[tuple[int, Entry | Gap]]
+    if "page" in params:
+        visible, pages = page_of(all_rows, params)
     else:
-        chosen, pages = list(_abridged(entries)), {}
-    place_of = {id(one): at for at, (_, one) in enumerate(every)}
-    rows = [
-        _row(one, depth, place_of[id(one)], values)
-        if isinstance(one, Entry)
-        else _gap(one, depth, place_of[id(one.entries[0])])
-        for depth, one in chosen
-    ]
-    await _explain(asker, rows, [one for _, one in chosen])
+        visible = list(_abridged(entries))
+        pages = {}
+    index_of = {id(entry): index for index, (_, entry) in enumerate(all_rows)}
+    rows = []
+    for depth, entry in visible:
+        if isinstance(entry, Entry):
+            rows.append(_row(entry, depth, index_of[id(entry)], values))
+        else:
+            rows.append(_gap(entry, depth, index_of[id(entry.entries[0])]))
+    await _explain(asker, rows, [entry for _, entry in visible])
     return {"rows": rows, "pages": pages}
 
 
-def _with_parts(top: Entry | Gap, parts: Sequence[Entry | Gap]) -> Iterator[tuple[int, Any]]:
-    yield 0, top
+def _with_parts(parent: Entry | Gap, parts: Sequence[Entry | Gap]) -> Iterator[tuple[int, Any]]:
+    """Yields an entry and then its parts, each as a pair of indentation depth and entry."""
+    yield 0, parent
     yield from ((1, part) for part in parts)
 
 
 def _abridged(entries: Sequence[Entry]) -> Iterator[tuple[int, Entry | Gap]]:
+    """Yields the depth and the entry or gap for each row of the abridged timeline."""
     shown = abridged(entries, ROW_COUNT)
-    latest = [id(one) for one in shown if isinstance(one, Entry) and one.parts][-OPEN_COUNT:]
-    for one in shown:
-        parts = one.parts if isinstance(one, Entry) else []
-        is_open = id(one) in latest or not parts
-        yield from _with_parts(one, abridged(parts, PART_COUNT) if is_open else [Gap(parts)])
+    ids_with_parts = [id(entry) for entry in shown if isinstance(entry, Entry) and entry.parts]
+    expanded_ids = ids_with_parts[-OPEN_COUNT:]
+    for entry in shown:
+        parts = entry.parts if isinstance(entry, Entry) else []
+        if id(entry) in expanded_ids or not parts:
+            yield from _with_parts(entry, abridged(parts, PART_COUNT))
+        else:
+            yield from _with_parts(entry, [Gap(parts)])
 
 
-def _gap(gap: Gap, depth: int, place: int) -> dict[str, Any]:
-    found = {"left_out": len(gap.entries), "text": gap.text}
-    return found | {"key": f"gap {place}", "depth": depth, "page": place // PAGE_COUNT + 1}
+def _gap(gap: Gap, depth: int, index: int) -> dict[str, Any]:
+    """Returns the row for omitted entries, which begin at `index` in the full timeline."""
+    row = {"left_out": len(gap.entries), "text": gap.text}
+    return row | {"key": f"gap {index}", "depth": depth, "page": index // PAGE_COUNT + 1}
 
 
-def _row(entry: Entry, depth: int, place: int, values: dict[int, str]) -> dict[str, Any]:
+def _row(entry: Entry, depth: int, index: int, values: dict[int, str]) -> dict[str, Any]:
+    """Returns the row for the entry at `index` in the full timeline."""
     step = entry.step
     return {
-        "key": str(place),
+        "key": str(index),
         "depth": depth,
         "name": entry.name,
         "kind": entry.kind,
@@ -247,20 +295,28 @@ def _row(entry: Entry, depth: int, place: int, values: dict[int, str]) -> dict[s
 
 
 def _child_of(entry: Entry) -> str | None:
-    """The id of a child that the person can look at, or of the task that was asked."""
+    """Returns the id of the task that an entry links to, or None.
+
+    That task is either a child that the user can view, or the task that the step asked for an
+    answer.
+    """
     step = entry.step
     if step is None or step.child_id is None:
         return None
-    return None if step.child_state is None and entry.kind != ASK else str(step.child_id)
+    if step.child_state is None and entry.kind != ASK:
+        return None
+    return str(step.child_id)
 
 
 async def _explain(asker: Asker, rows: list[dict[str, Any]], shown: Sequence[Entry | Gap]) -> None:
-    """Says in the rows of open children why they wait."""
-    waiting = [
-        (row, one.step.child_id.bytes)
-        for row, one in zip(rows, shown, strict=True)
-        if isinstance(one, Entry) and not one.number and one.step and one.step.child_id
-    ][:EXPLAIN_COUNT_MAX]
+    """Adds to the row of each unfinished child task why that task is waiting."""
+    waiting = []
+    for row, entry in zip(rows, shown, strict=True):
+        if not isinstance(entry, Entry) or entry.number:  # only finished entries have a number
+            continue
+        if entry.step and entry.step.child_id:
+            waiting.append((row, entry.step.child_id.bytes))
+    waiting = waiting[:EXPLAIN_COUNT_MAX]
     if waiting:
         explained = await asker.ask(ExplainTasks([task_id for _, task_id in waiting]))
         for (row, _), cause in zip(waiting, explained.causes, strict=True):
@@ -268,21 +324,26 @@ async def _explain(asker: Asker, rows: list[dict[str, Any]], shown: Sequence[Ent
 
 
 async def _graph(asker: Asker, task: TaskSteps, entries: Sequence[Entry]) -> dict[str, Any]:
-    question = picture.plan_question(task)
-    plan = None if question is None else picture.plan_in(await asker.ask(question))
-    drawn = picture.of_order(entries) if plan is None else picture.of_plan(plan, entries)
+    """Returns the boxes of the workflow's graph.
+
+    The graph follows the workflow's declared plan if it has one, and otherwise the order of its
+    steps.
+    """
+    query = picture.plan_question(task)
+    plan = None if query is None else picture.plan_in(await asker.ask(query))
+    graph = picture.of_order(entries) if plan is None else picture.of_plan(plan, entries)
     boxes = []
-    for box in drawn.boxes:
-        several = box.entries if box.entries[1:] else box.entries[0].parts
+    for box in graph.boxes:
+        members = box.entries if len(box.entries) > 1 else box.entries[0].parts
         boxes.append(
             {
                 "name": box.name,
                 "stage": box.stage,
                 "state": box.state,
                 "after": box.after,
-                "count": len(several),
-                "text": counts_text(several),
-                "child": None if several else _child_of(box.entries[0]),
+                "count": len(members),
+                "text": counts_text(members),
+                "child": None if members else _child_of(box.entries[0]),
             }
         )
-    return {"boxes": boxes, "stage_count": drawn.stage_count, "planned": plan is not None}
+    return {"boxes": boxes, "stage_count": graph.stage_count, "planned": plan is not None}

@@ -1,8 +1,15 @@
-"""What each view of the page shows, as JSON. The routes add the head that is above all of them.
+"""Builds the JSON data for each view of the web UI.
 
-Words that the command line has, too, are made here, of the same functions. Times are Unix
-milliseconds, and the browser writes them in its own time zone. Whatever is made of a part of the
-tasks says so in a field `complete`.
+`VIEWS` lists the views. Each is a function with three arguments:
+
+- `asker` sends queries to the node with the user's API key.
+- `survey` is the cached summary of the cluster, which includes all queues.
+- `params` are the query parameters of the view's URL.
+
+Explanations come from the same functions as those of the command line. Times are Unix milliseconds,
+which the browser shows in its own time zone. A result that may cover only a part of the data has a
+field `complete`. Some queries need a minimum feature level, which is the version of the cluster's
+replicated rules.
 """
 
 from __future__ import annotations
@@ -17,8 +24,8 @@ from cluster.gateway.http.problem import BadRequest, Problem
 from cluster.gateway.page.asking import (
     JOINED_COUNT,
     PAGE_COUNT,
-    Asked,
     Asker,
+    Params,
     cursor_of,
     cursor_text,
     page_of,
@@ -59,19 +66,19 @@ from taskq.results import (
     WorkerView,
 )
 
-View = Callable[[Asker, Survey, Asked], Awaitable[dict[str, Any]]]
+View = Callable[[Asker, Survey, Params], Awaitable[dict[str, Any]]]
 Order = Callable[[QueueView], tuple[Any, ...]]
 
-# Queues and failures on the first view.
+# How many rows each table of the overview shows.
 SHOWN_COUNT = 8
-# Failed tasks that the first view groups.
+# Roughly how many failed tasks the overview examines.
 FAILURES_SEEN_MAX = 1_000
-# Pages of a listing in which one look searches for those that hold most back.
+# How many pages of a listing one request reads to find the rows with the most waiting tasks.
 SEARCHED_PAGES_MAX = 5
-# Dead tasks, and retrying ones, that are counted by their worker.
+# How many dead tasks, and how many retrying tasks, are examined to count failures per worker.
 BLAMED_COUNT = 250
 
-# What the queues can be ordered by.
+# The value of the parameter `by` -> the sort key for queues.
 _QUEUE_ORDERS: dict[str, Order] = {
     "name": lambda queue: (queue.name,),
     "waiting": lambda queue: (-ready(queue), queue.name),
@@ -81,7 +88,7 @@ _QUEUE_ORDERS: dict[str, Order] = {
     "retrying": lambda queue: (-queue.retrying, queue.name),
     "dead": lambda queue: (-queue.dead, queue.name),
 }
-# What the names can be ordered by, the greatest first -> the field.
+# The value of the parameter `by` -> the field by which task names are sorted, largest first.
 _NAME_ORDERS = {name: name for name in ("ready", "scheduled", "leased", "retrying", "dead")} | {
     "completed": "completed_runs",
     "failed": "failed_runs",
@@ -89,17 +96,20 @@ _NAME_ORDERS = {name: name for name in ("ready", "scheduled", "leased", "retryin
     "p95": "p95_ms",
     "max": "max_ms",
 }
-# The row of a function that is only published.
+# The row for a function that an app has published, but that has no tasks.
 _NO_TASKS = TaskNameView._make([0] * len(TaskNameView._fields))._replace(durations=[])
 
 
-async def head(_asker: Asker, _survey: Survey, _asked: Asked) -> dict[str, Any]:
-    """Nothing but the head, for views whose content is read page by page (`search.py`)."""
+async def head(_asker: Asker, _survey: Survey, _params: Params) -> dict[str, Any]:
+    """Returns no data, for views that load their content through `search.py`.
+
+    Such a view polls only for the cluster summary, which `routes.py` adds to every view.
+    """
     return {}
 
 
-async def overview(asker: Asker, survey: Survey, _asked: Asked) -> dict[str, Any]:
-    """The queues that need attention or have most to do, what fails, and what waits."""
+async def overview(asker: Asker, survey: Survey, _params: Params) -> dict[str, Any]:
+    """Returns the start page: the most urgent queues, failures, waiting workflows and members."""
     chosen = sorted(survey.queues, key=_urgency(survey))[:SHOWN_COUNT]
     return {
         "past": _past_of(survey.past),
@@ -110,30 +120,37 @@ async def overview(asker: Asker, survey: Survey, _asked: Asked) -> dict[str, Any
     }
 
 
-async def workflows(asker: Asker, survey: Survey, asked: Asked) -> dict[str, Any]:
-    """A `page` of what suspended workflows wait for, in rows that contain `find`."""
-    return {"waits": await _waits(asker, survey, asked, PAGE_COUNT)}
+async def workflows(asker: Asker, survey: Survey, params: Params) -> dict[str, Any]:
+    """Returns one `page` of what suspended workflows wait for, filtered by the text `find`."""
+    return {"waits": await _waits(asker, survey, params, PAGE_COUNT)}
 
 
-async def _waits(asker: Asker, survey: Survey, asked: Asked, count: int) -> dict[str, Any]:
-    """Signals come first, because a person may have to send them."""
-    found: list[WaitCount] = []
-    question, complete = ListWaits(limit=LIST_LIMIT_MAX), not survey.stats.suspended
-    for _ in range(0 if complete or survey.status.level < WAIT_INDEX else SEARCHED_PAGES_MAX):
-        rows, after, has_all = await asker.ask(question)
-        found += [row for row in rows if _has(row, asked.get("find", "").lower())]
+async def _waits(asker: Asker, survey: Survey, params: Params, count: int) -> dict[str, Any]:
+    """Returns up to `count` rows, each of which counts the workflows that wait for one thing.
+
+    Waits for signals come first, because a person may have to send the signal.
+    """
+    waits: list[WaitCount] = []
+    query = ListWaits(limit=LIST_LIMIT_MAX)
+    complete = not survey.stats.suspended
+    page_count_max = SEARCHED_PAGES_MAX
+    if complete or survey.status.level < WAIT_INDEX:
+        page_count_max = 0  # there is nothing to list, or the cluster cannot list it
+    for _ in range(page_count_max):
+        rows, after, has_all = await asker.ask(query)
+        waits += [row for row in rows if _contains_text(row, params.get("find", "").lower())]
         if after is None:
             complete = has_all
             break
-        question = question._replace(after=after)
-    found.sort(key=lambda one: (not one.waits_for.startswith("signal:"), -one.workflows, one))
-    shown, pages = page_of(found, asked)
-    about = {"complete": complete, "suspended": survey.stats.suspended}
-    return {"rows": [one._asdict() for one in shown[:count]], **pages, **about}
+        query = query._replace(after=after)
+    waits.sort(key=lambda wait: (not wait.waits_for.startswith("signal:"), -wait.workflows, wait))
+    shown, pages = page_of(waits, params)
+    metadata = {"complete": complete, "suspended": survey.stats.suspended}
+    return {"rows": [wait._asdict() for wait in shown[:count]], **pages, **metadata}
 
 
-async def cluster(_asker: Asker, survey: Survey, _asked: Asked) -> dict[str, Any]:
-    """The members, who leads, and how far each has come."""
+async def cluster(_asker: Asker, survey: Survey, _params: Params) -> dict[str, Any]:
+    """Returns the cluster's members and the state of its replication."""
     status = survey.status
     return {
         "members": [member._asdict() for member in status.members],
@@ -144,130 +161,148 @@ async def cluster(_asker: Asker, survey: Survey, _asked: Asked) -> dict[str, Any
     }
 
 
-async def queues(asker: Asker, survey: Survey, asked: Asked) -> dict[str, Any]:
-    """A page of the queues whose names contain `find`, in the order `by`."""
-    find = asked.get("find", "").lower()
-    found = [queue for queue in survey.queues if find in queue.name.lower()]
-    found.sort(key=_QUEUE_ORDERS.get(asked.get("by", "")) or _urgency(survey))
-    shown, pages = page_of(found, asked)
+async def queues(asker: Asker, survey: Survey, params: Params) -> dict[str, Any]:
+    """Returns one `page` of the queues whose names contain `find`, sorted as `by` says."""
+    search_text = params.get("find", "").lower()
+    matches = [queue for queue in survey.queues if search_text in queue.name.lower()]
+    matches.sort(key=_QUEUE_ORDERS.get(params.get("by", "")) or _urgency(survey))
+    shown, pages = page_of(matches, params)
     return {"queues": await _queue_rows(asker, survey, shown), **pages}
 
 
-async def queue(asker: Asker, survey: Survey, asked: Asked) -> dict[str, Any]:
-    """One queue, and a page of its tasks in a `state`."""
-    name = asked.get("queue", "")
-    found = next((one for one in survey.queues if one.name == name), None)
-    if found is None:
+async def queue(asker: Asker, survey: Survey, params: Params) -> dict[str, Any]:
+    """Returns the details of one `queue`, and a page of its tasks in a `state`."""
+    name = params.get("queue", "")
+    view = next((candidate for candidate in survey.queues if candidate.name == name), None)
+    if view is None:
         raise Problem(404, ErrorCode.NOT_FOUND, f"there is no queue {name[:200]!r}")
-    (row,) = await _queue_rows(asker, survey, [found])
+    (row,) = await _queue_rows(asker, survey, [view])
     causes = await causes_of(asker, [name])
     row["text"] = why_text(causes[name], survey.stats.wall_ms)
     past = await asker.history([name], survey.stats.wall_ms, PAST_HOURS)
-    return {"queue": row, "past": _past_of(past), **await _tasks(asker, name, asked)}
+    return {"queue": row, "past": _past_of(past), **await _tasks(asker, name, params)}
 
 
 def _urgency(survey: Survey) -> Order:
-    """Those that need attention first, then by minutes behind, then by ready and failed tasks."""
+    """Returns a sort key that puts the most urgent queues first.
+
+    Stuck queues come first. Ties are broken by the minutes of backlog, and then by the number of
+    ready and failed tasks.
+    """
 
     def key(queue: QueueView) -> tuple[Any, ...]:
         load = ready(queue) + queue.dead + queue.retrying
-        urgent = queue.name not in survey.stuck, backlog(queue)[0], -load
-        return (*urgent, -queue.leased, -queue.scheduled, queue.name)
+        is_healthy = queue.name not in survey.stuck
+        backlog_rank, _ = backlog(queue)
+        return (is_healthy, backlog_rank, -load, -queue.leased, -queue.scheduled, queue.name)
 
     return key
 
 
-async def _tasks(asker: Asker, name: str, asked: Asked) -> dict[str, Any]:
-    word = asked.get("state", "ready")
-    state = next((number for number, one in FILTER_WORDS.items() if one == word.lower()), None)
+async def _tasks(asker: Asker, name: str, params: Params) -> dict[str, Any]:
+    """Returns a page of the tasks of the queue `name` that are in the requested `state`."""
+    state_name = params.get("state", "ready")
+    state = next(
+        (number for number, label in FILTER_WORDS.items() if label == state_name.lower()), None
+    )
     if state is None:
-        raise BadRequest(f"there is no state {word[:40]!r}")
-    question = ListTasks(name, state, cursor_of(asked.get("after")), PAGE_COUNT)
-    views, after = await asker.filled(question)
-    tasks = [brief(one) for one in views]
+        raise BadRequest(f"there is no state {state_name[:40]!r}")
+    query = ListTasks(name, state, cursor_of(params.get("after")), PAGE_COUNT)
+    views, after = await asker.read_page(query)
+    tasks = [brief(view) for view in views]
     if tasks and state not in FINAL_STATES:
-        explained = await asker.ask(ExplainTasks([one.task_id for one in views]))
+        explained = await asker.ask(ExplainTasks([view.task_id for view in views]))
         for row, cause in zip(tasks, explained.causes, strict=True):
             row["why"] = why_text(cause, explained.wall_ms)
     return {"tasks": tasks, "after": cursor_text(after)}
 
 
 def _past_of(history: History) -> dict[str, Any]:
-    """What went on during the last hours, minute by minute: in a queue, or in all together."""
+    """Converts the per-minute history of a queue, or of all queues, to the data for a chart."""
     series = history.series[0]._asdict() if history.series else {}
     return {"step": history.step_ms, "times": history.times, **series}
 
 
 async def _queue_rows(
-    asker: Asker, survey: Survey, chosen: Sequence[QueueView]
+    asker: Asker, survey: Survey, views: Sequence[QueueView]
 ) -> list[dict[str, Any]]:
-    """Queues as rows of a table, with why their next tasks wait, and the last hour."""
-    names = [one.name for one in chosen]
+    """Returns a table row for each queue, with its last hour and the reason why its tasks wait."""
+    names = [queue.name for queue in views]
     causes = await causes_of(asker, names)
     series: dict[str, HistorySeries] = {}
     for first in range(0, len(names), HISTORY_QUEUE_COUNT_MAX):
-        some = names[first : first + HISTORY_QUEUE_COUNT_MAX]
-        history = await asker.history(some, survey.stats.wall_ms, 1)
-        series |= {one.queue: one for one in history.series}
-    return [_queue_row(one, causes[one.name], series[one.name]) for one in chosen]
+        batch = names[first : first + HISTORY_QUEUE_COUNT_MAX]
+        history = await asker.history(batch, survey.stats.wall_ms, hours=1)
+        series |= {queue_series.queue: queue_series for queue_series in history.series}
+    return [_queue_row(queue, causes[queue.name], series[queue.name]) for queue in views]
 
 
-def _queue_row(one: QueueView, cause: Cause, hour: HistorySeries) -> dict[str, Any]:
-    # The counts are a moment older than the cause: its tasks may all be running by now.
-    waits = ready(one) > 0 and cause.code not in (
+def _queue_row(queue: QueueView, cause: Cause, last_hour: HistorySeries) -> dict[str, Any]:
+    # The counts are slightly older than the cause, so the ready tasks may all be running by now.
+    is_waiting = ready(queue) > 0 and cause.code not in (
         WaitCode.NONE,
         WaitCode.SCHEDULED,
         WaitCode.SUSPENDED,
     )
-    words = why_words(cause) if waits else "paused" * one.paused
+    if is_waiting:
+        reason = why_words(cause)
+    elif queue.paused:
+        reason = "paused"
+    else:
+        reason = ""
     return {
-        "name": one.name,
-        "paused": one.paused,
-        "high": one.ready_high,
-        "normal": one.ready_normal,
-        "low": one.ready_low,
-        "waiting": ready(one),
-        "scheduled": one.scheduled,
-        "suspended": one.suspended,
-        "retrying": one.retrying,
-        "running": one.leased,
-        "dead": one.dead,
-        "completed": hour.completed,
-        "failed": sum(hour.failed),
-        "behind": behind(one),
-        "why": words[:1].upper() + words[1:],
-        "level": level_of(cause, behind(one)) if waits else GOOD,
+        "name": queue.name,
+        "paused": queue.paused,
+        "high": queue.ready_high,
+        "normal": queue.ready_normal,
+        "low": queue.ready_low,
+        "waiting": ready(queue),
+        "scheduled": queue.scheduled,
+        "suspended": queue.suspended,
+        "retrying": queue.retrying,
+        "running": queue.leased,
+        "dead": queue.dead,
+        "completed": last_hour.completed,
+        "failed": sum(last_hour.failed),
+        "behind": behind(queue),
+        "why": reason[:1].upper() + reason[1:],
+        "level": level_of(cause, behind(queue)) if is_waiting else GOOD,
     }
 
 
-async def names(asker: Asker, survey: Survey, asked: Asked) -> dict[str, Any]:
-    """The names that contain `find`, of one `queue` or all, in the order `by`: one `page`."""
+async def names(asker: Asker, survey: Survey, params: Params) -> dict[str, Any]:
+    """Returns one `page` of the statistics per task name, for one `queue` or for all queues.
+
+    The parameter `find` filters the names, and `by` selects their order.
+    """
     if survey.status.level < LEVEL:
         return {}
-    question = ListTaskNames(queue_of(asked), limit=LIST_LIMIT_MAX)
-    page = await asker.ask(question)
-    found: list[TaskNameView] = list(page.names)
+    query = ListTaskNames(queue_of(params), limit=LIST_LIMIT_MAX)
+    page = await asker.ask(query)
+    views: list[TaskNameView] = list(page.names)
     for _ in range(JOINED_COUNT - 1):
         if page.after is None:
             break
-        page = await asker.ask(question._replace(after=page.after))
-        found += page.names
-    queues = await queues_by_name(asker, question.queue) if survey.status.level >= CATALOGUE else {}
-    if page.after is None and not (page.unlisted or page.counting):
-        found += [
-            _NO_TASKS._replace(name=name) for name in queues.keys() - {one.name for one in found}
-        ]
-        found.sort()
-    find = asked.get("find", "").lower()
-    chosen = [one for one in found if find in one.name.lower()]
-    _sort_names(chosen, asked.get("by", ""))
-    shown, pages = page_of(chosen, asked)
+        page = await asker.ask(query._replace(after=page.after))
+        views += page.names
+    published: dict[str, list[str]] = {}  # function name -> its queues
+    if survey.status.level >= CATALOGUE:
+        published = await queues_by_name(asker, query.queue)
+    has_all_names = page.after is None and not (page.unlisted or page.counting)
+    if has_all_names:
+        names_without_tasks = published.keys() - {view.name for view in views}
+        views += [_NO_TASKS._replace(name=name) for name in names_without_tasks]
+        views.sort()
+    search_text = params.get("find", "").lower()
+    matches = [view for view in views if search_text in view.name.lower()]
+    _sort_names(matches, params.get("by", ""))
+    shown, pages = page_of(matches, params)
+    rows = []
+    for view in shown:
+        functions = await functions_named(asker, view.name, published.get(view.name, []))
+        rows.append(converted(view, PAGE) | {"functions": functions})
     return {
-        "names": [
-            converted(one, PAGE)
-            | {"functions": await functions_named(asker, one.name, queues.get(one.name, []))}
-            for one in shown
-        ],
+        "names": rows,
         **pages,
         "complete": page.after is None,
         "unlisted": page.unlisted,
@@ -275,65 +310,78 @@ async def names(asker: Asker, survey: Survey, asked: Asked) -> dict[str, Any]:
     }
 
 
-def _sort_names(found: list[TaskNameView], by: str) -> None:
-    """They come in the order of their names. By default those with failures go first."""
+def _sort_names(views: list[TaskNameView], by: str) -> None:
+    """Sorts the rows as the parameter `by` requests. They must already be ordered by name.
+
+    By default, the names with the most failed tasks come first.
+    """
     if by in _NAME_ORDERS:
-        found.sort(key=lambda one: -getattr(one, _NAME_ORDERS[by]))
+        views.sort(key=lambda view: -getattr(view, _NAME_ORDERS[by]))
     elif by != "name":
-        found.sort(key=lambda one: (-one.dead - one.retrying, -one.ready - one.leased))
+        views.sort(key=lambda view: (-view.dead - view.retrying, -view.ready - view.leased))
 
 
-async def schedules(asker: Asker, _survey: Survey, asked: Asked) -> dict[str, Any]:
-    """A page of the schedules, each with its next three times and last ten runs."""
-    question = ListSchedules(after=cursor_of(asked.get("after")), limit=PAGE_COUNT)
-    found, after = await asker.filled(question)
-    rows = [{**one._asdict(), "recent": list(map(_schedule_run, one.recent))} for one in found]
+async def schedules(asker: Asker, _survey: Survey, params: Params) -> dict[str, Any]:
+    """Returns a page of the schedules, each with its next three times and its last ten runs."""
+    query = ListSchedules(after=cursor_of(params.get("after")), limit=PAGE_COUNT)
+    views, after = await asker.read_page(query)
+    rows = [{**view._asdict(), "recent": list(map(_schedule_run, view.recent))} for view in views]
     return {"schedules": rows, "after": cursor_text(after)}
 
 
-def _schedule_run(one: ScheduleRun) -> dict[str, Any]:
-    state = None if one.state is None else TaskState(one.state).name.lower()
-    return {"id": str(UUID(bytes=one.task_id)), "due": one.due_wall_ms, "state": state}
+def _schedule_run(run: ScheduleRun) -> dict[str, Any]:
+    state = None if run.state is None else TaskState(run.state).name.lower()
+    return {"id": str(UUID(bytes=run.task_id)), "due": run.due_wall_ms, "state": state}
 
 
-async def limits(asker: Asker, _survey: Survey, asked: Asked) -> dict[str, Any]:
-    """Limits, blocks and lanes with `find` in one of their texts; lanes of one `queue` or all."""
-    questions = {
+async def limits(asker: Asker, _survey: Survey, params: Params) -> dict[str, Any]:
+    """Returns the limits, blocks and lanes that hold back the most tasks.
+
+    A limit restricts the rate or concurrency of tasks. A block keeps matching tasks from starting.
+    A lane is a subdivision of a queue, such as one customer's tasks. The parameter `find` filters
+    all three tables, and `queue` filters the lanes.
+    """
+    queries = {
         "limits": ListLimits(limit=LIST_LIMIT_MAX),
         "blocks": ListBlocks(limit=LIST_LIMIT_MAX),
-        "lanes": ListLanes(queue_of(asked), limit=LIST_LIMIT_MAX),
+        "lanes": ListLanes(queue_of(params), limit=LIST_LIMIT_MAX),
     }
-    find = asked.get("find", "").lower()
-    return {name: await _busiest(asker, question, find) for name, question in questions.items()}
+    search_text = params.get("find", "").lower()
+    return {name: await _busiest(asker, query, search_text) for name, query in queries.items()}
 
 
-async def _busiest(asker: Asker, question: Any, find: str) -> dict[str, Any]:
-    """The rows that have most waiting tasks, among the `seen` first ones of a listing."""
-    found, seen = [], 0
+async def _busiest(asker: Asker, query: Any, search_text: str) -> dict[str, Any]:
+    """Returns the matching rows with the most waiting tasks, from the first pages of a listing."""
+    matches = []
+    seen = 0
     for _ in range(SEARCHED_PAGES_MAX):
-        rows, after = await asker.ask(question)
+        rows, after = await asker.ask(query)
         seen += len(rows)
-        found += [row for row in rows if _has(row, find)]
-        question = question._replace(after=after)
+        matches += [row for row in rows if _contains_text(row, search_text)]
+        query = query._replace(after=after)
         if after is None:
             break
-    found.sort(key=lambda row: -row.waiting)
-    shown = [row._asdict() for row in found[:PAGE_COUNT]]
-    return {"rows": shown, "count": len(found), "seen": seen, "complete": question.after is None}
+    matches.sort(key=lambda row: -row.waiting)
+    shown = [row._asdict() for row in matches[:PAGE_COUNT]]
+    return {"rows": shown, "count": len(matches), "seen": seen, "complete": query.after is None}
 
 
-def _has(row: tuple[Any, ...], find: str) -> bool:
-    return any(isinstance(value, str) and find in value.lower() for value in row)
+def _contains_text(row: tuple[Any, ...], search_text: str) -> bool:
+    """Returns whether any text field of a row contains the lower-case `search_text`."""
+    return any(isinstance(value, str) and search_text in value.lower() for value in row)
 
 
-async def workers(asker: Asker, survey: Survey, asked: Asked) -> dict[str, Any]:
-    """A page of the workers. `failed` is a lower bound unless `complete` is true."""
-    found, after = await asker.filled(ListWorkers(cursor_of(asked.get("after")), PAGE_COUNT))
+async def workers(asker: Asker, survey: Survey, params: Params) -> dict[str, Any]:
+    """Returns a page of the workers.
+
+    Each worker's `failed` count is only a lower bound unless `complete` is true.
+    """
+    views, after = await asker.read_page(ListWorkers(cursor_of(params.get("after")), PAGE_COUNT))
     # At feature level 1 the leader may run a version that cannot list the newest first.
-    count = partial(_failed_runs, asker, newest=survey.status.level > 1)
-    failed, complete = await asker.now_and_then("failed runs", count)
+    count_failures = partial(_failed_runs, asker, newest=survey.status.level > 1)
+    failed, complete = await asker.cached("failed runs", count_failures)
     return {
-        "workers": [{**_worker(one), "failed": failed[one.worker_id.hex()]} for one in found],
+        "workers": [{**_worker(view), "failed": failed[view.worker_id.hex()]} for view in views],
         "after": cursor_text(after),
         "seen": failed.total(),
         "complete": complete,
@@ -341,32 +389,35 @@ async def workers(asker: Asker, survey: Survey, asked: Asked) -> dict[str, Any]:
 
 
 async def _failed_runs(asker: Asker, *, newest: bool) -> tuple[Counter[str], bool]:
-    """Worker -> how many dead and retrying tasks it ran last, and whether all were counted."""
-    found: Counter[str] = Counter()
+    """Counts dead and retrying tasks by the worker that ran them last.
+
+    Also returns whether all such tasks were counted.
+    """
+    counts: Counter[str] = Counter()
     complete = True
     for state in (TaskState.DEAD, TaskState.RETRYING):
         page = await asker.ask(ListTasks(state=state.value, limit=BLAMED_COUNT, newest=newest))
-        found.update(view.worker for view in page.tasks)
+        counts.update(view.worker for view in page.tasks)
         complete = complete and page.after is None
-    return found, complete
+    return counts, complete
 
 
-def _worker(one: WorkerView) -> dict[str, Any]:
+def _worker(worker: WorkerView) -> dict[str, Any]:
     return {
-        "id": one.worker_id.hex(),
-        "name": one.name,
-        "release": one.release,
-        "concurrency": one.concurrency,
-        "seen": one.seen_ms,
-        "leased": one.leased,
-        # Nothing is known before the first heartbeat.
-        "cpu": one.cpu_permille / 10 if one.memory_size else None,
-        "memory": one.memory_size or None,
-        "since": one.registered_wall_ms,
-        "running": [converted(task, PAGE) for task in one.tasks],
-        "stopping": one.stopping,
-        "queues": one.queues,
-        "queue_count": one.queue_count,
+        "id": worker.worker_id.hex(),
+        "name": worker.name,
+        "release": worker.release,
+        "concurrency": worker.concurrency,
+        "seen": worker.seen_ms,
+        "leased": worker.leased,
+        # The CPU and memory use are unknown until the worker's first heartbeat.
+        "cpu": worker.cpu_permille / 10 if worker.memory_size else None,
+        "memory": worker.memory_size or None,
+        "since": worker.registered_wall_ms,
+        "running": [converted(task, PAGE) for task in worker.tasks],
+        "stopping": worker.stopping,
+        "queues": worker.queues,
+        "queue_count": worker.queue_count,
     }
 
 

@@ -1,1 +1,1 @@
-"""REST: the commands of the registry as resources."""
+"""The gateway's REST API, which exposes the commands in `taskq.registry` as HTTP resources."""

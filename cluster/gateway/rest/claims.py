@@ -1,14 +1,15 @@
-"""Claims of workers that have not registered: a script that asks for a task and ends it.
+"""Lets a script claim tasks over REST without registering as a worker.
 
-The protocol wants a worker that numbers its claims, so the gateway registers one for each script.
-A worker has one claim at a time. A script does not say who it is, so it is recognised:
+The node's protocol requires a registered worker that numbers its claims. The gateway therefore
+registers a stand-in worker for each script. A stand-in has one claim in progress at a time. Scripts
+do not identify themselves, so the gateway chooses the stand-in in this order:
 
-1. by its connection;
-2. else it is taken for an earlier script with the same key, host and queue whose last task is
-   no longer running.
+1. The stand-in that was last used on the same connection.
+2. A stand-in with the same API key, host and queue, whose last task is no longer running.
+3. A new stand-in.
 
-The leases of such a worker end by their own time alone. The cluster forgets it soon after its last
-task and claim (`taskq/machine/live/worker.py`).
+A stand-in sends no heartbeats, so each of its leases lasts until it expires. The cluster forgets a
+stand-in soon after its last task and claim (see `taskq/machine/live/worker.py`).
 """
 
 from __future__ import annotations
@@ -32,18 +33,18 @@ from taskq.limits import (
 )
 from taskq.results import Claimed, TaskState
 
-# A worker is registered again so often while it claims. Seconds.
+# How often a stand-in renews its registration while it is claiming.
 RENEW_SECS = HEARTBEAT_INTERVAL_MS_DEFAULT / 1000
-# Workers between two claims that are remembered. The one that was not used for longest goes first.
+# How many idle stand-ins are remembered. The least recently used is forgotten first.
 IDLE_COUNT_MAX = 10_000
-# Of one key, host and queue. Beyond them, scripts share workers.
-ALIKE_COUNT_MAX = 200
-# Of those, how many are looked at for a claim on a new connection.
-LOOK_COUNT_MAX = 3
+# When one key, host and queue has this many idle stand-ins, its scripts start sharing them.
+SAME_KIND_COUNT_MAX = 200
+# How many matching stand-ins are examined for a claim on a new connection.
+CANDIDATE_COUNT_MAX = 3
 
 
 class _ScriptKind(NamedTuple):
-    """What scripts have in common that can be taken for each other."""
+    """The properties that scripts must share in order to reuse each other's stand-ins."""
 
     key: str | None
     host: str
@@ -51,48 +52,61 @@ class _ScriptKind(NamedTuple):
 
 
 class _ScriptWorker:
-    """What a script is to the node."""
+    """A stand-in worker, which represents a script towards the node."""
 
     def __init__(self, kind: _ScriptKind, caller: Caller) -> None:
         self.id = os.urandom(16)
         self.kind = kind
         self.caller = caller
-        self.last_number = 0
-        self.last_task: tuple[bytes, int] | None = None  # id and token
+        self.last_number = 0  # the number of the latest claim
+        self.last_task: tuple[bytes, int] | None = None  # the task's id and its lease's token
         self.registered_at = float("-inf")
-        self._abandoned = 0  # a claim whose answer the broker may still ask for, to release it
+        # The number of the oldest claim that the script abandoned, and until when the cluster
+        # must remember that claim.
+        self._abandoned = 0
         self._abandoned_until = float("-inf")
 
     def numbered(self, command: ClaimTask) -> ClaimTask:
-        """The command as this worker's next claim."""
-        number = lowest = self.last_number = self.last_number + 1
+        """Returns the claim with this worker's id and its next claim number filled in."""
+        self.last_number += 1
+        number = self.last_number
+        lowest = number  # the cluster may forget all claims below this number
         if asyncio.get_running_loop().time() < self._abandoned_until:
             lowest = max(self._abandoned, number - CLAIMS_REMEMBERED_MAX // 2)
         return command._replace(worker_id=self.id, claim_number=number, lowest_unanswered=lowest)
 
     def abandon(self, command: ClaimTask) -> None:
-        """The script has hung up. The cluster is to remember the claim for a while."""
+        """Records that the script disconnected during a claim.
+
+        The cluster must remember the claim for a while, because the gateway may still need the
+        reply in order to release the claimed tasks.
+        """
         self._abandoned = command.lowest_unanswered
         self._abandoned_until = asyncio.get_running_loop().time() + TIMEOUT_SECS
 
 
 class Claims:
-    """The workers that stand in for scripts. Lists of workers show them as `rest@node_id`."""
+    """Manages the stand-in workers of one gateway.
+
+    Lists of workers show them as `rest@NODE_ID`.
+    """
 
     def __init__(self, broker: Broker, node_id: str) -> None:
         self._broker = broker
         self._name = SCRIPT_NAME_PREFIX + node_id
-        # Workers without a claim under way, those that were not used for longest first.
+        # The stand-ins without a claim in progress, least recently used first.
         self._idle: OrderedDict[_ScriptWorker, None] = OrderedDict()
-        self._alike: dict[_ScriptKind, OrderedDict[_ScriptWorker, None]] = {}
+        # The same stand-ins, indexed by kind and by connection.
+        self._by_kind: dict[_ScriptKind, OrderedDict[_ScriptWorker, None]] = {}
         self._by_connection: dict[Caller, _ScriptWorker] = {}
 
     async def claim(self, caller: Caller, command: ClaimTask, room: Reservation) -> Claimed:
-        """The answer to a claim, in which worker and numbers are put in."""
+        """Sends a script's claim in the name of a stand-in worker, and returns the reply."""
         host = caller.address.rpartition(":")[0]
         kind = _ScriptKind(self._broker.key_of(caller), host, command.queues[0])
         worker = await self._take(kind, caller) or _ScriptWorker(kind, caller)
-        worker.kind, worker.caller = kind, caller
+        worker.kind = kind
+        worker.caller = caller
         command = worker.numbered(command)
         is_kept = True
         try:
@@ -101,7 +115,8 @@ class Claims:
             worker.abandon(command)
             raise
         except RequestRefused as error:
-            # A script that was stopped may be started again. A wrong key leaves nothing here.
+            # Drop a stopped stand-in, so that the script can be started again. Also drop the
+            # stand-in of an invalid key, which must not occupy memory.
             is_kept = error.code not in (ErrorCode.WORKER_STOPPING, ErrorCode.UNAUTHENTICATED)
             raise
         finally:
@@ -130,53 +145,62 @@ class Claims:
         worker.registered_at = began
 
     async def _renew(self, worker: _ScriptWorker) -> None:
-        """A claim that waits is no sign of life to the cluster."""
+        """Keeps renewing the registration, because a waiting claim is not a heartbeat."""
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(max(1.0, worker.registered_at + RENEW_SECS - loop.time()))
-            with suppress(TaskqError):  # the claim meets the same error
+            with suppress(TaskqError):  # the claim itself will report the same error
                 await self._register(worker)
 
-    # --- which worker -----------------------------------------------------------------------------
+    # --- choosing a stand-in ----------------------------------------------------------------------
 
     async def _take(self, kind: _ScriptKind, caller: Caller) -> _ScriptWorker | None:
-        """The worker that this script has been before, if there is one."""
+        """Removes and returns an idle stand-in that the script can reuse, if there is one."""
         worker = self._by_connection.get(caller)
         if worker is not None:
             return self._remove(worker)
-        for worker in list(islice(self._alike.get(kind, ()), LOOK_COUNT_MAX)):
+        for worker in list(islice(self._by_kind.get(kind, ()), CANDIDATE_COUNT_MAX)):
             is_busy = await self._is_busy(worker)
-            alike = self._alike.get(kind, OrderedDict())
-            if worker not in alike:
+            same_kind = self._by_kind.get(kind, OrderedDict())
+            if worker not in same_kind:
                 continue  # another claim has taken it meanwhile
-            if not is_busy or len(alike) >= ALIKE_COUNT_MAX:
+            if not is_busy or len(same_kind) >= SAME_KIND_COUNT_MAX:
                 return self._remove(worker)
-            alike.move_to_end(worker)
+            same_kind.move_to_end(worker)
         return None
 
     async def _is_busy(self, worker: _ScriptWorker) -> bool:
-        """The node is asked, because the run may have been ended through another gateway."""
+        """Returns whether the stand-in's last task is still running.
+
+        This queries the node, because the task may have been finished through another gateway.
+        """
         if worker.last_task is None:
             return False
         task_id, token = worker.last_task
         try:
-            task = await self._broker.call(GATEWAY, QueryStatus(task_id, 0, False, True))
+            query = QueryStatus(task_id, with_result=False, stale=True)
+            task = await self._broker.call(GATEWAY, query)
         except NotFound:
             return False
-        return bool(task.token < token or (task.state, task.token) == (TaskState.LEASED, token))
+        is_node_behind = task.token < token  # this node has not applied the claim yet
+        is_still_leased = task.state == TaskState.LEASED and task.token == token
+        return bool(is_node_behind or is_still_leased)
 
     def _put_back(self, worker: _ScriptWorker) -> None:
+        """Makes a stand-in available for the next claim."""
         self._idle[worker] = None
-        self._alike.setdefault(worker.kind, OrderedDict())[worker] = None
-        if not worker.caller.address.endswith(":0"):  # proxies do not tell the port
+        self._by_kind.setdefault(worker.kind, OrderedDict())[worker] = None
+        # Behind a proxy the port may be unknown (0), so the address identifies no connection.
+        if not worker.caller.address.endswith(":0"):
             self._by_connection[worker.caller] = worker
         if len(self._idle) > IDLE_COUNT_MAX:
             self._remove(next(iter(self._idle)))
 
     def _remove(self, worker: _ScriptWorker) -> _ScriptWorker:
-        del self._idle[worker], self._alike[worker.kind][worker]
-        if not self._alike[worker.kind]:
-            del self._alike[worker.kind]
+        del self._idle[worker]
+        del self._by_kind[worker.kind][worker]
+        if not self._by_kind[worker.kind]:
+            del self._by_kind[worker.kind]
         if self._by_connection.get(worker.caller) is worker:
             del self._by_connection[worker.caller]
         return worker

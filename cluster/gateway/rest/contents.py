@@ -1,8 +1,12 @@
-"""Payloads and results as JSON: the value itself if it is one, else the bytes in base64.
+"""Converts payloads and results between their stored bytes and the JSON of the REST API.
 
-Which it is says the task's header `content-type`, as for the functions of an app: JSON if there is
-none. A value stands under `payload` or `result`, bytes under `payload_base64` or `result_base64`.
-A value that is nested too deeply comes as bytes, so that it cannot spoil the answer around it.
+Payloads and results are together called contents. The task's `content-type` header says how they
+are encoded, and the default is JSON. Content that can be shown as JSON appears as a value under
+`payload` or `result`. Any other content appears as Base64 under `payload_base64` or
+`result_base64`. That includes values that are nested too deeply, which could otherwise make the
+whole response unparsable.
+
+Functions that return `Steps` are generators, which yield wherever the work may be paused.
 """
 
 from __future__ import annotations
@@ -28,10 +32,13 @@ from taskq.app.arguments import CONTENT_TYPE_BYTES
 from taskq.primitives.slices import Steps, finish
 from taskq.typed.codec import CONTENT_TYPE_HEADER, DEPTH_MAX, JSON, codec_of
 
-# The properties of a submit that become its payload together.
+# The properties of a submit request that together form the payload of a function call.
 CALL_NAMES = ("args", "kwargs")
-# Bytes that become base64 in one step.
+# The levels of nesting around an argument in a payload, as in {"args": [ARGUMENT]}.
+_CALL_DEPTH = 2
+# How many bytes are encoded as Base64 in one step. A multiple of 3 needs no padding.
 _STEP_SIZE = 3 * 32 * 1024
+# The bytes with which a map or an array begins in MessagePack.
 _MSGPACK_MAPS = bytes([*range(0x80, 0x90), 0xDE, 0xDF])
 _MSGPACK_ARRAYS = bytes([*range(0x90, 0xA0), 0xDC, 0xDD])
 
@@ -39,8 +46,11 @@ _MSGPACK_ARRAYS = bytes([*range(0x90, 0xA0), 0xDC, 0xDD])
 def content_text(
     name: str, data: bytes | None, headers: Mapping[str, str], *, as_bytes: bool
 ) -> Steps[tuple[str, bytes]]:
-    """The property for a payload or result, `name`: its name, and its value as JSON."""
-    if data is None or not (data or as_bytes):
+    """Returns the property name and the JSON text for the content `name`.
+
+    If `as_bytes` is true, the content is always shown as Base64.
+    """
+    if data is None or (not data and not as_bytes):
         return name, b"null"
     codec = None if as_bytes else codec_of(headers.get(CONTENT_TYPE_HEADER))
     try:
@@ -51,22 +61,25 @@ def content_text(
         if codec is not None:
             return name, (yield from _from_msgpack(data))
     except (ValueError, msgpack.UnpackException):
-        pass  # not what the header says: the bytes tell all
+        pass  # the content cannot be shown as JSON, so fall back to Base64
     parts = []
-    for at in range(0, len(data), _STEP_SIZE):
-        parts.append(base64.b64encode(data[at : at + _STEP_SIZE]))
+    for offset in range(0, len(data), _STEP_SIZE):
+        parts.append(base64.b64encode(data[offset : offset + _STEP_SIZE]))
         yield
     return name + BASE64_SUFFIX, b"".join([b'"', *parts, b'"'])
 
 
 def _from_msgpack(data: bytes) -> Steps[bytes]:
-    """As JSON, value by value. Raises ValueError for what JSON cannot carry."""
+    """Converts MessagePack to JSON, one value at a time.
+
+    Raises ValueError if JSON cannot represent the data.
+    """
     unpacker = msgpack.Unpacker(max_buffer_size=len(data))
     unpacker.feed(data)
-    out = bytearray()
+    output = bytearray()
 
-    def next_is(firsts: bytes) -> bool:
-        return unpacker.tell() < len(data) and data[unpacker.tell()] in firsts
+    def next_is(first_bytes: bytes) -> bool:
+        return unpacker.tell() < len(data) and data[unpacker.tell()] in first_bytes
 
     def copy(depth: int) -> Steps[None]:
         is_map = next_is(_MSGPACK_MAPS)
@@ -74,70 +87,85 @@ def _from_msgpack(data: bytes) -> Steps[bytes]:
             value = unpacker.unpack()
             if not isinstance(value, str | int | float | None):
                 raise ValueError("not a value of JSON")
-            out.extend(write_json(value))
+            output.extend(write_json(value))
             return
-        if depth > DEPTH_MAX + len(CALL_NAMES):
+        if depth > DEPTH_MAX + _CALL_DEPTH:
             raise ValueError("nested too deeply")
-        out.extend(b"{" if is_map else b"[")
-        for place in range(unpacker.read_map_header() if is_map else unpacker.read_array_header()):
-            out.extend(b"," if place else b"")
+        output.extend(b"{" if is_map else b"[")
+        count = unpacker.read_map_header() if is_map else unpacker.read_array_header()
+        for index in range(count):
+            if index:
+                output.extend(b",")
             if is_map:
-                start = len(out)
+                start = len(output)
                 yield from copy(depth + 1)
-                if not out.startswith(b'"', start):
+                if not output.startswith(b'"', start):
                     raise ValueError("a key is not a string")
-                out.extend(b":")
+                output.extend(b":")
             yield from copy(depth + 1)
             yield
-        out.extend(b"}" if is_map else b"]")
+        output.extend(b"}" if is_map else b"]")
 
     yield from copy(0)
     if unpacker.tell() < len(data):
         raise ValueError("extra data")
-    return bytes(out)
+    return bytes(output)
 
 
 def write_content(
     name: str, data: bytes | None, headers: Mapping[str, str], *, as_bytes: bool
 ) -> dict[str, Any]:
-    """As `content_text`, at once and as a value. For contents that are known to be short."""
+    """Returns a dictionary with the single property that `content_text` produces.
+
+    This does not pause, so use it only for content that is known to be short.
+    """
     name, text = finish(content_text(name, data, headers, as_bytes=as_bytes))
     return {name: json.loads(text)}
 
 
-def read_content(name: str, given: dict[str, Any]) -> bytes | None:
-    """Takes a payload or result out of the properties of a request; None if there is none.
+def read_content(name: str, properties: dict[str, Any]) -> bytes | None:
+    """Removes the content `name` from a request's properties, and returns its bytes.
 
-    Raises ValueError that names the property."""
-    encoded = given.pop(name + BASE64_SUFFIX, None)
+    Returns None if the request has no such content. Raises ValueError if it is invalid.
+    """
+    encoded = properties.pop(name + BASE64_SUFFIX, None)
     if encoded is None:
-        return bytes(_written(given.pop(name))) if name in given else None
-    if given.pop(name, None) is not None:
+        if name not in properties:
+            return None
+        return bytes(_as_json(properties.pop(name)))
+    if properties.pop(name, None) is not None:
         raise ValueError(f"{name}, {name}{BASE64_SUFFIX}: give only one of them")
-    return encoded if isinstance(encoded, bytes) else read_base64(name + BASE64_SUFFIX, encoded)
+    if isinstance(encoded, bytes):  # the parser has already decoded it
+        return encoded
+    return read_base64(name + BASE64_SUFFIX, encoded)
 
 
-def _written(value: Any) -> bytes:
+def _as_json(value: Any) -> bytes:
+    """Returns a value as JSON text, unless the parser has already left it as text."""
     return value if isinstance(value, Written) else write_json(value)
 
 
-def read_payload(given: dict[str, Any], headers: dict[str, str]) -> bytes:
-    """Takes the payload out of the properties of a submit: `args` and `kwargs` of a function, or a
-    value, or bytes. Bytes without a type of their own get one in `headers`. Raises ValueError."""
-    said = {name: given.pop(name) for name in CALL_NAMES if name in given}
-    if said and given.get("payload") is None:
-        given.pop("payload", None)  # a client that sends null for all that it does not set
-    call = {name: _written(value) for name, value in said.items() if value is not None}
-    is_bytes = given.get("payload_base64") is not None
-    if call and ("payload" in given or is_bytes):
+def read_payload(properties: dict[str, Any], headers: dict[str, str]) -> bytes:
+    """Removes the payload from a submit request's properties, and returns its bytes.
+
+    The payload may be given as `args` and `kwargs`, as `payload`, or as `payload_base64`. In the
+    last case, `headers` gets a default content type. Raises ValueError if the payload is invalid.
+    """
+    arguments = {name: properties.pop(name) for name in CALL_NAMES if name in properties}
+    if arguments and properties.get("payload") is None:
+        properties.pop("payload", None)  # some clients send null for every unset property
+    call = {name: _as_json(value) for name, value in arguments.items() if value is not None}
+    is_bytes = properties.get("payload_base64") is not None
+    if call and ("payload" in properties or is_bytes):
         raise ValueError("args, kwargs: cannot be combined with payload or payload_base64")
-    if not call.get("args", b"[").startswith(b"["):
+    if "args" in call and not call["args"].startswith(b"["):
         raise ValueError("args: must be an array")
-    if not call.get("kwargs", b"{").startswith(b"{"):
+    if "kwargs" in call and not call["kwargs"].startswith(b"{"):
         raise ValueError("kwargs: must be an object")
-    payload = read_content("payload", given)
+    payload = read_content("payload", properties)
     if call:
-        return b"{%b}" % b",".join(b'"%b":%b' % (name.encode(), call[name]) for name in call)
+        members = [b'"%b":%b' % (name.encode(), text) for name, text in call.items()]
+        return b"{%b}" % b",".join(members)
     if is_bytes:
         headers.setdefault(CONTENT_TYPE_HEADER, CONTENT_TYPE_BYTES)
     return payload or b""

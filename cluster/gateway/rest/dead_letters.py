@@ -1,6 +1,8 @@
-"""Reads dead tasks as they come, from a place that holds on every node.
+"""Reads dead tasks in the order in which they died, for the event streams in `events.py`.
 
-The place is the cursor of `ListDead` as the node keeps it: the moment of death, then the task's id.
+A task is dead when it has failed for good. A position in the list of dead tasks is called a place.
+It is the cursor of the query `ListDead`: the time of death (8 bytes), followed by the task's id (16
+bytes). A place is valid on every node.
 """
 
 from __future__ import annotations
@@ -10,29 +12,42 @@ from cluster.gateway.upstream.memory import Reservation
 from taskq.commands import ListDead
 from taskq.results import TaskPage, TaskView
 
-PLACE_SIZE = 24
+_MOMENT_SIZE = 8
+_ID_SIZE = 16
+PLACE_SIZE = _MOMENT_SIZE + _ID_SIZE
+# How many tasks are read at a time.
 PAGE_COUNT = 500
 _MOMENT_BITS = 63
 
 
 def place_at(moment: int) -> bytes:
-    """The place before all tasks that died at this moment."""
-    return moment.to_bytes(8) + bytes(16)
+    """Returns the place just before all tasks that died at this moment."""
+    return moment.to_bytes(_MOMENT_SIZE) + bytes(_ID_SIZE)
 
 
 def place_for(task: TaskView, place: bytes) -> bytes:
-    """`place`, as the reader of a task may know it: without the id of another task. From there
-    the tasks of its moment come again."""
-    return place if place.endswith(task.task_id) else place_at(int.from_bytes(place[:8]))
+    """Returns a form of `place` that is safe to send to a client together with `task`.
+
+    The client must not learn the id of another task, so any other id is removed. A client that
+    resumes from there receives the tasks that died at the same moment again.
+    """
+    if place.endswith(task.task_id):
+        return place
+    moment = int.from_bytes(place[:_MOMENT_SIZE])
+    return place_at(moment)
 
 
 async def end_of_dead(broker: Broker) -> bytes:
-    """The place behind the last task that is dead now. Nothing says where that is, so it is looked
-    for: is there anything behind a moment?"""
-    low, high = 0, (1 << _MOMENT_BITS) - 1
+    """Returns the place after the task that died last.
+
+    No query returns this place, so it is found by a binary search over the time of death.
+    """
+    low = 0
+    high = (1 << _MOMENT_BITS) - 1
     while low < high:
         middle = (low + high) // 2
-        if (await _ask(broker, place_at(middle), 1)).tasks:
+        page = await _list_dead(broker, place_at(middle), count=1)
+        if page.tasks:
             low = middle + 1
         else:
             high = middle
@@ -42,19 +57,22 @@ async def end_of_dead(broker: Broker) -> bytes:
 async def next_dead(
     broker: Broker, place: bytes, room: Reservation | None = None
 ) -> tuple[list[TaskView], bytes]:
-    """The next dead tasks behind a place, and the place behind them."""
-    page = await _ask(broker, place, PAGE_COUNT, room)
+    """Returns the next dead tasks after `place`, and the place after those tasks.
+
+    If `room` is passed, the memory for the tasks is reserved there.
+    """
+    page = await _list_dead(broker, place, PAGE_COUNT, room)
     if page.tasks and page.after is None:
-        # Only a full page says where it ends.
+        # Only a full page has a cursor, so request exactly this many tasks again.
         count = len(page.tasks)
-        del page  # it is not held while the next one waits for room
-        page = await _ask(broker, place, count, room)
-        if page.after is None:  # one was removed meanwhile
+        del page  # free this page, because the next query may have to wait for memory
+        page = await _list_dead(broker, place, count, room)
+        if page.after is None:  # a task was removed in the meantime
             return [], place
     return page.tasks, page.after or place
 
 
-async def _ask(
+async def _list_dead(
     broker: Broker, place: bytes, count: int, room: Reservation | None = None
 ) -> TaskPage:
     page: TaskPage = await broker.call(GATEWAY, ListDead(None, place, count, stale=True), room=room)

@@ -1,4 +1,15 @@
-"""Messages and replies as JSON objects, made from the registry."""
+"""Converts JSON requests to commands, and replies to JSON, for the REST API.
+
+Commands and replies are named tuples. The class of such a tuple is called its shape. Each field has
+a kind, which describes its type and limits (see `taskq.fields`). `fields.py` converts the ordinary
+fields. This module adds three special kinds:
+
+- Contents: payloads, results and other values that are stored as bytes.
+- Records: named tuples that are nested in a command or reply.
+- Terms: a task's further options, such as `unique`, which are stored as one map of strings.
+
+Functions that return `Steps` are generators, which yield wherever the work may be paused.
+"""
 
 from __future__ import annotations
 
@@ -48,43 +59,50 @@ from taskq.typed.codec import CONTENT_TYPE_HEADER, codec_of
 from taskq.workflows.plan import reading
 from taskq.workflows.shown.undos import entry_document
 
-# Far more than any message has.
+# The maximum number of properties in one object of a request. No command has nearly this many
+# fields.
 _NAME_COUNT_MAX = 200
 RATE_LENGTH_MAX = 40
 # The property that a reply has if its payload, result or value is encrypted.
 ENCRYPTED = "encrypted"
-# Records whose content is text, and not a value of JSON.
+# The records whose content is plain text rather than JSON.
 _TEXTS = (Entry, LogLine)
 
 
 def is_content(kind: Kind) -> bool:
-    """Whether a field is the payload or the result of a task, or a value of a map."""
+    """Returns whether a field holds a task's payload or result, or another stored value."""
     return isinstance(core_of(kind), Content)
 
 
 @cache
 def makes_task(shape: type) -> bool:
-    """Whether a request has a payload, which may be given as `args` and `kwargs`."""
+    """Returns whether a command has a payload, which may be given as `args` and `kwargs`."""
     return any(isinstance(kind, Payload) for kind in kinds_of(shape).values())
 
 
 @cache
 def fields_by_name(shape: type) -> dict[str, Field]:
-    """The fields of a message or reply by their names in JSON, except contents, records and
-    terms."""
-    wanted = kinds_of(shape).keys() - dict(_special(shape))
+    """Returns the ordinary fields of a command or reply, by their JSON names.
+
+    Contents, records and terms are left out.
+    """
+    wanted = kinds_of(shape).keys() - dict(_special_fields(shape))
     return {field.name: field for field in fields_of(shape, frozenset(wanted))}
 
 
 # --- replies --------------------------------------------------------------------------------------
 
 
-def reply_text(reply: Any, *, as_bytes: bool = False, **more: Any) -> Steps[bytes]:
-    """The JSON object for a reply, or a record of one, with `more` properties."""
+def reply_text(reply: Any, *, as_bytes: bool = False, **extra: Any) -> Steps[bytes]:
+    """Encodes a reply or a record as a JSON object, and adds the properties in `extra`.
+
+    If `as_bytes` is true, contents are always shown as Base64.
+    """
     document = converted(reply, REST)
-    for name, kind in _special(reply.__class__):
+    for name, kind in _special_fields(reply.__class__):
         value = document.pop(name)
         if isinstance(kind, Content):
+            # A workflow step that records a compensation has a JSON form of its own.
             if type(reply) is Step and not as_bytes:
                 undo_entry = entry_document(reply.kind, reply.name, value)
                 if undo_entry is not None:
@@ -95,51 +113,63 @@ def reply_text(reply: Any, *, as_bytes: bool = False, **more: Any) -> Steps[byte
             elif type(reply) in _TEXTS and not as_bytes:
                 document[name] = value.decode("utf-8", "replace")
                 continue
-            shown, text = yield from content_text(name, value, _headers(reply), as_bytes=as_bytes)
-            document[shown] = msgspec.Raw(text)
+            property_name, text = yield from content_text(
+                name, value, _headers(reply), as_bytes=as_bytes
+            )
+            document[property_name] = msgspec.Raw(text)
         elif isinstance(kind, Record):
             document[name] = []
-            for one in value:
-                said = {"text": waiting_text(one, reply.wall_ms)} if kind.shape is Cause else {}
-                text = yield from reply_text(one, as_bytes=as_bytes, **said)
+            for record in value:
+                explanation = {}
+                if kind.shape is Cause:
+                    explanation["text"] = waiting_text(record, reply.wall_ms)
+                text = yield from reply_text(record, as_bytes=as_bytes, **explanation)
                 document[name].append(msgspec.Raw(text))
                 yield
         else:
             document[name] = shown_terms(value)
     if type(reply) is ClaimedTask:
         document["claim"] = f"{document['task_id']}.{reply.token}"
-    return msgspec.json.encode(document | more)
+    return msgspec.json.encode(document | extra)
 
 
 def _headers(reply: Any) -> Mapping[str, str]:
-    """The headers that say how the contents of a reply are encoded."""
+    """Returns the headers that say how the contents of a reply are encoded."""
     if type(reply) is Step:
-        # The beginning of a value may be another value.
+        # Show a truncated value as bytes, because it could parse as a different, valid value.
         is_cut = len(reply.value or b"") < reply.size
         content_type = CONTENT_TYPE_BYTES if is_cut else reply.content_type
         return {CONTENT_TYPE_HEADER: content_type} if content_type else {}
-    return getattr(reply.tasks[0] if type(reply) is TaskDetails else reply, "headers", {})
+    owner = reply.tasks[0] if type(reply) is TaskDetails else reply
+    return getattr(owner, "headers", {})
 
 
 def write_reply(reply: Any, *, as_bytes: bool = False) -> dict[str, Any]:
-    """As `reply_text`, at once and as an object. For replies that are known to be short."""
+    """Returns the JSON object for a reply, as a dictionary.
+
+    This does not pause, so use it only for replies that are known to be short.
+    """
     document: dict[str, Any] = json.loads(finish(reply_text(reply, as_bytes=as_bytes)))
     return document
 
 
 @cache
-def _special(shape: type) -> list[tuple[str, Kind]]:
-    """The fields that are contents, records or terms."""
+def _special_fields(shape: type) -> list[tuple[str, Kind]]:
+    """Returns the names and kinds of the fields that are contents, records or terms."""
     kinds = ((name, core_of(kind)) for name, kind in kinds_of(shape).items())
     return [(name, kind) for name, kind in kinds if isinstance(kind, Content | Record | TermTexts)]
 
 
 def answers_text(reply: BatchReply, member: Any) -> Steps[bytes]:
-    """One answer for each member of a batch, in order: its reply as a `member`, or the error."""
+    """Encodes the reply to a batch as JSON, with one answer for each member, in order.
+
+    `member` is the shape of a successful answer.
+    """
     answers = []
     for accepted, fields in reply.answers:
         if accepted:
-            answers.append({"ok": True, **converted(member(*fields[: len(member._fields)]), REST)})
+            answer = member(*fields[: len(member._fields)])
+            answers.append({"ok": True, **converted(answer, REST)})
         else:
             problem = problem_from(as_exception(Refusal(*fields)))
             answers.append({"ok": False, "error": problem.document()})
@@ -148,7 +178,10 @@ def answers_text(reply: BatchReply, member: Any) -> Steps[bytes]:
 
 
 def only_answer(reply: BatchReply) -> Any:
-    """The fields of the answer to a batch of one. Raises Problem if it was refused."""
+    """Returns the fields of the answer to a batch with a single member.
+
+    Raises Problem if that member was refused.
+    """
     accepted, fields = reply.answers[0]
     if not accepted:
         raise problem_from(as_exception(Refusal(*fields)))
@@ -158,89 +191,115 @@ def only_answer(reply: BatchReply) -> Any:
 # --- requests -------------------------------------------------------------------------------------
 
 
-def read_command(shape: type, given: Mapping[str, Any], fixed: Mapping[str, Any]) -> Any:
-    """As `command_of`, at once."""
-    return finish(command_of(shape, given, fixed))
+def read_command(shape: type, properties: Mapping[str, Any], fixed: Mapping[str, Any]) -> Any:
+    """Builds a command like `command_of`, but without pausing."""
+    return finish(command_of(shape, properties, fixed))
 
 
-def command_of(shape: type, given: Mapping[str, Any], fixed: Mapping[str, Any]) -> Steps[Any]:
-    """A command made of the properties of a request. `fixed`: fields that are known already, by
-    their names in the message. Raises ValueError that names what is wrong."""
+def command_of(shape: type, properties: Mapping[str, Any], fixed: Mapping[str, Any]) -> Steps[Any]:
+    """Builds a command of the class `shape` from the JSON properties of a request.
+
+    `fixed` holds fields that are already known, for example from the URL. Its keys are the field
+    names of the command. Raises ValueError with a message that names the invalid property.
+    """
     fields = fields_by_name(shape)
-    if len(given) > _NAME_COUNT_MAX:
+    if len(properties) > _NAME_COUNT_MAX:
         raise ValueError(f"too many fields; the fields are: {', '.join(names_of(shape, fixed))}")
-    given = {name: one for name, one in given.items() if not _is_unset(fields.get(name), one)}
-    values = {**fixed, **_take_task(shape, given), **_take_rate(shape, given)}
+    properties = {
+        name: value for name, value in properties.items() if not _is_unset(fields.get(name), value)
+    }
+    values = {**fixed, **_take_task(shape, properties), **_take_rate(shape, properties)}
+    # Read the contents and the nested records.
     for name, kind in kinds_of(shape).items():
         if name in values:
             continue
-        inner = record_in(kind)
+        record_shape = record_in(kind)
         if is_content(kind):
-            if (content := read_content(name, given)) is not None:
+            content = read_content(name, properties)
+            if content is not None:
                 values[name] = content
-        elif inner is not None and (members := given.pop(name, None)) is not None:
-            values[name] = yield from _records(name, inner, members, kind)
-    for name, value in given.items():
+        elif record_shape is not None:
+            members = properties.pop(name, None)
+            if members is not None:
+                values[name] = yield from _records(name, record_shape, members, kind)
+    # All remaining properties must be ordinary fields.
+    for name, value in properties.items():
         field = fields.get(name)
         if field is None or field.field in fixed:
             known = ", ".join(names_of(shape, fixed)) or "none"
             raise ValueError(f"{name[:60]}: unknown field; the fields are: {known}")
         values[field.field] = field.read(value)
+    # Check that no required field is missing.
     for name, kind in kinds_of(shape).items():
         if name in values or name in shape._field_defaults:  # type: ignore[attr-defined]
             continue
         if not isinstance(kind, Maybe):
             raise ValueError(f"{name_in(REST, shape, name)}: is required")
         values[name] = None
-    if values.get("task", values.get("name")) == GRAPH_NAME and makes_task(shape):
-        codec = codec_of(values["headers"].get(CONTENT_TYPE_HEADER))
-        yield from reading(values["payload"], codec, values["queue"])
-        if HIDE_ARGS_HEADER.encode() in values["payload"]:  # a part has it, at any depth
-            values["headers"].setdefault(HIDE_ARGS_HEADER, "yes")
+    task_name = values.get("task", values.get("name"))
+    if task_name == GRAPH_NAME and makes_task(shape):
+        yield from _check_graph(values)
     return shape(**values)
 
 
+def _check_graph(values: dict[str, Any]) -> Steps[None]:
+    """Validates the payload of a task that runs a graph of other tasks.
+
+    If any task in the graph hides its arguments, this adds the header that hides the whole payload.
+    """
+    codec = codec_of(values["headers"].get(CONTENT_TYPE_HEADER))
+    yield from reading(values["payload"], codec, values["queue"])
+    if HIDE_ARGS_HEADER.encode() in values["payload"]:
+        values["headers"].setdefault(HIDE_ARGS_HEADER, "yes")
+
+
 def _is_unset(field: Field | None, value: Any) -> bool:
-    """null stands for a field that is left out, unless it means something else there."""
+    """Returns whether a value is a null that stands for an omitted field.
+
+    A null has a meaning of its own only in a nullable field whose default is not None.
+    """
     if value is not None or field is None:
         return False
     return field.default is None or not isinstance(field.kind, Maybe)
 
 
-def _take_task(shape: type, given: dict[str, Any]) -> dict[str, Any]:
-    """Takes the fields of a new task out of `given` that are made of several properties."""
+def _take_task(shape: type, properties: dict[str, Any]) -> dict[str, Any]:
+    """Removes a new task's headers, payload and terms from `properties`, and returns them."""
     if not makes_task(shape):
         return {}
-    rename_aliases(given, fields_by_name(shape))
-    headers = dict(fields_by_name(shape)["headers"].read(given.pop("headers", {})))
-    values = {"headers": headers, "payload": read_payload(given, headers)}
-    return {**values, TERMS: take_terms(given)} if TERMS in kinds_of(shape) else values
+    rename_aliases(properties, fields_by_name(shape))
+    headers = dict(fields_by_name(shape)["headers"].read(properties.pop("headers", {})))
+    values: dict[str, Any] = {"headers": headers, "payload": read_payload(properties, headers)}
+    if TERMS in kinds_of(shape):
+        values[TERMS] = take_terms(properties)
+    return values
 
 
-def _take_rate(shape: type, given: dict[str, Any]) -> dict[str, Any]:
-    """Takes a rate out of `given` that is written with its period: "500/m"."""
-    if shape is not PutLimit or not isinstance(given.get("rate"), str):
+def _take_rate(shape: type, properties: dict[str, Any]) -> dict[str, Any]:
+    """Removes a rate such as "500/m" from `properties`, and returns its count and period."""
+    if shape is not PutLimit or not isinstance(properties.get("rate"), str):
         return {}
-    if "period" in given:
+    if "period" in properties:
         raise ValueError("period: cannot be combined with a rate such as 500/m")
-    if len(given["rate"]) > RATE_LENGTH_MAX:
+    if len(properties["rate"]) > RATE_LENGTH_MAX:
         raise ValueError("rate: must be a number, or a string such as 500/m")
-    rate, period_ms = parse_rate(given.pop("rate"))
+    rate, period_ms = parse_rate(properties.pop("rate"))
     return {"rate": rate, "period_ms": period_ms}
 
 
 def _records(name: str, shape: type, value: Any, kind: Kind) -> Steps[Any]:
+    """Reads the property `name` as one record, or as a list of records if `kind` is a list."""
     if not isinstance(kind, ListOf):
         return (yield from _record(name, shape, value))
     if not isinstance(value, list) or not kind.count_min <= len(value) <= kind.count_max:
         raise ValueError(
             f"{name}: must be an array of {kind.count_min} to {kind.count_max} objects"
         )
-    found = []
-    for place, member in enumerate(value):
-        found.append((yield from _record(f"{name}[{place}]", shape, member)))
+    records = []
+    for index, member in enumerate(value):
+        records.append((yield from _record(f"{name}[{index}]", shape, member)))
         yield
-    return found
+    return records
 
 
 def _record(name: str, shape: type, value: Any) -> Steps[Any]:
@@ -253,8 +312,8 @@ def _record(name: str, shape: type, value: Any) -> Steps[Any]:
 
 
 def names_of(shape: type, fixed: Mapping[str, Any]) -> list[str]:
-    """What the properties of a request may be called."""
-    names = [one.name for one in fields_by_name(shape).values() if one.field not in fixed]
+    """Returns the names of the properties that a request may have."""
+    names = [field.name for field in fields_by_name(shape).values() if field.field not in fixed]
     for name, kind in kinds_of(shape).items():
         if record_in(kind) is not None:
             names.append(name)
@@ -262,4 +321,6 @@ def names_of(shape: type, fixed: Mapping[str, Any]) -> list[str]:
             names += [name, f"{name}_base64"]
         elif isinstance(kind, TermTexts):
             names += TERM_FIELDS
-    return names + (["args", "kwargs"] if makes_task(shape) else [])
+    if makes_task(shape):
+        names += ["args", "kwargs"]
+    return names

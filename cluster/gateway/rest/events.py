@@ -1,9 +1,13 @@
-"""What happens in a queue, as server-sent events.
+"""Streams the activity of a queue as server-sent events, at `/v1/events`.
 
-    event: queue    its counts have changed, at most once a second
-    event: dead     a task is dead; `id` is the place from which a client can go on, at any node
+There are two types of event:
 
-A subscriber that is too slow is cut off, and goes on from the last `id` that it has seen.
+- `queue`: the queue's counts have changed. This is sent at most once a second.
+- `dead`: a task has failed for good.
+
+The `id` of an event is a cursor into the list of dead tasks, which `dead_letters.py` calls a place.
+A client can resume from that cursor on any node. A subscriber that reads too slowly is
+disconnected, and then resumes from the last `id` that it received.
 """
 
 from __future__ import annotations
@@ -32,14 +36,16 @@ from taskq.results import QueueView, TaskView
 
 log = structlog.get_logger(__name__)
 
-LOOK_SECS = 1.0
-# What may wait for one subscriber. Subscribers of the same queue share the bytes.
+# How often the node is polled.
+POLL_SECS = 1.0
+# The maximum number of events and bytes that are buffered for one subscriber. Subscribers of the
+# same queue share the memory of their events.
 EVENT_COUNT_MAX = 1000
 WAITING_SIZE_MAX = 8 * MIB
 
 
 class _Subscriber:
-    """One client: what it has yet to be sent. None ends the stream."""
+    """Buffers the events that have not been sent to one client yet."""
 
     def __init__(self, queue: str, answer: ResponseSender) -> None:
         self.queue = queue
@@ -49,7 +55,7 @@ class _Subscriber:
         self._has_ended = False
 
     def put(self, event: bytes) -> None:
-        """Sends an event soon. If too much waits, the stream ends behind that."""
+        """Buffers an event, or ends the stream if the buffer is full."""
         if self._events.qsize() >= EVENT_COUNT_MAX or self._size >= WAITING_SIZE_MAX:
             self.end()
         if not self._has_ended:
@@ -57,30 +63,33 @@ class _Subscriber:
             self._size += len(event)
 
     async def get(self) -> bytes | None:
-        """The next event."""
+        """Waits for the next event, and returns None at the end of the stream."""
         event = await self._events.get()
         self._size -= len(event or b"")
         return event
 
     def end(self) -> None:
-        """Ends the stream behind the events that wait."""
+        """Ends the stream after the events that are already buffered."""
         if not self._has_ended:
             self._has_ended = True
             self._events.put_nowait(None)
 
 
 class Events:
-    """Polls this node once a second for all subscribers together, and only while there are any."""
+    """Serves the event streams of one gateway.
+
+    While there are subscribers, one task polls the node for all of them together.
+    """
 
     def __init__(self, context: Context, streams: Streams) -> None:
         self._streams = streams
         self._broker: Broker = context.broker
         self._stopping = context.stopping
         self._subscribers: set[_Subscriber] = set()
-        self._place = b""
-        self._shown: dict[str, bytes] = {}
+        self._cursor = b""  # the cursor after the last dead task that was published
+        self._latest_counts: dict[str, bytes] = {}  # queue name -> its latest `queue` event
         self._polling: asyncio.Task[None] | None = None
-        self._changing = asyncio.Lock()
+        self._poll_lock = asyncio.Lock()  # keeps subscribers from joining during a poll
 
     async def answer(self, request: Request) -> Response:
         """Answers `GET /v1/events?queue=`."""
@@ -88,78 +97,80 @@ class Events:
         rights = await body_of(request).admit(caller)
         check_accept(request, EVENT_STREAM)
         queue = _queue_of(request)
-        place = _place_of(request)
-        # The node refuses this if the key must not see the queue.
+        cursor = _cursor_of(request)
+        # This query only checks that the API key may read the queue.
         await self._broker.call(caller, ListTasks(queue, limit=1, stale=True))
         if request.method == "HEAD":
             return Response(media_type=EVENT_STREAM)
-        events = self._stream(_Subscriber(queue, body_of(request).answer), place)
+        events = self._stream(_Subscriber(queue, body_of(request).answer), cursor)
         return self._streams.response(events, caller, rights, self._broker.event_stream(caller))
 
     async def _stream(
-        self, subscriber: _Subscriber, place: bytes | None
+        self, subscriber: _Subscriber, cursor: bytes | None
     ) -> AsyncGenerator[bytes, None]:
+        """Yields the dead tasks that the client has missed since `cursor`, and then live events."""
         queue = subscriber.queue
         yield RETRY + b"\n"
         try:
-            joined = await self._join(subscriber)
-            if place is None:
-                # An event without data is not shown to anybody, and its id counts all the same.
-                yield f"id: {joined.hex()}\n\n".encode()
-            while place is not None and place < joined:
-                tasks, place = await next_dead(self._broker, place, subscriber.answer.room)
+            live_cursor = await self._join(subscriber)
+            if cursor is None:
+                # Clients do not dispatch an event without data, but they remember its id.
+                yield f"id: {live_cursor.hex()}\n\n".encode()
+            while cursor is not None and cursor < live_cursor:
+                tasks, cursor = await next_dead(self._broker, cursor, subscriber.answer.room)
                 if not tasks:
                     break
-                for event in _dead(queue, tasks, place):
+                for event in _dead_events(queue, tasks, cursor):
                     yield event
                 del tasks
                 subscriber.answer.release()
             subscriber.answer.release()
-            while (found := await subscriber.get()) is not None:
-                yield found
+            while (live_event := await subscriber.get()) is not None:
+                yield live_event
         except TaskqError as error:
             log.info("a stream of events ended", queue=queue, why=str(error))
         finally:
             self._subscribers.discard(subscriber)
 
     async def _join(self, subscriber: _Subscriber) -> bytes:
-        """The subscriber gets what happens from now on; the place where that begins."""
-        async with self._changing:
+        """Subscribes a client to live events, and returns the cursor at which they begin."""
+        async with self._poll_lock:
             if not self._subscribers:
-                self._place = await end_of_dead(self._broker)
-                self._shown.clear()
+                self._cursor = await end_of_dead(self._broker)
+                self._latest_counts.clear()
             self._subscribers.add(subscriber)
             if self._polling is None:
                 self._polling = asyncio.create_task(self._poll_while_subscribed())
-            if subscriber.queue in self._shown:
-                subscriber.put(self._shown[subscriber.queue])
-            return self._place
+            if subscriber.queue in self._latest_counts:
+                subscriber.put(self._latest_counts[subscriber.queue])
+            return self._cursor
 
     async def _poll_while_subscribed(self) -> None:
         while self._subscribers and not self._stopping.is_set():
             try:
-                async with self._changing:
+                async with self._poll_lock:
                     await self._poll()
             except TaskqError as error:
                 log.warning("events are delayed because the node does not answer", why=str(error))
-            await asyncio.sleep(LOOK_SECS)
+            await asyncio.sleep(POLL_SECS)
         self._polling = None
         for subscriber in self._subscribers:
             subscriber.end()
 
     async def _poll(self) -> None:
-        tasks, self._place = await next_dead(self._broker, self._place)
-        wanted = {subscriber.queue for subscriber in self._subscribers}
-        for queue in wanted & {task.queue for task in tasks}:
-            for event in _dead(queue, tasks, self._place):
+        """Publishes newly dead tasks and changed queue counts."""
+        tasks, self._cursor = await next_dead(self._broker, self._cursor)
+        queues = {subscriber.queue for subscriber in self._subscribers}
+        for queue in queues & {task.queue for task in tasks}:
+            for event in _dead_events(queue, tasks, self._cursor):
                 self._publish(queue, event)
-        for queue in wanted:
+        for queue in queues:
             view = await _view_of(self._broker, queue)
             if view is None:
                 continue
             event = _event("queue", view)
-            if self._shown.get(queue) != event:
-                self._shown[queue] = event
+            if self._latest_counts.get(queue) != event:
+                self._latest_counts[queue] = event
                 self._publish(queue, event)
 
     def _publish(self, queue: str, event: bytes) -> None:
@@ -169,7 +180,7 @@ class Events:
 
 
 def _queue_of(request: Request) -> str:
-    """The parameter `queue`. Raises Problem."""
+    """Returns the request's `queue` parameter, or raises Problem if the query is invalid."""
     names = [name for name, _ in request.query_params.multi_items()]
     if names != ["queue"]:
         raise BadRequest("queue: is required, and must be the only parameter")
@@ -180,34 +191,47 @@ def _queue_of(request: Request) -> str:
     return queue
 
 
-def _place_of(request: Request) -> bytes | None:
-    """Where a subscriber goes on. Raises Problem."""
+def _cursor_of(request: Request) -> bytes | None:
+    """Returns the cursor in the header `Last-Event-ID`, or None if the header is missing.
+
+    Raises Problem if the cursor is invalid.
+    """
     text = request.headers.get("last-event-id")
     if not text:
         return None
     try:
-        place = bytes.fromhex(text)
+        cursor = bytes.fromhex(text)
     except ValueError:
-        place = b""
-    if len(place) != PLACE_SIZE:
+        cursor = b""
+    if len(cursor) != PLACE_SIZE:
         raise BadRequest("Last-Event-ID: must be the id of an event")
-    return place
+    return cursor
 
 
-def _dead(queue: str, tasks: list[TaskView], place: bytes) -> Iterator[bytes]:
-    """Events for those of the queue. The last has the place, from which all were seen."""
-    own = [task for task in tasks if task.queue == queue]
-    for task in own:
-        yield _event("dead", task, place_for(task, place) if task is own[-1] else None)
+def _dead_events(queue: str, tasks: list[TaskView], cursor: bytes) -> Iterator[bytes]:
+    """Yields a `dead` event for each of `tasks` that belongs to `queue`.
+
+    Only the last event has an id, because `cursor` is the position after all of `tasks`.
+    """
+    queue_tasks = [task for task in tasks if task.queue == queue]
+    for task in queue_tasks:
+        if task is queue_tasks[-1]:
+            yield _event("dead", task, place_for(task, cursor))
+        else:
+            yield _event("dead", task)
 
 
-def _event(kind: str, view: QueueView | TaskView, place: bytes | None = None) -> bytes:
-    return event_text(kind, finish(reply_text(view)), None if place is None else place.hex())
+def _event(kind: str, view: QueueView | TaskView, cursor: bytes | None = None) -> bytes:
+    return event_text(kind, finish(reply_text(view)), None if cursor is None else cursor.hex())
 
 
 async def _view_of(broker: Broker, queue: str) -> QueueView | None:
-    """The queue, if it is there. Its listing begins with the first name behind a cursor."""
-    before = f"{queue[:-1]}{chr(ord(queue[-1]) - 1)}~~".encode()
-    page = await broker.call(GATEWAY, ListQueues(before, 1, stale=True))
-    found = next(iter(page.queues), None)
-    return found if found is not None and found.name == queue else None
+    """Returns the counts of a queue, or None if the queue does not exist."""
+    # A listing starts after its cursor, so build a cursor that sorts just before the name.
+    previous_character = chr(ord(queue[-1]) - 1)
+    before = f"{queue[:-1]}{previous_character}~~".encode()
+    page = await broker.call(GATEWAY, ListQueues(before, limit=1, stale=True))
+    first: QueueView | None = next(iter(page.queues), None)
+    if first is not None and first.name == queue:
+        return first
+    return None

@@ -1,7 +1,11 @@
-"""Reads the fields of a request from JSON, and describes them as schemas.
+"""Reads the fields of commands from JSON, and describes them as JSON schemas.
 
-The kind of a field decides its `JsonType`. `client/display/notation.py` writes the values, and
-`contents.py` has payloads and results.
+Commands and replies are named tuples, and the class of such a tuple is called its shape. Each field
+has a kind, which describes its type and limits (see `taskq.fields`). This module maps each kind to
+a `JsonType`.
+
+`taskq/client/display/notation.py` converts values in the other direction, and `contents.py` handles
+payloads and results.
 """
 
 from __future__ import annotations
@@ -26,7 +30,7 @@ Schema = dict[str, Any]
 _STATES = {word: number for number, word in FILTER_WORDS.items()}
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
-# RFC 3339, section 5.6. `datetime` takes more.
+# A timestamp as in RFC 3339, section 5.6. `datetime.fromisoformat` alone would accept more.
 _TIME = re.compile(
     r"[0-9]{4}-[0-9]{2}-[0-9]{2}[Tt][0-9]{2}:[0-9]{2}:[0-9]{2}(\.[0-9]+)?([Zz]|[+-][0-9]{2}:[0-9]{2})"
 )
@@ -34,44 +38,49 @@ _TIME = re.compile(
 
 @dataclass(frozen=True)
 class JsonType:
-    """How JSON gives a kind of value. `read` raises ValueError for a value that it cannot convert.
-    `allowed` completes "must be"."""
+    """Describes how the values of one kind are represented in JSON."""
 
     schema: Schema
+    # Describes the valid values. Error messages put "must be" in front of this text.
     allowed: str
+    # Converts a JSON value for the command, and raises ValueError if that is impossible.
     read: Callable[[Any], Any] = lambda value: value
 
 
 @dataclass(frozen=True)
 class Field:
-    """One field of a message. `field` is its name there, `name` that in JSON."""
+    """One field of a command or reply."""
 
-    field: str
-    name: str
+    field: str  # the name in the named tuple
+    name: str  # the name in JSON
     kind: Kind
     json_type: JsonType
     required: bool
     default: Any
 
     def read(self, value: Any) -> Any:
-        """The value for the message. Raises ValueError that names the field."""
+        """Converts a JSON value to the value for the command, and validates it.
+
+        Raises ValueError with a message that names the field.
+        """
         try:
-            found = self.json_type.read(value)
-            if compile_kind(self.kind)(found):
-                return found
+            converted = self.json_type.read(value)
+            is_valid = compile_kind(self.kind)
+            if is_valid(converted):
+                return converted
         except (ValueError, OverflowError):
             pass
         raise ValueError(f"{self.name}: must be {self.json_type.allowed}")
 
     def write(self, value: Any) -> Any:
-        """The value for JSON."""
+        """Converts a value of this field to its JSON form."""
         convert = converter(self.kind, REST)
         return value if convert is None else convert(value)
 
 
 @cache
 def fields_of(shape: type, names: frozenset[str]) -> tuple[Field, ...]:
-    """Those fields of a message or reply, in order."""
+    """Returns the fields of `shape` that are listed in `names`, in their declared order."""
     defaults = shape._field_defaults  # type: ignore[attr-defined]
     return tuple(
         Field(
@@ -88,11 +97,12 @@ def fields_of(shape: type, names: frozenset[str]) -> tuple[Field, ...]:
 
 
 def _json_type_of(kind: Kind) -> JsonType:
-    """How JSON gives the values of a kind."""
+    """Returns the JSON representation for the values of a kind."""
     match kind:
         case Maybe(inner):
             return _nullable(_json_type_of(inner))
         case kinds.Selection():
+            # An empty selection is refused: it is read as None, which fails validation.
             as_list = _list(kinds.ListOf(kind.inner, kind.count_max, 1))
             return JsonType(as_list.schema, as_list.allowed, lambda ids: as_list.read(ids or None))
         case kinds.ListOf():
@@ -110,10 +120,11 @@ def _json_type_of(kind: Kind) -> JsonType:
         case kinds.Id():
             return JsonType({"type": "string", "format": "uuid"}, "a UUID", _read_id)
         case kinds.Bytes():
-            schema = {"type": "string", "maxLength": -(-kind.size_max // 3) * 4}
+            base64_length_max = (kind.size_max + 2) // 3 * 4
+            schema = {"type": "string", "maxLength": base64_length_max}
             is_cursor = isinstance(kind, kinds.Position)
-            words = "a valid cursor, from the previous page" if is_cursor else "base64url"
-            return JsonType(schema, words, _read_base64)
+            allowed = "a valid cursor, from the previous page" if is_cursor else "base64url"
+            return JsonType(schema, allowed, _read_base64)
         case kinds.Answer():
             return JsonType({}, kind.allowed())
     raise AssertionError(f"REST has no form for {kind}: add one in cluster/gateway/rest/fields.py")
@@ -127,6 +138,7 @@ def _text(kind: Text) -> Schema:
 
 
 def _nullable(inner: JsonType) -> JsonType:
+    """Returns a type that accepts null in addition to the values of `inner`."""
     schema = dict(inner.schema)
     if isinstance(schema.get("type"), str):
         schema["type"] = [schema["type"], "null"]
@@ -146,15 +158,17 @@ def _list(kind: kinds.ListOf) -> JsonType:
         schema["minItems"] = kind.count_min
 
     def read(value: Any) -> Any:
-        fits = isinstance(value, list) and len(value) <= kind.count_max
-        return [inner.read(one) for one in value] if fits else value
+        if isinstance(value, list) and len(value) <= kind.count_max:
+            return [inner.read(item) for item in value]
+        return value  # `Field.read` refuses it
 
-    words = f"an array of {kind.count_min} to {kind.count_max} items, each {inner.allowed}"
-    return JsonType(schema, words, read)
+    allowed = f"an array of {kind.count_min} to {kind.count_max} items, each {inner.allowed}"
+    return JsonType(schema, allowed, read)
 
 
 def _map(kind: kinds.MapOf) -> JsonType:
-    key, value = _json_type_of(kind.key), _json_type_of(kind.value)
+    key = _json_type_of(kind.key)
+    value = _json_type_of(kind.value)
     schema = {
         "type": "object",
         "additionalProperties": value.schema,
@@ -162,17 +176,18 @@ def _map(kind: kinds.MapOf) -> JsonType:
     }
     if isinstance(kind.key, Text) and kind.key.size_min:
         schema["propertyNames"] = key.schema
-    words = f"each name {key.allowed} and each value {value.allowed}"
-    return JsonType(schema, f"an object of at most {kind.count_max} properties, {words}")
+    allowed = f"each name {key.allowed} and each value {value.allowed}"
+    return JsonType(schema, f"an object of at most {kind.count_max} properties, {allowed}")
 
 
 def _number(kind: kinds.Int) -> JsonType:
+    """Returns the type for a kind that is stored as an integer, such as a state or a time."""
     schema: Schema = {"type": "integer", "minimum": kind.low, "maximum": kind.high}
     match kind:
         case kinds.StateNumber():
-            words = [word for word, number in _STATES.items() if number <= kind.high]
-            schema = {"type": "string", "enum": words}
-            return JsonType(schema, f"one of {', '.join(words)}", _read_state)
+            names = [name for name, number in _STATES.items() if number <= kind.high]
+            schema = {"type": "string", "enum": names}
+            return JsonType(schema, f"one of {', '.join(names)}", _read_state)
         case kinds.PriorityNumber():
             schema = {"anyOf": [schema, {"type": "string", "enum": list(PRIORITIES)}]}
             return JsonType(schema, f"{', '.join(PRIORITIES)} or {kind.allowed()}", _read_priority)
@@ -180,7 +195,8 @@ def _number(kind: kinds.Int) -> JsonType:
             schema = {"type": ["string", "null"], "format": "date-time"}
             return JsonType(schema, "a time from 1970 on, such as 2027-01-31T08:00:00Z", _read_time)
         case kinds.Duration():
-            low, high = kind.low / 1000, kind.high / 1000
+            low = kind.low / 1000
+            high = kind.high / 1000
             text = f"a number of seconds from {low:.10g} to {high:.10g}"
             return JsonType(
                 {"type": "number", "minimum": low, "maximum": high}, text, _read_seconds
@@ -189,7 +205,7 @@ def _number(kind: kinds.Int) -> JsonType:
 
 
 def _read_int(value: Any) -> Any:
-    # JSON has one kind of number: 1.0 is an integer.
+    # JSON has only one type of number, so 1.0 counts as an integer.
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
@@ -213,7 +229,7 @@ def _read_time(value: Any) -> int:
     if not isinstance(value, str) or not _TIME.fullmatch(value):
         raise ValueError
     wall_ms = (datetime.fromisoformat(value.upper()) - _EPOCH) // timedelta(milliseconds=1)
-    return wall_ms or 1  # in a filter, 0 would mean any time
+    return wall_ms or 1  # avoid 0, which means "any time" in a filter
 
 
 def _read_id(value: Any) -> bytes:
@@ -229,59 +245,81 @@ def _read_base64(value: Any) -> bytes:
 
 
 # --- terms ----------------------------------------------------------------------------------------
-# On the wire, the terms of a task are a map of strings. In JSON each is a field of its own, with
-# the type, name and meaning of its option.
+# Terms are a task's further options, such as `unique` and `tags`. In the node's protocol they form
+# one map of strings. In JSON, each term is a separate property with the name, type and meaning of
+# the matching Python option.
 
-# The field of messages that holds the map.
+
+def _aliases() -> dict[str, str]:
+    """Maps the Python name of each option to its JSON name, where the two differ."""
+    aliases = {}
+    for name, option in OPTIONS.items():
+        wire_name = OPTIONS[option.alias_of or name].wire
+        if wire_name not in SubmitTask._fields:
+            continue
+        json_name = name_in(REST, SubmitTask, wire_name)
+        if json_name != name:
+            aliases[name] = json_name
+    return aliases
+
+
+# The name of the field that holds the map of terms.
 TERMS = "terms"
-# The name of an option in Python -> that of its field in JSON, where they differ.
-ALIASES = {
-    name: field
-    for name, one in OPTIONS.items()
-    if (wire := OPTIONS[one.alias_of or name].wire) in SubmitTask._fields
-    and (field := name_in(REST, SubmitTask, wire)) != name
-}
+ALIASES = _aliases()
 
-_HINTS = [
+# An artificial shape with one field for each term, so that `fields_of` can describe the terms.
+_TERM_ANNOTATIONS = [
     (term, Annotated[Any, Maybe(rule.kind), JsonName(OPTION_OF_TERM[term])])
     for term, rule in RULES.items()
 ]
-_Typed = NamedTuple("_Typed", _HINTS)  # type: ignore[misc]
-_LISTS = [term for term, rule in RULES.items() if isinstance(rule.kind, ListOf)]
+_TermsShape = NamedTuple("_TermsShape", _TERM_ANNOTATIONS)  # type: ignore[misc]
+_LIST_TERMS = [term for term, rule in RULES.items() if isinstance(rule.kind, ListOf)]
 
-TERM_FIELDS = {field.name: field for field in fields_of(_Typed, frozenset(RULES))}
+TERM_FIELDS = {field.name: field for field in fields_of(_TermsShape, frozenset(RULES))}
 TERM_SCHEMAS = {
     name: {**field.json_type.schema, "description": OPTIONS[name].meaning}
     for name, field in TERM_FIELDS.items()
 }
 
 
-def rename_aliases(given: dict[str, Any], fields: Container[str]) -> None:
-    """Gives the properties of a request the names of their `fields`. Raises ValueError."""
+def rename_aliases(properties: dict[str, Any], fields: Container[str]) -> None:
+    """Renames the properties that use an option's Python name to its JSON name.
+
+    Only the JSON names in `fields` are considered. Raises ValueError if a request uses both names.
+    """
     for alias, name in ALIASES.items():
-        if name in fields and (value := given.pop(alias, None)) is not None:
-            if name in given:
+        if name not in fields:
+            continue
+        value = properties.pop(alias, None)
+        if value is not None:
+            if name in properties:
                 raise ValueError(f"{alias}: is another name for {name}; pass only one of them")
-            given[name] = value
+            properties[name] = value
 
 
-def take_terms(given: dict[str, Any]) -> dict[str, str]:
-    """Takes the terms out of the properties of a request. Raises ValueError that names one."""
-    if TERM_FIELDS.keys().isdisjoint(given):
+def take_terms(properties: dict[str, Any]) -> dict[str, str]:
+    """Removes the terms from a request's properties, and returns them as a map of strings.
+
+    Raises ValueError with a message that names the invalid term.
+    """
+    if TERM_FIELDS.keys().isdisjoint(properties):
         return {}
-    values = {one.field: one.read(given.pop(name, None)) for name, one in TERM_FIELDS.items()}
-    values |= {term: write_tags(values[term] or ()) for term in _LISTS}
-    written = write_terms(Terms(**values))
+    values = {
+        field.field: field.read(properties.pop(name, None)) for name, field in TERM_FIELDS.items()
+    }
+    values |= {term: write_tags(values[term] or ()) for term in _LIST_TERMS}
+    encoded = write_terms(Terms(**values))
     try:
-        read_terms(written)
+        read_terms(encoded)
     except ValueError as error:
+        # The message uses the protocol's names, whose unit suffixes do not exist in JSON.
         raise ValueError(re.sub(r"(_wall)?_ms\b", "", str(error))) from None
-    return written
+    return encoded
 
 
-def shown_terms(written: Mapping[str, str]) -> dict[str, Any]:
-    """The terms of a reply, as a request would give them."""
-    values = read_terms(written)._asdict()
-    values |= {term: read_tags(values[term]) for term in _LISTS}
-    said = (one for one in TERM_FIELDS.values() if values[one.field])
-    return {one.name: one.write(values[one.field]) for one in said}
+def shown_terms(encoded: Mapping[str, str]) -> dict[str, Any]:
+    """Converts a task's map of terms to JSON properties, in the same form as in a request."""
+    values = read_terms(encoded)._asdict()
+    values |= {term: read_tags(values[term]) for term in _LIST_TERMS}
+    fields_in_use = (field for field in TERM_FIELDS.values() if values[field.field])
+    return {field.name: field.write(values[field.field]) for field in fields_in_use}

@@ -1,7 +1,13 @@
-"""Calls of published functions, and the check of a signal against its published type.
+"""Lets REST clients call published functions, and validates signals against published types.
 
-The gateway reads the definition with the caller's key, and submits an ordinary task with that key.
-So a definition can make no task that its caller could not have submitted.
+An app publishes a function by storing its definition in the cluster. The definition contains the
+options of the function's decorator, and the types of its arguments and signals. A signal is a
+message to a running workflow.
+
+The gateway reads the definition with the caller's API key, and submits an ordinary task with the
+same key. A definition therefore cannot create a task that the caller could not have submitted.
+
+Functions that return `Steps` are generators, which `Body.paced` runs in short time slices.
 """
 
 from __future__ import annotations
@@ -23,7 +29,7 @@ from cluster.gateway.rest.documents import fields_by_name, read_command, reply_t
 from cluster.gateway.rest.fields import TERM_FIELDS, rename_aliases
 from cluster.gateway.rest.json_text import JsonParser, TooLarge, Written, text_of
 from cluster.gateway.rest.requests import bytes_wanted, names_in_path, read_body
-from cluster.gateway.rest.streams import unless_gone
+from cluster.gateway.rest.streams import cancel_on_disconnect
 from cluster.gateway.rest.submits import Submits, location_of
 from cluster.gateway.upstream.broker import Broker, Caller
 from taskq.app.given_options import MADE_OF_ARGUMENTS
@@ -49,34 +55,42 @@ from taskq.primitives.slices import Steps
 CALL_PATTERN = "/v1/queues/{queue}/functions/{name:any}"
 CALL_PATH = CALL_PATTERN.replace(":any", "")
 DOCUMENT_PATH = "/v1/functions/openapi.json"
-# The property of a signal that asks for its check.
+# The property with which a client requests the validation of its signal.
 CHECK = "check"
 WAIT = fields_by_name(QueryStatus)["wait"]
-# What a call with `wait` tells of its task.
-OUTCOME = ("state", "reason", "result", "result_base64")
+# The properties of the task that are added to the response if the call has `wait`.
+_STATE_PROPERTIES = ("state", "reason")
+OUTCOME = (*_STATE_PROPERTIES, "result", "result_base64")
+# The options that a call may set, by their JSON names.
 OPTION_FIELDS = {
     name: field for name, field in (fields_by_name(NewTask) | TERM_FIELDS).items() if name != "name"
 }
+# The options that must be unchanged when a call is repeated with the same idempotency key.
 _COMPARED = (*MADE_OF_ARGUMENTS, "limits", "priority", "max_retries")
 
 
 class FunctionCalls:
-    """Answers `POST` for a function."""
+    """Handles the POST requests that call a published function."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         self._submits = Submits(broker)
 
     async def answer(self, request: Request) -> Response:
-        """Raises Problem, or what `Broker.call` raises."""
-        caller, body = caller_of(request), body_of(request)
+        """Submits a task for the call, and waits for its outcome if the request has `wait`.
+
+        Raises Problem for an invalid request, and passes on the errors of `Broker.call`.
+        """
+        caller = caller_of(request)
+        body = body_of(request)
         await body.admit(caller)
-        given = await read_body(request)
+        properties = await read_body(request)
         try:
-            key, wait = repeats.key_of(request), given.pop("wait", None)
+            key = repeats.key_of(request)
+            wait = properties.pop("wait", None)
             wait_ms = None if wait is None else WAIT.read(wait)
             function = await self._find(request, caller, names_in_path(request))
-            task = await body.paced(_task_of(function, given, key, body.charge))
+            task = await body.paced(_task_of(function, properties, key, body.charge))
         except TooLarge as error:
             raise Problem(413, ErrorCode.PAYLOAD_TOO_LARGE, f"kwargs: {error}") from None
         except ValueError as error:
@@ -84,61 +98,75 @@ class FunctionCalls:
         document, status = await self._submits.send(request, caller, task, key)
         document.setdefault("joined", False)
         if wait_ms is not None:
-            del task
+            del task  # free the payload before the long wait
             body.release()
-            with suppress(TaskqError):  # an error would make the client call again
+            # The task exists now. Reporting an error would make the client submit it again.
+            with suppress(TaskqError):
                 document |= await self._outcome(request, caller, document["task_id"], wait_ms)
-        where = location_of(request, document)
-        return Response(msgspec.json.encode(document), status, where, JSON_TYPE)
+        headers = location_of(request, document)
+        return Response(msgspec.json.encode(document), status, headers, JSON_TYPE)
 
     async def start_of(self, request: Request, caller: Caller, start: dict[str, Any]) -> NewTask:
-        """The `start` of a signal as the call of a function. Raises ValueError."""
+        """Builds the task that a signal starts, by treating `start` as a function call.
+
+        Raises ValueError if the call is invalid.
+        """
         names: dict[str, Any] = {
             name: start.pop(name) for name in ("queue", "name") if name in start
         }
-        function, body = await self._find(request, caller, names), body_of(request)
+        function = await self._find(request, caller, names)
+        body = body_of(request)
         return await body.paced(_task_of(function, start, None, body.charge))
 
     async def _find(
         self, request: Request, caller: Caller, names: Mapping[str, Any]
     ) -> PublishedFunction:
-        question = read_command(GetFunction, names, {})
+        """Fetches the function that `names` identifies by its queue and name.
+
+        Raises NotFound with a message that suggests similar names.
+        """
+        query = read_command(GetFunction, names, {})
         try:
-            return read_function(await self._broker.call(caller, question))
+            return read_function(await self._broker.call(caller, query))
         except NotFound as error:
             body = body_of(request)
             page = await self._broker.call(caller, ALL_NAMES, room=body.answer.room)
-            raise await body.paced(with_similar(error, question.name, page.functions)) from None
+            raise await body.paced(with_similar(error, query.name, page.functions)) from None
 
     async def _outcome(
         self, request: Request, caller: Caller, task_id: str, wait_ms: int
     ) -> dict[str, Any]:
-        body, question = body_of(request), QueryStatus(UUID(task_id).bytes, wait_ms)
-        view = await unless_gone(
-            request, self._broker.call(caller, question, room=body.answer.room)
+        """Waits up to `wait_ms` for a task to end, and returns its `OUTCOME` properties."""
+        body = body_of(request)
+        query = QueryStatus(UUID(task_id).bytes, wait_ms)
+        view = await cancel_on_disconnect(
+            request, self._broker.call(caller, query, room=body.answer.room)
         )
         text = await body.paced(reply_text(view, as_bytes=bytes_wanted(request)))
-        shown = msgspec.json.decode(text, type=dict[str, msgspec.Raw])
-        return {
-            name: shown[name]
-            for name in (OUTCOME if view.has_result else OUTCOME[:2])
-            if name in shown
-        }
+        document = msgspec.json.decode(text, type=dict[str, msgspec.Raw])
+        names = OUTCOME if view.has_result else _STATE_PROPERTIES
+        return {name: document[name] for name in names if name in document}
 
 
 def _task_of(
     function: PublishedFunction,
-    given: dict[str, Any],
+    properties: dict[str, Any],
     key: str | None,
     charge: Callable[[int], None],
 ) -> Steps[NewTask]:
-    named = given.pop("kwargs", None)
-    if isinstance(named, Written):
-        named = yield from JsonParser(text_of([named], "utf-8"), charge).document(())
-    if not isinstance(named, dict | None):
+    """Validates the arguments and options of a call, and builds its task.
+
+    `key` is the request's idempotency key. `charge` is told how much memory the parsed arguments
+    use.
+    """
+    kwargs = properties.pop("kwargs", None)
+    # In a long request, the arguments are still JSON text.
+    if isinstance(kwargs, Written):
+        kwargs = yield from JsonParser(text_of([kwargs], "utf-8"), charge).document(contents=())
+    if not isinstance(kwargs, dict | None):
         raise ValueError("kwargs: must be an object")
-    options = _options_of(given, function)
-    spec = yield from function.spec(named or {}, options)
+    options = _options_of(properties, function)
+    spec = yield from function.spec(kwargs or {}, options)
     task = NewTask(*spec.command())
     if "task_id" in options:
         if key is not None:
@@ -146,43 +174,63 @@ def _task_of(
         return task
     if key is None:
         return task._replace(id=None)
-    # A repeat is compared without the decorator's options, which a deploy may have changed.
-    said = {name: str(options[name]) for name in options.keys() & _COMPARED}
-    call = NewTask(None, task.queue, task.name, task.payload, headers=task.headers, terms=said)
+    # The fingerprint identifies a repeat of this call. It leaves out the decorator's options,
+    # because a deployment may change them between two attempts.
+    compared_options = {name: str(options[name]) for name in options.keys() & _COMPARED}
+    call = NewTask(
+        None, task.queue, task.name, task.payload, headers=task.headers, terms=compared_options
+    )
     call = yield from repeats.with_key(call, key)
     return task._replace(id=call.id, terms={**task.terms, FINGERPRINT: call.terms[FINGERPRINT]})
 
 
-def _options_of(given: dict[str, Any], function: PublishedFunction) -> dict[str, Any]:
-    """The options as Python has them. Some clients send null for all that they do not set, so null
-    never takes away an option that the node could apply."""
-    rename_aliases(given, OPTION_FIELDS)
+def _options_of(properties: dict[str, Any], function: PublishedFunction) -> dict[str, Any]:
+    """Converts the options of a call from JSON to their Python values.
+
+    A null is ignored, because some clients send null for every unset property. The exception is an
+    option that only the app can compute, for which null or "" means "no value".
+    """
+    rename_aliases(properties, OPTION_FIELDS)
     options: dict[str, Any] = {}
-    for name, value in given.items():
-        if (field := OPTION_FIELDS.get(name)) is None:
+    for name, value in properties.items():
+        field = OPTION_FIELDS.get(name)
+        if field is None:
             advice = 'arguments are given by name, as {"kwargs": {...}}. The other fields are: wait'
             raise ValueError(f"{name[:60]}: unknown field; {advice}, {', '.join(OPTION_FIELDS)}")
         if name in function.computed and value in (None, ""):
             options[name] = [] if name == "tags" else None
         elif value is not None:
-            read = field.read(value)
-            options[name] = datetime_of(read) if name == "run_at" else field.write(read)
+            validated = field.read(value)
+            if name == "run_at":
+                options[name] = datetime_of(validated)
+            else:
+                options[name] = field.write(validated)
     return options
 
 
-def take_check(given: dict[str, Any]) -> bool:
-    """Takes `CHECK` out of the properties of a signal. Raises ValueError."""
-    if not isinstance(value := given.pop(CHECK, None), bool | None):
+def take_check(properties: dict[str, Any]) -> bool:
+    """Removes the property `check` from a signal request, and returns whether it was true.
+
+    Raises ValueError if it is not a boolean.
+    """
+    value = properties.pop(CHECK, None)
+    if not isinstance(value, bool | None):
         raise ValueError(f"{CHECK}: must be true or false")
     return bool(value)
 
 
 async def signal_check(ask: Ask, signal: Signal | Deliver) -> Steps[None]:
-    """The work that raises ValueError if the signal does not fit the type that its receiver has."""
+    """Looks up the published type of a signal, and returns a generator that validates the signal.
+
+    `ask` sends a query to the node. The generator raises ValueError if the value does not match.
+    Encrypted values, and signals to unpublished workflows, are not validated.
+    """
     receiver = signal.start if isinstance(signal, Deliver) else None
     if receiver is None and signal.task_id is not None:
-        receiver = await ask(QueryStatus(signal.task_id, 0, False))
-    function = receiver and await find_function(ask, receiver.queue, receiver.name)
+        receiver = await ask(QueryStatus(signal.task_id, with_result=False))
+    function = None
+    if receiver:
+        function = await find_function(ask, receiver.queue, receiver.name)
 
     def check() -> Steps[None]:
         if not function or sealed.key_id_of(signal.value):
@@ -190,7 +238,8 @@ async def signal_check(ask: Ask, signal: Signal | Deliver) -> Steps[None]:
         if function.refuses_clear:
             raise ValueError(f"{function.name} is encrypted: use taskq signal --app")
         if signal.name in function.signals:
-            value = yield from JsonParser(text_of([signal.value or b"null"], "utf-8")).document(())
+            parser = JsonParser(text_of([signal.value or b"null"], "utf-8"))
+            value = yield from parser.document(contents=())
             yield from function.check_signal(signal.name, value)
 
     return check()

@@ -1,7 +1,14 @@
-"""The OpenAPI document of the functions that a key may call, for generators of typed clients.
+"""Builds an OpenAPI document of the published functions, for generating typed clients.
 
-It has a path for each function and each signal, and those of the node's own document by which a
-caller follows a task. The schemas of a function begin with its name: `ShopCharge_Result`.
+An app publishes a function by storing its options and types in the cluster. The document has one
+path for each function that the API key may call, and one for each signal that these functions
+receive. The names of a function's schemas begin with the function's name, as in
+`ShopCharge_Result`.
+
+The "general" document is the OpenAPI document of the whole REST API (see `openapi.py`). It supplies
+the templates for these paths, and the paths with which a caller follows a task.
+
+Methods that return `Steps` are generators, which `Body.paced` runs in short time slices.
 """
 
 from __future__ import annotations
@@ -32,138 +39,172 @@ from taskq.typed.schemas import ACCEPTS, JsonSchema, cleaned, record
 _SCHEMAS = "#/components/schemas/"
 _TASK = "/v1/tasks/{task_id}"
 _SIGNAL = _TASK + "/signals/{name}"
-_GENERAL = [_TASK + one for one in ("", "/cancel", "/output", "/stream", "/values", "/answer")]
-_GENERAL.append("/v1/signals/{name}")
-# Of one function, so many signals get a path.
+# The paths that are copied from the general document.
+_GENERAL_PATHS = [
+    _TASK + suffix for suffix in ("", "/cancel", "/output", "/stream", "/values", "/answer")
+]
+_GENERAL_PATHS.append("/v1/signals/{name}")
+# The maximum number of signals of one function that get a path.
 _SIGNAL_COUNT_MAX = 50
 
 
 async def describe(broker: Broker, general: dict[str, Any], request: Request) -> Response:
-    """Answers the request for the document. `general` is that of the node."""
-    caller, body = caller_of(request), body_of(request)
+    """Responds with the OpenAPI document of the functions that the caller may call."""
+    caller = caller_of(request)
+    body = body_of(request)
     await body.admit(caller)
     check_accept(request)
     try:
         fixed = {"after": None, "limit": 100, "names_only": False, "stale": False}
-        question = read_command(ListFunctions, request.query_params, fixed)
+        query = read_command(ListFunctions, request.query_params, fixed)
     except ValueError as error:
         raise BadRequest(str(error)) from error
     document = Document(general, body.charge)
     while True:
-        page = await broker.call(caller, question, room=body.answer.room)
+        page = await broker.call(caller, query, room=body.answer.room)
         await body.paced(document.add(page.functions))
         if page.after is None:
             text = await body.paced(document.text(prefix_of(request)))
             return Response(text, media_type=JSON_TYPE)
-        question = question._replace(after=page.after)
+        query = query._replace(after=page.after)
 
 
 class Document:
-    """Grows function by function. Finished parts are kept as text; `charge` hears of their size."""
+    """Builds the document, one function at a time.
+
+    Finished parts are stored as JSON text. `charge` is called with the size of each part, so that
+    it counts against the request's memory.
+    """
 
     def __init__(self, general: dict[str, Any], charge: Callable[[int], None]) -> None:
-        self._general, self._charge = general, charge
+        self._general = general
+        self._charge = charge
         self._paths: dict[str, msgspec.Raw] = {}
         self._schemas: dict[str, msgspec.Raw] = {}
         # The name of a signal -> its schema in each workflow that has it.
         self._signals: dict[str, list[JsonSchema]] = {}
-        self._titles: set[str] = set()
+        self._titles: set[str] = set()  # the names in use, in lower case and without underscores
 
     def add(self, functions: list[Function]) -> Steps[None]:
-        """A function that cannot be called is left out, and spoils nothing for the others."""
-        for one in functions:
+        """Adds functions to the document, but skips those that are invalid or encrypted."""
+        for stored in functions:
             yield
             try:
-                function = read_function(one)
+                function = read_function(stored)
             except RequestRefused:
                 continue
             if not function.is_encrypted:
                 yield from self._add(function)
 
     def text(self, prefix: str) -> Steps[bytes]:
-        """The whole document. `prefix` is the sub-path of a proxy."""
+        """Returns the finished document as JSON.
+
+        `prefix` is the path prefix under which a proxy serves the API.
+        """
         general = self._general
         for name, types in self._signals.items():
             path = _SIGNAL.replace("{name}", quote(name, safe=""))
-            self._paths[path] = self._kept({"post": self._signal(name, types)})
+            self._paths[path] = self._encode_part({"post": self._signal(name, types)})
             yield
-        paths = {path: general["paths"][path] for path in _GENERAL}
+        paths = {path: general["paths"][path] for path in _GENERAL_PATHS}
         components = general["components"]
         used = [paths, general["paths"][_SIGNAL], general["paths"][CALL_PATH]["post"]]
-        schemas = _needed([*used, components["responses"]], components["schemas"]) | self._schemas
-        own = {
+        schemas = _referenced_schemas([*used, components["responses"]], components["schemas"])
+        schemas |= self._schemas
+        overrides = {
             "info": general["info"] | {"title": "taskq functions"},
             "paths": self._paths | paths,
             "components": components | {"schemas": schemas},
         }
-        return msgspec.json.encode(
-            general | own | ({"servers": [{"url": prefix}]} if prefix else {})
-        )
+        if prefix:
+            overrides["servers"] = [{"url": prefix}]
+        return msgspec.json.encode(general | overrides)
 
-    def _kept(self, part: Any) -> msgspec.Raw:
+    def _encode_part(self, part: Any) -> msgspec.Raw:
+        """Encodes a finished part as JSON, and charges for its memory."""
         text = msgspec.json.encode(part)
         self._charge(len(text))
         return msgspec.Raw(text)
 
     def _title(self, owner: str, name: str) -> str:
-        """A new name in CamelCase. Generators tell names apart only by their letters and digits."""
-        words = "".join(one[0].upper() + one[1:] for one in re.findall("[A-Za-z0-9]+", name[:100]))
-        title = f"{owner}_{words}" if owner else words if words[:1].isalpha() else f"Call{words}"
-        while (key := title.replace("_", "").lower()) in self._titles:
+        """Returns a unique CamelCase form of `name`, with `owner` as its prefix.
+
+        Uniqueness ignores case and underscores, because code generators do not preserve them.
+        """
+        parts = re.findall("[A-Za-z0-9]+", name[:100])
+        camel_case = "".join(part[0].upper() + part[1:] for part in parts)
+        if owner:
+            title = f"{owner}_{camel_case}"
+        elif camel_case[:1].isalpha():
+            title = camel_case
+        else:
+            title = f"Call{camel_case}"
+        while _normalized(title) in self._titles:
             title += str(len(self._titles))
-        self._titles.add(key)
+        self._titles.add(_normalized(title))
         return title
 
     def _add(self, function: PublishedFunction) -> Steps[None]:
-        # With the queue, so that the same function in another one never takes this name.
+        """Adds the path, the signals and the schemas of one function."""
+        # The title includes the queue, because other queues may have a function of the same name.
         name = function.name.removeprefix(f"{function.queue}.")
         title = self._title("", f"{function.queue} {name}")
-        waiting: deque[tuple[str, JsonSchema]] = deque()
+        pending: deque[tuple[str, JsonSchema]] = deque()
         references: dict[str, JsonSchema] = {}
 
-        def named(name: str, schema: JsonSchema) -> JsonSchema:
-            waiting.append((self._title(title, name), schema))
-            return {"$ref": _SCHEMAS + waiting[-1][0]}
+        def add_schema(name: str, schema: JsonSchema) -> JsonSchema:
+            """Queues a schema for the document's components, and returns a reference to it."""
+            schema_title = self._title(title, name)
+            pending.append((schema_title, schema))
+            return {"$ref": _SCHEMAS + schema_title}
 
         def refer(name: str) -> JsonSchema:
+            """Returns a reference to a type that the function defines, and adds it on first use."""
             if name not in references and name in function.definitions:
-                references[name] = named(name, function.definitions[name])
+                references[name] = add_schema(name, function.definitions[name])
             return references.get(name, {})
 
-        def shown(schema: JsonSchema) -> JsonSchema:
+        def clean(schema: JsonSchema) -> JsonSchema:
+            """Converts a published schema to the form in which this document shows it."""
             return cleaned(schema, refer, without=ACCEPTS)
 
-        arguments = named("Arguments", _arguments_of(function))
-        call = self._call(function, title, arguments, shown(function.result))
+        arguments = add_schema("Arguments", _arguments_of(function))
+        call = self._call(function, title, arguments, clean(function.result))
         path = CALL_PATH.format(queue=function.queue, name=quote(function.name, safe=""))
-        self._paths[path] = self._kept({"post": call})
+        self._paths[path] = self._encode_part({"post": call})
         for name, schema in list(function.signals.items())[:_SIGNAL_COUNT_MAX]:
-            self._signals.setdefault(name, []).append(shown(schema))
-        named("Result", function.result)
+            self._signals.setdefault(name, []).append(clean(schema))
+        add_schema("Result", function.result)
         for name, parts in (("Answers", function.answers), ("Values", function.values)):
             if parts:
-                named(name, record(parts, []))
-        while waiting:
-            name, schema = waiting.popleft()
-            self._schemas[name] = self._kept(shown(schema))
+                add_schema(name, record(parts, []))
+        # Cleaning a schema can queue further schemas that it refers to.
+        while pending:
+            name, schema = pending.popleft()
+            self._schemas[name] = self._encode_part(clean(schema))
             yield
 
     def _call(
         self, function: PublishedFunction, title: str, arguments: JsonSchema, result: JsonSchema
     ) -> dict[str, Any]:
+        """Returns the OpenAPI operation that calls a function."""
         general: dict[str, Any] = self._general["paths"][CALL_PATH]["post"]
         options = self._general["components"]["schemas"]["CallOptions"]["properties"]
-        own = {"kwargs": arguments} | {name: options[name] for name in function.computed}
-        if function.carried:
+        # The caller must supply the options that the app would normally compute.
+        computed_options = {name: options[name] for name in function.computed}
+        body_properties = {"kwargs": arguments} | computed_options
+        if function.carried:  # context variables that the app passes to its tasks in headers
             carried = {"type": "string", "description": "a carried variable, as JSON"}
-            own["headers"] = record(dict.fromkeys(function.carried, carried), [])
-        is_needed = any(one.required for one in function.arguments.values())
-        required = ["kwargs"] * is_needed + function.computed
-        body = {"allOf": [{"$ref": _SCHEMAS + "CallOptions"}, record(own, required)]}
-        responses, name = dict(general["responses"]), self._title(title, "Task")
+            body_properties["headers"] = record(dict.fromkeys(function.carried, carried), [])
+        required = list(function.computed)
+        if any(argument.required for argument in function.arguments.values()):
+            required.insert(0, "kwargs")
+        body = {"allOf": [{"$ref": _SCHEMAS + "CallOptions"}, record(body_properties, required)]}
+        responses = dict(general["responses"])
+        name = self._title(title, "Task")
         answer = responses["201"]["content"][JSON_TYPE]["schema"]
         properties = answer["properties"] | {"result": result}
-        self._schemas[name] = self._kept(answer | {"properties": properties})
+        self._schemas[name] = self._encode_part(answer | {"properties": properties})
         for status in ("200", "201"):
             responses[status] = responses[status] | _json({"$ref": _SCHEMAS + name})
         return general | {
@@ -171,34 +212,50 @@ class Document:
             "summary": function.name,
             "description": function.summary,
             "tags": [function.queue],
-            "parameters": [one for one in general["parameters"] if one["in"] != "path"],
+            "parameters": [
+                parameter for parameter in general["parameters"] if parameter["in"] != "path"
+            ],
             "requestBody": {"required": bool(required), **_json(body)},
             "responses": responses,
         }
 
     def _signal(self, name: str, schemas: list[JsonSchema]) -> dict[str, Any]:
+        """Returns the operation that sends a signal whose value matches any of `schemas`."""
         general: dict[str, Any] = self._general["paths"][_SIGNAL]["post"]
         fields = general["requestBody"]["content"][JSON_TYPE]["schema"]["properties"]
-        distinct = list({repr(one): one for one in schemas}.values())
+        distinct = list({repr(schema): schema for schema in schemas}.values())
         value = distinct[0] if len(distinct) == 1 else {"anyOf": distinct}
         body = record({"value": value, "key": fields["key"], CHECK: fields[CHECK]}, ["value"])
         return general | {
             "operationId": self._title("signal", name),
             "summary": f"Send the signal {name}",
-            "parameters": [one for one in general["parameters"] if one["name"] != "name"],
+            "parameters": [
+                parameter for parameter in general["parameters"] if parameter["name"] != "name"
+            ],
             "requestBody": {"required": True, **_json(body)},
         }
 
 
+def _normalized(title: str) -> str:
+    return title.replace("_", "").lower()
+
+
 def _arguments_of(function: PublishedFunction) -> JsonSchema:
-    """A default is only described, because some generators would always send it."""
+    """Returns the schema of a function's keyword arguments.
+
+    Defaults appear only in descriptions, because some generated clients would always send a
+    declared default.
+    """
     fields = {}
-    for name, one in function.arguments.items():
-        fields[name] = dict(one.schema)
-        if (default := one.parameter.default) is not one.parameter.empty:
+    for name, argument in function.arguments.items():
+        fields[name] = dict(argument.schema)
+        default = argument.parameter.default
+        if default is not argument.parameter.empty:
             fields[name]["description"] = f"default: {msgspec.json.encode(default).decode()}"
-    required = [name for name, one in function.arguments.items() if one.required]
-    further = function.further is not None and (function.further.schema or True)
+    required = [name for name, argument in function.arguments.items() if argument.required]
+    further: JsonSchema | bool = False
+    if function.further is not None:  # the function takes **kwargs
+        further = function.further.schema or True
     return record(fields, required) | {"additionalProperties": further}
 
 
@@ -206,12 +263,12 @@ def _json(schema: JsonSchema) -> dict[str, Any]:
     return {"content": {JSON_TYPE: {"schema": schema}}}
 
 
-def _needed(parts: list[Any], schemas: dict[str, JsonSchema]) -> dict[str, Any]:
-    """The schemas that these parts refer to, also through others."""
-    found = {}
+def _referenced_schemas(parts: list[Any], schemas: dict[str, JsonSchema]) -> dict[str, Any]:
+    """Returns the schemas that `parts` refer to, directly or indirectly."""
+    referenced = {}
     for part in parts:
         for name in re.findall(_SCHEMAS + r"(\w+)", msgspec.json.encode(part).decode()):
-            if name not in found:
-                found[name] = schemas[name]
-                parts.append(schemas[name])
-    return found
+            if name not in referenced:
+                referenced[name] = schemas[name]
+                parts.append(schemas[name])  # the outer loop will search this schema too
+    return referenced

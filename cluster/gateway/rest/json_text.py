@@ -1,14 +1,18 @@
-"""Strict JSON: each name once, finite numbers, whole characters, and a bounded depth.
+"""Parses and writes strict JSON for the REST API, with bounded memory and without long pauses.
 
-`json.loads` needs up to 40 times the size of a text, and holds the loop until it is done. So a long
-text goes to its scanner window by window, and payloads never become objects as a whole: they are
-written again, compactly, as they are read.
+Strict means that names are unique, numbers are finite, strings have no lone surrogates, and nesting
+is limited.
 
-`msgspec.Raw` would skip over a payload much faster, but cannot replace this:
+`json.loads` needs up to 40 times the size of its input, and blocks the event loop until it is done.
+`JsonParser` therefore feeds a long text to the standard decoder in short windows. It never turns a
+whole payload into Python objects, but rewrites it as compact JSON while reading it. Its methods
+return `Steps`, which are generators that yield wherever the work may be paused.
 
-- It accepts a name twice, `1e999`, invalid UTF-8 and any depth up to the recursion limit.
-- It keeps the client's spelling of numbers and escapes, which would change the stored bytes, and
-  with them the fingerprints of long submits that have an idempotency key.
+`msgspec.Raw` would skip over a payload much faster, but cannot replace this parser:
+
+- It accepts duplicate names, `1e999`, invalid UTF-8 and any depth up to the recursion limit.
+- It keeps the client's spelling of numbers and escapes. That would change the stored bytes, and the
+  fingerprints by which repeated submissions are recognized.
 - It cannot pause, so a body of 15 MB would keep all other clients waiting for about 0.2 s.
 """
 
@@ -25,48 +29,57 @@ from typing import Any
 from taskq.limits import FRAME_SIZE_MAX
 from taskq.primitives.slices import Steps
 
-# Arrays and objects inside each other, in a payload, a result or a value of a map.
+# How deeply arrays and objects may be nested in a payload, a result or a stored value.
 DEPTH_MAX = 200
-# Values outside of payloads, and names in the objects of a payload that are not closed yet.
+# The maximum number of values that the parser keeps in memory. This counts all values outside of
+# payloads, and the property names of a payload's objects that are still open.
 VALUE_COUNT_MAX = 200_000
-# Characters that the scanner gets at once. The longest integer that Python reads has 4,300.
+# How many characters the decoder sees at a time. A window must fit the longest integer that Python
+# parses, which has 4,300 digits.
 WINDOW_SIZE = 4608
 BASE64_SUFFIX = "_base64"
 
+# A text up to this many bytes may be parsed in one go.
 _SHORT_SIZE = 8192
-# A value takes as much memory as so many bytes of text may. So many are charged together.
+# In the memory budget, each parsed value counts as this many bytes of text.
 _VALUE_SIZE = 16
+# Values are charged to the memory budget in groups of this size.
 _CHARGE_COUNT = 256
 _TOO_DEEP = f"nested more than {DEPTH_MAX} levels deep"
 _SPACE = re.compile(r"[ \t\n\r]*")
-# Of a string, as much as can be read without what follows: no half of an escape or of a pair.
+# Matches the longest prefix of a string's contents that can be decoded by itself. The match never
+# ends inside an escape or a surrogate pair.
 _CHARACTERS = re.compile(
     r'(?:[^"\\]+|\\[^u]|\\u(?![dD][89abAB])\w{4}|\\u[dD][89abAB]\w\w\\u\w{4})*', re.ASCII
 )
+# The first character of an array item -> the text that usually ends such an item.
 _ENDINGS = {"{": "},", "[": "],", '"': '",'}
 _AS_SQUARE = bytes.maketrans(b"{}", b"[]")
 _NO_BRACKETS = bytes(set(range(256)) - set(b"[]{}"))
+# `_scan` returns this for a value that it cannot decode from the current window.
 _INCOMPLETE = object()
+# The depth of a record in a request, as in {"tasks": [RECORD]}.
+_RECORD_DEPTH = 2
 
 
 class TooLarge(ValueError):
-    """A text that is valid so far, and would take too much memory."""
+    """Raised when a text is valid so far, but would take too much memory."""
 
 
 class Written(bytes):
-    """A value as compact JSON."""
+    """A value that has been validated, and is kept as compact JSON text."""
 
     __slots__ = ()
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    found = dict(pairs)
-    if len(found) < len(pairs):
+    properties = dict(pairs)
+    if len(properties) < len(pairs):
         raise ValueError("an object has the same name twice")
-    return found
+    return properties
 
 
-def _no_number(text: str) -> Any:
+def _refuse_constant(text: str) -> Any:
     raise ValueError(f"{text} is not a valid JSON number")
 
 
@@ -78,7 +91,7 @@ def _finite(text: str) -> float:
 
 
 _decoder = json.JSONDecoder(
-    object_pairs_hook=_object, parse_constant=_no_number, parse_float=_finite
+    object_pairs_hook=_object, parse_constant=_refuse_constant, parse_float=_finite
 )
 _encode = json.JSONEncoder(
     ensure_ascii=False, separators=(",", ":"), allow_nan=False, check_circular=False
@@ -86,7 +99,10 @@ _encode = json.JSONEncoder(
 
 
 def write_json(value: Any) -> bytes:
-    """A value as the functions of an app read it. Raises ValueError."""
+    """Encodes a value as compact JSON in UTF-8.
+
+    Raises ValueError for a lone surrogate or a number that is not finite.
+    """
     try:
         return _encode(value).encode()
     except UnicodeEncodeError:
@@ -94,12 +110,15 @@ def write_json(value: Any) -> bytes:
 
 
 def is_short(data: bytes) -> bool:
-    """Whether a text may be read at once."""
+    """Returns whether a text is small and shallow enough for `read_json`."""
     return len(data) <= _SHORT_SIZE and data.count(b"[") + data.count(b"{") <= DEPTH_MAX
 
 
 def read_json(data: bytes) -> Any:
-    """The value of a short text in UTF-8. Raises ValueError."""
+    """Parses a short UTF-8 text in one go.
+
+    Raises ValueError if it is not strict JSON.
+    """
     try:
         text = data.decode("utf-8")
         value = _decoder.decode(text)
@@ -111,12 +130,15 @@ def read_json(data: bytes) -> Any:
         raise ValueError(_TOO_DEEP) from None
     _check_depth(data, DEPTH_MAX)
     if "\\u" in text:
-        write_json(value)
+        write_json(value)  # raises for a lone surrogate
     return value
 
 
 def text_of(parts: Iterable[bytes], charset: str) -> Iterator[str]:
-    """The text in short pieces. Raises ValueError."""
+    """Decodes the parts of a body, and yields the text in short pieces.
+
+    Raises ValueError if the bytes are not valid in `charset`.
+    """
     try:
         yield from codecs.iterdecode(windows_of(parts), charset)
     except UnicodeError:
@@ -124,19 +146,22 @@ def text_of(parts: Iterable[bytes], charset: str) -> Iterator[str]:
 
 
 def windows_of(parts: Iterable[bytes]) -> Iterator[bytes]:
-    """The same bytes, in pieces of at most `WINDOW_SIZE`."""
+    """Yields the bytes of `parts` in pieces of at most `WINDOW_SIZE`."""
     for part in parts:
-        for at in range(0, len(part), WINDOW_SIZE):
-            yield part[at : at + WINDOW_SIZE]
+        for offset in range(0, len(part), WINDOW_SIZE):
+            yield part[offset : offset + WINDOW_SIZE]
 
 
 def _check_depth(written: bytes, depth_max: int) -> None:
+    """Raises ValueError if a valid JSON text is nested more than `depth_max` levels deep."""
     if written.count(b"[") + written.count(b"{") <= depth_max:
         return
-    outside = written.replace(b"\\\\", b"").replace(b'\\"', b"").split(b'"')[::2]
-    brackets = b"".join(outside).translate(_AS_SQUARE, _NO_BRACKETS)
+    # Reduce the text to the brackets that are outside of strings.
+    without_escapes = written.replace(b"\\\\", b"").replace(b'\\"', b"")
+    outside_strings = without_escapes.split(b'"')[::2]
+    brackets = b"".join(outside_strings).translate(_AS_SQUARE, _NO_BRACKETS)
     for _ in range(depth_max):
-        brackets = brackets.replace(b"[]", b"")  # the innermost level
+        brackets = brackets.replace(b"[]", b"")  # removes the innermost level
         if not brackets:
             return
     if brackets:
@@ -144,69 +169,85 @@ def _check_depth(written: bytes, depth_max: int) -> None:
 
 
 class JsonParser:
-    """Reads one text that comes in short `pieces`. Its methods raise ValueError. `charge` hears
-    by how many bytes the text should count as longer, for values that became objects."""
+    """Parses one JSON text that arrives in short `pieces`.
+
+    `charge` is called with the estimated additional bytes that the parsed values occupy. All
+    methods raise ValueError for invalid input.
+    """
 
     def __init__(self, pieces: Iterator[str], charge: Callable[[int], None] | None = None) -> None:
         self._charge = charge
-        self._charged_count = 0
+        self._charged_count = 0  # how many values have been reported to `charge`
         self._pieces = pieces
-        self._text = ""
-        self._at = 0
-        self._passed = 0  # characters before `_text`
-        self._value_count = 0
-        self._out = bytearray()
-        self._written_size = 0
+        self._text = ""  # the buffered part of the input
+        self._position = 0  # the index of the next unread character in `_text`
+        self._text_start = 0  # how many characters of the input came before `_text`
+        self._value_count = 0  # see `VALUE_COUNT_MAX`
+        self._output = bytearray()  # the compact JSON of the payload that is being copied
+        self._written_size = 0  # the total size of all payloads copied so far
 
     def document(self, contents: Container[str]) -> Steps[Any]:
-        """The value of a request. A property that `contents` names, of the request or of one of
-        its records, comes as `Written`. With the suffix `_base64` it comes as bytes."""
+        """Parses the text as a request, and returns its value.
+
+        `contents` names the properties that hold payloads or results, in the request itself or in a
+        nested record. Their values are returned as `Written`. If such a name has the suffix
+        `_base64`, the value is returned as decoded bytes.
+        """
         value = yield from self._value(contents, 0)
-        yield from self._end()
+        yield from self._expect_end()
         return value
 
     def content(self) -> Steps[Written]:
-        """The value of a payload, which may be an object around `args` and `kwargs`."""
+        """Validates the text as a payload, and returns it as compact JSON.
+
+        One extra level of nesting is allowed, for the object that wraps `args` and `kwargs`.
+        """
         written = yield from self._content(DEPTH_MAX + 1)
-        yield from self._end()
+        yield from self._expect_end()
         return written
 
     # --- the window -------------------------------------------------------------------------------
 
     def _fill(self) -> bool:
-        """Reads until a window is ahead. False if the text ends before."""
-        while len(self._text) - self._at < WINDOW_SIZE:
+        """Buffers a full window of unread text, and returns False if the input ends first."""
+        while len(self._text) - self._position < WINDOW_SIZE:
             piece = next(self._pieces, None)
             if piece is None:
                 return False
-            self._passed += self._at
-            self._text, self._at = self._text[self._at :] + piece, 0
+            self._text_start += self._position
+            self._text = self._text[self._position :] + piece
+            self._position = 0
         return True
 
     def _peek(self) -> Steps[str]:
-        """The next character that is no white space; empty at the end."""
+        """Skips whitespace, and returns the next character without consuming it.
+
+        Returns an empty string at the end of the input.
+        """
         while True:
             has_more = self._fill()
-            self._at = _SPACE.match(self._text, self._at).end()  # type: ignore[union-attr]
-            if not has_more or len(self._text) - self._at >= WINDOW_SIZE:
-                return self._text[self._at : self._at + 1]
+            self._position = _SPACE.match(self._text, self._position).end()  # type: ignore[union-attr]
+            if not has_more or len(self._text) - self._position >= WINDOW_SIZE:
+                return self._text[self._position : self._position + 1]
             yield
 
     def _take(self, allowed: str) -> Steps[str]:
-        found = yield from self._peek()
-        if not found or found not in allowed:
+        """Consumes and returns the next character, which must be one of `allowed`."""
+        character = yield from self._peek()
+        if not character or character not in allowed:
             raise self._invalid(f"expected {' or '.join(map(repr, allowed))}")
-        self._at += 1
-        return found
+        self._position += 1
+        return character
 
-    def _end(self) -> Steps[None]:
+    def _expect_end(self) -> Steps[None]:
         if (yield from self._peek()):
             raise self._invalid("extra data")
 
     def _invalid(self, why: str) -> ValueError:
-        return ValueError(f"not JSON: {why} at character {self._passed + self._at}")
+        return ValueError(f"not JSON: {why} at character {self._text_start + self._position}")
 
     def _count(self, count: int) -> None:
+        """Adds `count` to the number of values in memory, and enforces the limit."""
         self._value_count += count
         if self._value_count > VALUE_COUNT_MAX:
             raise TooLarge(f"has more than {VALUE_COUNT_MAX} fields")
@@ -215,46 +256,51 @@ class JsonParser:
             self._charged_count = self._value_count
 
     def _scan(self) -> Any:
-        """The next value, or `_INCOMPLETE` for a string, array or object that is too long or
-        invalid. Reading it piece by piece tells which."""
+        """Decodes the next value from the buffered text in one go.
+
+        Returns `_INCOMPLETE` for a string, array or object that is either invalid or longer than
+        the buffer. The caller then reads that value piece by piece, which reveals any error.
+        """
         try:
-            value, end = _decoder.raw_decode(self._text, self._at)
+            value, end = _decoder.raw_decode(self._text, self._position)
         except RecursionError:
             raise ValueError(_TOO_DEEP) from None
         except json.JSONDecodeError:
-            if self._text.startswith(('"', "[", "{"), self._at):
+            if self._text.startswith(('"', "[", "{"), self._position):
                 return _INCOMPLETE
             raise self._invalid("expected a value") from None
-        if isinstance(value, int | float) and end - self._at >= WINDOW_SIZE - 2:
+        # A number that fills the window may continue beyond it.
+        if isinstance(value, int | float) and end - self._position >= WINDOW_SIZE - 2:
             raise ValueError("a number is too long")
-        self._at = end
+        self._position = end
         return value
 
     def _string_pieces(self) -> Iterator[str]:
-        """Of the string that begins here."""
-        self._at += 1
+        """Consumes the string at the current position, and yields it in decoded pieces."""
+        self._position += 1
         while True:
             self._fill()
-            rest = self._text[self._at :]
+            rest = self._text[self._position :]
             if "\\" in rest:
                 rest = _CHARACTERS.match(rest)[0]  # type: ignore[index]
             try:
                 piece, end = _decoder.raw_decode(f'"{rest}"')
             except json.JSONDecodeError as error:
-                self._at += error.pos - 1
+                self._position += error.pos - 1
                 raise self._invalid("invalid character in a string") from None
-            self._at += end - 2
+            self._position += end - 2  # without the two quotes
             yield piece
-            if self._text.startswith('"', self._at):
-                self._at += 1
+            if self._text.startswith('"', self._position):
+                self._position += 1
                 return
             if not rest:
                 raise self._invalid("unterminated string, invalid escape or lone surrogate")
 
     def _string(self) -> Steps[str]:
+        """Consumes and returns the string at the current position."""
         value: Any = self._scan()
         if value is not _INCOMPLETE:
-            write_json(value)
+            write_json(value)  # raises for a lone surrogate
             return str(value)
         pieces = []
         for piece in self._string_pieces():
@@ -264,6 +310,7 @@ class JsonParser:
         return "".join(pieces)
 
     def _name(self, known: Container[str]) -> Steps[str]:
+        """Consumes a property name and its colon, and refuses a name that is already `known`."""
         if (yield from self._peek()) != '"':
             raise self._invalid("expected a name in double quotes")
         name = yield from self._string()
@@ -273,10 +320,14 @@ class JsonParser:
         return name
 
     def _open(self, closing: str) -> Steps[bool]:
-        """Enters an array or object. False if it is empty."""
-        self._at += 1
+        """Consumes an opening bracket, and returns whether the array or object has members.
+
+        If it is empty, the closing bracket is consumed as well.
+        """
+        self._position += 1
         is_empty = (yield from self._peek()) == closing
-        self._at += is_empty
+        if is_empty:
+            self._position += 1
         return not is_empty
 
     # --- values that become objects ---------------------------------------------------------------
@@ -288,43 +339,51 @@ class JsonParser:
         first = yield from self._peek()
         if first == "{":
             return (yield from self._properties(contents, depth))
+        if first == '"':
+            return (yield from self._string())
         if first != "[":
-            return (yield from self._string()) if first == '"' else self._scan()
+            return self._scan()
         items = []
-        more = yield from self._open("]")
-        while more:
+        has_more = yield from self._open("]")
+        while has_more:
             items.append((yield from self._value(contents, depth + 1)))
             yield
-            more = (yield from self._take(",]")) == ","
+            has_more = (yield from self._take(",]")) == ","
         return items
 
     def _properties(self, contents: Container[str], depth: int) -> Steps[dict[str, Any]]:
-        found: dict[str, Any] = {}
-        more = yield from self._open("}")
-        while more:
-            name = yield from self._name(found)
+        properties: dict[str, Any] = {}
+        has_more = yield from self._open("}")
+        while has_more:
+            name = yield from self._name(properties)
             first = yield from self._peek()
-            is_field = depth in (0, 2) and name.removesuffix(BASE64_SUFFIX) in contents
-            if is_field and name in contents and first != "n":
-                found[name] = yield from self._content(DEPTH_MAX)
-            elif is_field and first == '"':
-                found[name] = yield from self._base64(name)
+            is_in_record = depth in (0, _RECORD_DEPTH)
+            is_content = is_in_record and name.removesuffix(BASE64_SUFFIX) in contents
+            is_null = first == "n"
+            if is_content and name in contents and not is_null:
+                properties[name] = yield from self._content(DEPTH_MAX)
+            elif is_content and first == '"':
+                properties[name] = yield from self._base64(name)
+            elif depth == 0 and name == "start":
+                # The `start` of a signal is a record too, although it is not in a list.
+                properties[name] = yield from self._value(contents, _RECORD_DEPTH)
             else:
-                # `start` is a record, like those in a list; other objects here are maps.
-                inner = 2 if (depth, name) == (0, "start") else depth + 1
-                found[name] = yield from self._value(contents, inner)
+                properties[name] = yield from self._value(contents, depth + 1)
             yield
-            more = (yield from self._take(",}")) == ","
-        return found
+            has_more = (yield from self._take(",}")) == ","
+        return properties
 
     def _base64(self, name: str) -> Steps[bytes]:
-        parts, rest = [], ""
+        """Consumes the Base64 string of the property `name`, and returns the decoded bytes."""
+        parts = []
+        rest = ""
         for piece in self._string_pieces():
-            # Only the last group may have padding.
+            # Decode whole groups of four characters, but hold back the last group. Only that group
+            # may have padding, so any earlier "=" is replaced with an invalid character.
             rest += piece
-            whole = max(len(rest) - 1, 0) // 4 * 4
-            parts.append(read_base64(name, rest[:whole].replace("=", "?")))
-            rest = rest[whole:]
+            decodable_length = max(len(rest) - 1, 0) // 4 * 4
+            parts.append(read_base64(name, rest[:decodable_length].replace("=", "?")))
+            rest = rest[decodable_length:]
             yield
         return b"".join([*parts, read_base64(name, rest)])
 
@@ -332,25 +391,27 @@ class JsonParser:
 
     def _content(self, depth_max: int) -> Steps[Written]:
         yield from self._copy(depth_max)
-        written, self._out = Written(self._out), bytearray()
+        written = Written(self._output)
+        self._output = bytearray()
         return written
 
     def _write(self, data: bytes) -> None:
-        self._out += data
+        self._output += data
         self._written_size += len(data)
         if self._written_size > FRAME_SIZE_MAX:
             raise TooLarge(f"its payloads or results are larger than {FRAME_SIZE_MAX} bytes")
 
     def _copy(self, depth_max: int) -> Steps[None]:
+        """Consumes the next value, and appends it to the output as compact JSON."""
         first = yield from self._peek()
         value = self._scan()
         yield
         if value is not _INCOMPLETE:
-            self._write(_checked(value, depth_max))
+            self._write(_encode_within_depth(value, depth_max))
         elif first == '"':
             self._write(b'"')
             for piece in self._string_pieces():
-                self._write(write_json(piece)[1:-1])
+                self._write(write_json(piece)[1:-1])  # without the quotes
                 yield
             self._write(b'"')
         elif not depth_max:
@@ -359,52 +420,63 @@ class JsonParser:
             yield from self._copy_members(first, depth_max)
 
     def _copy_members(self, opening: str, depth_max: int) -> Steps[None]:
+        """Copies an array or object that could not be decoded in one go."""
         closing = "]" if opening == "[" else "}"
         names: set[str] = set()
         self._write(opening.encode())
-        more = yield from self._open(closing)
-        one_by_one = 0  # until this character
-        while more:
-            if self._passed + self._at >= one_by_one:
-                if self._copy_run(opening, closing, names, depth_max):
+        has_more = yield from self._open(closing)
+        # After the fast path fails, members are copied one by one up to this input position.
+        slow_path_end = 0
+        while has_more:
+            if self._text_start + self._position >= slow_path_end:
+                if self._copy_many(opening, closing, names, depth_max):
                     yield
                     continue
-                one_by_one = self._passed + self._at + WINDOW_SIZE
+                slow_path_end = self._text_start + self._position + WINDOW_SIZE
             if opening == "{":
                 name = yield from self._name(names)
                 names.add(name)
                 self._count(1)
                 self._write(write_json(name) + b":")
             yield from self._copy(depth_max - 1)
-            if more := (yield from self._take("," + closing)) == ",":
+            separator = yield from self._take("," + closing)
+            has_more = separator == ","
+            if has_more:
                 self._write(b",")
-        self._count(-len(names))
+        self._count(-len(names))  # the names are no longer kept in memory
         self._write(closing.encode())
 
-    def _copy_run(self, opening: str, closing: str, names: set[str], depth_max: int) -> bool:
-        """Copies the members up to the last comma of the window, if that stands between two of
-        them. This is much faster than one by one."""
+    def _copy_many(self, opening: str, closing: str, names: set[str], depth_max: int) -> bool:
+        """Tries to copy many members at once, and returns whether that worked.
+
+        This fast path guesses where the last complete member in the window ends. If the guess is
+        wrong, the text up to there does not parse, and nothing is consumed.
+        """
         self._fill()
-        # The items of an array are mostly of one type, so they end as the first one would.
-        first = self._text[self._at : self._at + 2].lstrip()[:1]
+        # The items of an array usually have the same type, so the first item predicts the ending.
+        first = self._text[self._position : self._position + 2].lstrip()[:1]
         ending = _ENDINGS.get(first, ",") if opening == "[" else ","
-        cut = self._text.rfind(ending, self._at, self._at + WINDOW_SIZE)
-        cut += len(ending) - 1 if cut >= 0 else 0
+        comma_index = self._text.rfind(ending, self._position, self._position + WINDOW_SIZE)
+        if comma_index >= 0:
+            comma_index += len(ending) - 1
         try:
-            run = _decoder.decode(opening + self._text[self._at : max(cut, 0)] + closing)
+            members = _decoder.decode(
+                opening + self._text[self._position : max(comma_index, 0)] + closing
+            )
         except (json.JSONDecodeError, RecursionError):
             return False
-        if not run or (opening == "{" and not names.isdisjoint(run)):
+        if not members or (opening == "{" and not names.isdisjoint(members)):
             return False
         if opening == "{":
-            names.update(run)
-            self._count(len(run))
-        self._write(_checked(run, depth_max)[1:-1] + b",")
-        self._at = cut + 1
+            names.update(members)
+            self._count(len(members))
+        self._write(_encode_within_depth(members, depth_max)[1:-1] + b",")
+        self._position = comma_index + 1
         return True
 
 
-def _checked(value: Any, depth_max: int) -> bytes:
+def _encode_within_depth(value: Any, depth_max: int) -> bytes:
+    """Encodes a value as compact JSON, and raises ValueError if it is nested too deeply."""
     try:
         written = write_json(value)
     except RecursionError:
@@ -414,7 +486,7 @@ def _checked(value: Any, depth_max: int) -> bytes:
 
 
 def read_base64(name: str, text: Any) -> bytes:
-    """The bytes of the property `name`. Raises ValueError."""
+    """Decodes the Base64 value of the property `name`, or raises ValueError."""
     try:
         return base64.b64decode(text, validate=True)
     except (TypeError, ValueError):

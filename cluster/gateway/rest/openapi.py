@@ -1,4 +1,12 @@
-"""The OpenAPI document (3.1) with the JSON schemas of all messages, made from the registry."""
+"""Generates the OpenAPI 3.1 document of the REST API from the routes in `taskq.registry`.
+
+Each route exposes one command. Its `way` says how the request is handled, for routes that do more
+than convert the command. Commands and replies are named tuples, and the class of such a tuple is
+called its shape. Each field has a kind, which describes its type and limits.
+
+Many functions take `schemas`, the document's named schemas. They add the schemas that their result
+refers to.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +51,7 @@ from taskq.messages.steps import Signal
 from taskq.registry import MESSAGE_OF, ROUTES, Route, Way
 from taskq.results import BatchReply, Cause, ClaimedTask, Done
 
-# What any request may be answered with, and what it means.
+# The error statuses that any request may get, with their descriptions.
 ERRORS = {
     400: "A field is invalid or unknown; `detail` names it and what it must be.",
     401: "A valid API key is needed.",
@@ -60,12 +68,12 @@ ERRORS = {
     503: "The cluster is temporarily unavailable; `Retry-After` says when to try again."
     " With `unknown` the request may have been carried out: send it again.",
 }
-_ABOUT = """\
+_API_DESCRIPTION = """\
 Durations are in seconds, times are RFC 3339. Unknown fields are refused. \
 A name in a path that is `.` or `..`, or has a slash, is written as `-` and given in the query: \
 `/v1/queues/-/tasks?queue=..`. \
 An API key goes into the header `Authorization: Bearer KEY`, if the node requires one."""
-# Bodies that have other fields than their command.
+# The request bodies whose fields differ from those of the route's command.
 _BODIES: dict[Way, type] = {Way.WRITE: RunWrite, Way.SIGNAL: NewSignal}
 _IDEMPOTENCY_KEY = {
     "name": "Idempotency-Key",
@@ -76,12 +84,12 @@ _IDEMPOTENCY_KEY = {
 _RATE: Schema = {
     "type": "string",
     "maxLength": RATE_LENGTH_MAX,
-    "description": "With its period: 500/m",
+    "description": "A rate with its period, such as 500/m",
 }
 
 
 def openapi(version: str) -> dict[str, Any]:
-    """The document. `version`: that of the node."""
+    """Returns the OpenAPI document for a node of this `version`."""
     schemas: dict[str, Schema] = {"Problem": _problem()}
     paths: dict[str, dict[str, Any]] = {}
     for route in ROUTES:
@@ -92,15 +100,15 @@ def openapi(version: str) -> dict[str, Any]:
     paths[DOCUMENT_PATH] = {"get": _functions_document()}
     errors = {
         str(status): {
-            "description": about,
+            "description": description,
             "content": {PROBLEM_TYPE: {"schema": {"$ref": "#/components/schemas/Problem"}}},
         }
-        for status, about in ERRORS.items()
+        for status, description in ERRORS.items()
     }
     key = {"type": "http", "scheme": "bearer", "description": "An API key"}
     return {
         "openapi": "3.1.0",
-        "info": {"title": "taskq", "version": version, "description": _ABOUT},
+        "info": {"title": "taskq", "version": version, "description": _API_DESCRIPTION},
         "paths": paths,
         "components": {
             "schemas": dict(sorted(schemas.items())),
@@ -112,12 +120,12 @@ def openapi(version: str) -> dict[str, Any]:
 
 
 def _events() -> dict[str, Any]:
-    """The one answer that is no command."""
-    place = {"type": "string", "pattern": f"^[0-9a-f]{{{2 * PLACE_SIZE}}}$"}
+    """Returns the operation for `/v1/events`, which has no command in the registry."""
+    cursor = {"type": "string", "pattern": f"^[0-9a-f]{{{2 * PLACE_SIZE}}}$"}
     return {
         "operationId": "get_events",
         "summary": "Read what happens in a queue, as server-sent events",
-        "description": "`queue`: its counts, when they have changed. `dead`: a task that is dead.",
+        "description": "A `queue` event has the new counts. A `dead` event has a dead task.",
         "tags": ["events"],
         "parameters": [
             {
@@ -129,7 +137,7 @@ def _events() -> dict[str, Any]:
             {
                 "name": "Last-Event-ID",
                 "in": "header",
-                "schema": place,
+                "schema": cursor,
                 "description": "The last `id` that was read: the stream continues after it",
             },
         ],
@@ -144,18 +152,31 @@ def _events() -> dict[str, Any]:
 
 
 def _call(paths: dict[str, Any], schemas: dict[str, Schema]) -> dict[str, Any]:
-    """The call of any function. `functions_openapi.py` makes one of it for each function."""
-    submit, view = schemas["Submit"]["properties"], schemas["TaskView"]["properties"]
-    about = "How long to wait for the end of the task, to answer with its state and result"
-    wait = WAIT.json_type.schema | {"description": about}
+    """Returns the generic operation that calls a published function.
+
+    `functions_openapi.py` uses it as the template for each function's own operation.
+    """
+    submit = schemas["Submit"]["properties"]
+    view = schemas["TaskView"]["properties"]
+    description = "How long to wait for the end of the task, to answer with its state and result"
+    wait = WAIT.json_type.schema | {"description": description}
     submit = {"queue": OPTION_FIELDS["queue"].json_type.schema} | submit
     options = {name: submit[name] for name in OPTION_FIELDS} | {"wait": wait}
     schemas["CallOptions"] = {"type": "object", "properties": options}
-    called = schemas["Submitted"]["properties"] | {name: view[name] for name in OUTCOME}
-    answer = {"type": "object", "properties": called, "required": ["task_id", "joined"]}
+    outcome = {name: view[name] for name in OUTCOME}
+    response_properties = schemas["Submitted"]["properties"] | outcome
+    answer = {
+        "type": "object",
+        "properties": response_properties,
+        "required": ["task_id", "joined"],
+    }
     arguments = {"type": "object", "properties": {"kwargs": submit["kwargs"]}}
     body = {"allOf": [{"$ref": "#/components/schemas/CallOptions"}, arguments]}
-    in_path = [one for one in paths[CALL_PATH]["get"]["parameters"] if one["in"] == "path"]
+    in_path = [
+        parameter
+        for parameter in paths[CALL_PATH]["get"]["parameters"]
+        if parameter["in"] == "path"
+    ]
     return {
         "operationId": "post_queues_queue_functions_name",
         "summary": "Call a function with its own options",
@@ -165,14 +186,15 @@ def _call(paths: dict[str, Any], schemas: dict[str, Schema]) -> dict[str, Any]:
         "parameters": [*in_path, _IDEMPOTENCY_KEY],
         "requestBody": {"required": False, "content": {JSON_TYPE: {"schema": body}}},
         "responses": {
-            "200": _answer("The task already existed", answer),
-            "201": _answer("The task was created", answer),
+            "200": _json_response("The task already existed", answer),
+            "201": _json_response("The task was created", answer),
             **_errors(),
         },
     }
 
 
 def _functions_document() -> dict[str, Any]:
+    """Returns the operation that serves the OpenAPI document of the published functions."""
     queue = fields_by_name(SubmitTask)["queue"].json_type.schema
     return {
         "operationId": "get_functions_openapi",
@@ -180,28 +202,30 @@ def _functions_document() -> dict[str, Any]:
         "description": "A document from which generators make typed clients of your app.",
         "tags": ["functions"],
         "parameters": [{"name": "queue", "in": "query", "schema": queue}],
-        "responses": {"200": _answer("The document", {"type": "object"}), **_errors()},
+        "responses": {"200": _json_response("The document", {"type": "object"}), **_errors()},
     }
 
 
 def _stream(route: Route) -> dict[str, Any]:
+    """Returns the operation that streams the output of a task."""
     cursor = {"type": "string", "pattern": f"^([0-9]{{1,18}}-)?[0-9]{{1,18}}({END_SUFFIX})?$"}
-    about = "The last `id` that was read: the stream continues after it"
+    description = "The last `id` that was read: the stream continues after it"
     return {
-        "operationId": _name_of(route),
+        "operationId": _operation_id(route),
         "summary": route.summary,
-        "description": "The data of each event is a JSON object. `piece`: `text` and `step`."
-        " `again`: discard the pieces of this `step`. `gap`: pieces are missing. `progress`: `done`"
-        " and `of`. `end`: the task has ended in this `state`. `problem`: an error.",
+        "description": "The data of each event is a JSON object. A `piece` event has the `text`"
+        " that a `step` wrote. `again` means that the earlier pieces of its `step` must be"
+        " discarded. `gap` means that pieces are missing. `progress` has the numbers `done` and"
+        " `of`. `end` has the final `state` of the task. `problem` reports an error.",
         "tags": ["tasks"],
         "parameters": [
-            _in_path(route, "task_id"),
-            {"name": "after", "in": "query", "schema": cursor, "description": about},
+            _path_parameter(route, "task_id"),
+            {"name": "after", "in": "query", "schema": cursor, "description": description},
             {
                 "name": "Last-Event-ID",
                 "in": "header",
                 "schema": cursor,
-                "description": "As `after`, which it overrides",
+                "description": "Has the same meaning as `after`, and takes precedence",
             },
         ],
         "responses": {
@@ -220,6 +244,7 @@ def _errors() -> dict[str, Any]:
 
 
 def _problem() -> Schema:
+    """Returns the schema of an error response."""
     codes = "; ".join(f"`{code}`: {MEANINGS[code]}" for code in ErrorCode)
     codes += f"; `{NOT_ANSWERED}`: The workflow has ended or gone on without answering the signal."
     return {
@@ -240,37 +265,47 @@ def _problem() -> Schema:
 
 
 def _operation(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
-    parameters = [_in_path(route, name) for name in re.findall(r"{(\w+)}", route.path)]
+    """Returns the operation for a route that is not a stream."""
+    parameters = [_path_parameter(route, name) for name in re.findall(r"{(\w+)}", route.path)]
     operation: dict[str, Any] = {
-        "operationId": _name_of(route),
+        "operationId": _operation_id(route),
         "summary": route.summary,
-        "description": _about_of(_BODIES.get(route.way, route.command)),
+        "description": _description_of(_BODIES.get(route.way, route.command)),
         "tags": [route.path.split("/")[2]],
         "responses": {
-            **_good(route, schemas),
+            **_success_responses(route, schemas),
             **_errors(),
         },
     }
-    if route.in_query and route.way is not Way.ONE_OF_MANY:
-        parameters += _in_query(route)
-    elif not route.in_query and route.way is not Way.ONE_OF_MANY:
-        operation["requestBody"] = _body(route, schemas)
+    if route.way is not Way.ONE_OF_MANY:  # such a route takes only the id in its path
+        if route.in_query:
+            parameters += _query_parameters(route)
+        else:
+            operation["requestBody"] = _body(route, schemas)
     if _has_contents(route):
-        about = "`base64`: payloads and results as bytes, whatever they hold"
+        description = "`base64`: payloads and results as bytes, whatever they hold"
         schema: Schema = {"type": "string", "enum": ["base64"]}
-        parameters.append({"name": BYTES, "in": "query", "schema": schema, "description": about})
+        parameters.append(
+            {"name": BYTES, "in": "query", "schema": schema, "description": description}
+        )
     if is_repeatable(route.command):
         parameters.append(_IDEMPOTENCY_KEY)
     return {**operation, "parameters": parameters} if parameters else operation
 
 
-def _name_of(route: Route) -> str:
-    """Unique and stable: clients are generated with it."""
-    words = [word for word in re.split(r"[/{}]+", route.path) if word and word != "v1"]
-    return "_".join([route.method.lower(), *words])
+def _operation_id(route: Route) -> str:
+    """Returns the `operationId` of a route.
+
+    It must be unique and stable, because generated clients name their methods after it.
+    """
+    segments = [
+        segment for segment in re.split(r"[/{}]+", route.path) if segment and segment != "v1"
+    ]
+    return "_".join([route.method.lower(), *segments])
 
 
-def _in_path(route: Route, name: str) -> dict[str, Any]:
+def _path_parameter(route: Route, name: str) -> dict[str, Any]:
+    """Describes the path parameter `name` of a route."""
     if name == "claim":
         schema: Schema = {"type": "string", "description": "`claim` of a task that was claimed"}
     elif name == "queue" and route.way in (Way.SUBMIT, Way.CLAIM):
@@ -286,38 +321,44 @@ def _in_path(route: Route, name: str) -> dict[str, Any]:
     return {"name": name, "in": "path", "required": True, "schema": schema}
 
 
-def _in_query(route: Route) -> list[dict[str, Any]]:
-    found = [
+def _query_parameters(route: Route) -> list[dict[str, Any]]:
+    """Describes the query parameters of a route."""
+    parameters = [
         {
             "name": field.name,
             "in": "query",
             "required": field.required,
             "schema": _without_null(_input_schema(field)),
-            "description": _about_of(route.command, field.field),
+            "description": _description_of(route.command, field.field),
         }
         for field in fields_by_name(route.command).values()
         if field.field not in fixed_fields(route)
     ]
     if route.way is Way.ONE_KEY and "{key}" not in route.path:
-        found.insert(0, {**_in_path(route, "key"), "in": "query"})
-    return found
+        parameters.insert(0, {**_path_parameter(route, "key"), "in": "query"})
+    return parameters
 
 
 def _without_null(schema: Schema) -> Schema:
-    """A path or query has no null: a parameter is left out."""
+    """Returns the schema without null, which cannot be written in a path or query."""
     kinds = schema.get("type")
     if isinstance(kinds, list):
-        (kind,) = (one for one in kinds if one != "null")
+        (kind,) = (value for value in kinds if value != "null")
         schema = {**schema, "type": kind}
     if "enum" in schema:
-        schema = {**schema, "enum": [one for one in schema["enum"] if one is not None]}
+        schema = {**schema, "enum": [value for value in schema["enum"] if value is not None]}
     return schema
 
 
 def fixed_fields(route: Route) -> set[str]:
-    """Fields of the command that a client does not send in the body."""
+    """Returns the fields of the command that the route or its path determines.
+
+    A client does not send these fields in the body or the query.
+    """
     in_path = set(re.findall(r"{(\w+)}", route.path))
-    fixed = {one.field for one in fields_by_name(route.command).values() if one.name in in_path}
+    fixed = {
+        field.field for field in fields_by_name(route.command).values() if field.name in in_path
+    }
     if route.way is Way.LEASE:
         fixed |= {"task_id", "token"}
     if route.way is Way.CLAIM:
@@ -328,108 +369,132 @@ def fixed_fields(route: Route) -> set[str]:
 
 
 def _body(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
+    """Describes the request body of a route."""
     shape = {Way.SUBMIT: NewTask, **_BODIES}.get(route.way, route.command)
     schema = schema_of_request(shape, dict.fromkeys(fixed_fields(route)), schemas)
     if route.way is Way.SUBMIT:
         schemas["Submit"] = schema
-        one = {"$ref": "#/components/schemas/Submit"}
-        tasks = {"type": "array", "items": one, "minItems": 1, "maxItems": BATCH_COUNT_MAX}
-        many = {
+        single = {"$ref": "#/components/schemas/Submit"}
+        tasks = {"type": "array", "items": single, "minItems": 1, "maxItems": BATCH_COUNT_MAX}
+        batch = {
             "type": "object",
             "properties": {"tasks": tasks, "atomic": {"type": "boolean"}},
             "required": ["tasks"],
             "additionalProperties": False,
         }
-        schema = {"anyOf": [one, many]}
+        schema = {"anyOf": [single, batch]}
     if route.command in (Signal, Deliver):
-        about = "true: refuse a value that does not fit the type that the workflow has published"
+        description = (
+            "true: refuse a value that does not fit the type that the workflow has published"
+        )
         if route.command is Deliver:
-            about += ", and take `start` as the call of a function, with its options"
-        schema["properties"][CHECK] = {"type": "boolean", "description": about}
+            description += ", and take `start` as the call of a function, with its options"
+        schema["properties"][CHECK] = {"type": "boolean", "description": description}
     if route.way is Way.CLAIM:
-        # Who has registered a worker gives all three; the gateway stands in for others.
+        # A registered worker sends all three fields. Other clients send none of them, and the
+        # gateway fills them in.
         names = ["worker_id", "claim_number", "lowest_unanswered"]
         schema = {key: value for key, value in schema.items() if key != "required"}
         schema["dependentRequired"] = {
-            name: [one for one in names if one != name] for name in names
+            name: [other for other in names if other != name] for name in names
         }
     required = bool(schema.get("required"))
     return {"required": required, "content": {JSON_TYPE: {"schema": schema}}}
 
 
-def _good(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
+def _success_responses(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
+    """Describes the successful responses of a route, by status."""
     row = MESSAGE_OF[route.command]
     if row.reply is Done or route.way in (Way.ONE_OF_MANY, Way.WRITE):
         return {"204": {"description": "Done"}}
     assert row.reply is not None, f"{row.name} in {file_of(row.shape)} needs `reply`"
     if row.reply is BatchReply:
         assert row.member is not None, "a batch has members"
-        return {"200": _answer("One reply per item", _schema_of_answers(row.member, schemas))}
+        return {
+            "200": _json_response("One reply per item", _schema_of_answers(row.member, schemas))
+        }
     schema = _schema_of_reply(Pair if route.way is Way.ONE_KEY else row.reply, schemas)
     if route.way is Way.SUBMIT:
-        about = "With `unique`: true if this is an earlier task that has the key"
-        schemas["Submitted"]["properties"]["joined"] = {"type": "boolean", "description": about}
-        where = {"Location": {"schema": {"type": "string"}, "description": "The task's URL"}}
-        many = _schema_of_answers(row.reply, schemas)
-        known = _answer("The task already existed, or one reply per item of `tasks`", schema)
-        known["content"][JSON_TYPE]["schema"] = {"anyOf": [schema, many]}
-        return {"200": known, "201": {**_answer("The task was created", schema), "headers": where}}
+        description = "true if an earlier task with the same `unique` key was returned"
+        schemas["Submitted"]["properties"]["joined"] = {
+            "type": "boolean",
+            "description": description,
+        }
+        headers = {"Location": {"schema": {"type": "string"}, "description": "The task's URL"}}
+        batch = _schema_of_answers(row.reply, schemas)
+        existing = _json_response(
+            "The task already existed, or one reply per item of `tasks`", schema
+        )
+        existing["content"][JSON_TYPE]["schema"] = {"anyOf": [schema, batch]}
+        return {
+            "200": existing,
+            "201": {**_json_response("The task was created", schema), "headers": headers},
+        }
     if route.way in (Way.SIGNAL, Way.ANSWER):
-        asked = _schema_of_reply(Answer, schemas)
-        where = {"Location": {"schema": {"type": "string"}, "description": "The answer's URL"}}
-        done = _answer("The answer", asked)
+        answer_schema = _schema_of_reply(Answer, schemas)
+        headers = {"Location": {"schema": {"type": "string"}, "description": "The answer's URL"}}
+        answered = _json_response("The answer", answer_schema)
         if route.way is Way.SIGNAL:
-            done = _answer(
-                "The task has the signal; with `wait`, its answer", {"anyOf": [schema, asked]}
+            answered = _json_response(
+                "The signal was delivered. With `wait`, the response contains the answer",
+                {"anyOf": [schema, answer_schema]},
             )
-        return {"200": done, "202": {**_answer("There is no answer yet", asked), "headers": where}}
-    answer = _answer(_about_of(row.reply), schema)
+        return {
+            "200": answered,
+            "202": {**_json_response("There is no answer yet", answer_schema), "headers": headers},
+        }
+    answer = _json_response(_description_of(row.reply), schema)
     if route.method == "GET" and "after" in kinds_of(row.reply):
-        about = 'The next page, as rel="next"'
-        answer["headers"] = {"Link": {"schema": {"type": "string"}, "description": about}}
+        description = 'The next page, as rel="next"'
+        answer["headers"] = {"Link": {"schema": {"type": "string"}, "description": description}}
     return {"200": answer}
 
 
-def _answer(about: str, schema: Schema) -> dict[str, Any]:
-    return {"description": about, "content": {JSON_TYPE: {"schema": schema}}}
+def _json_response(description: str, schema: Schema) -> dict[str, Any]:
+    return {"description": description, "content": {JSON_TYPE: {"schema": schema}}}
 
 
 def _has_contents(route: Route) -> bool:
-    """Whether payloads or results may be in the answer."""
-    waiting = [Answer if route.way is Way.SIGNAL else MESSAGE_OF[route.command].reply]
-    while waiting:
-        shape = waiting.pop()
-        for kind in kinds_of(shape).values() if shape is not None else ():
+    """Returns whether the route's response can contain payloads or results, at any depth."""
+    pending = [Answer if route.way is Way.SIGNAL else MESSAGE_OF[route.command].reply]
+    while pending:
+        shape = pending.pop()
+        if shape is None:
+            continue
+        for kind in kinds_of(shape).values():
             if is_content(kind):
                 return True
             if inner := record_in(kind):
-                waiting.append(inner)
+                pending.append(inner)
     return False
 
 
 # --- schemas of messages --------------------------------------------------------------------------
 
 
-def _about_of(shape: type, field: str | None = None) -> str:
-    """The docstring of a message or the meaning of a field, with the names and words of JSON."""
-    text = " ".join((shape.__doc__ or "").split()) if field is None else meaning_of(shape, field)
-    if field is not None and isinstance(kinds_of(shape)[field], Time):
-        text = text.replace("; 0:", "; not set:")
+def _description_of(shape: type, field: str | None = None) -> str:
+    """Returns the description of a message, or of its `field`, reworded for JSON."""
+    if field is None:
+        text = " ".join((shape.__doc__ or "").split())
+    else:
+        text = meaning_of(shape, field)
+        if isinstance(kinds_of(shape)[field], Time):
+            text = text.replace("; 0:", "; not set:")
     for name in kinds_of(shape):
         text = text.replace(f"`{name}`", f"`{name_in(REST, shape, name)}`")
     return re.sub(r"\bnil\b", "null", text)
 
 
 def _described(schema: Schema, shape: type, field: str) -> Schema:
-    """A schema or parameter with the meaning of the field that it stands for."""
-    return {**schema, "description": _about_of(shape, field)}
+    """Returns a copy of `schema` with the description of a field added."""
+    return {**schema, "description": _description_of(shape, field)}
 
 
 def schema_of_request(shape: type, fixed: Mapping[str, Any], schemas: dict[str, Schema]) -> Schema:
-    """The schema of an object that `read_command` takes. Those of records go into `schemas`."""
-    fields = [one for one in fields_by_name(shape).values() if one.field not in fixed]
-    properties = {one.name: _property(shape, one) for one in fields}
-    required = [one.name for one in fields if one.required]
+    """Returns the schema of the JSON object for a command, without the fields in `fixed`."""
+    fields = [field for field in fields_by_name(shape).values() if field.field not in fixed]
+    properties = {field.name: _property(shape, field) for field in fields}
+    required = [field.name for field in fields if field.required]
     for name, kind in kinds_of(shape).items():
         if name in fixed:
             continue
@@ -446,7 +511,9 @@ def schema_of_request(shape: type, fixed: Mapping[str, Any], schemas: dict[str, 
         elif isinstance(kind, TermTexts):
             properties |= TERM_SCHEMAS
     if makes_task(shape):
-        properties |= {a: properties[to] for a, to in ALIASES.items() if to in properties}
+        properties |= {
+            alias: properties[target] for alias, target in ALIASES.items() if target in properties
+        }
         properties["args"] = {
             "type": "array",
             "items": {},
@@ -464,8 +531,11 @@ def schema_of_request(shape: type, fixed: Mapping[str, Any], schemas: dict[str, 
 
 
 def _property(shape: type, field: Field) -> Schema:
-    """Its default is only described. Some generators would make the property required, and others
-    would always send it."""
+    """Returns the schema of one property of a request body.
+
+    The default appears only in the description. Given a declared default, some code generators make
+    the property required, and others always send it.
+    """
     schema = _described(_input_schema(field), shape, field.field)
     if "default" in schema:
         schema["description"] += f" (default: {json.dumps(schema.pop('default'))})"
@@ -473,53 +543,58 @@ def _property(shape: type, field: Field) -> Schema:
 
 
 def _input_schema(field: Field) -> Schema:
-    """The schema of a value that a client sends."""
+    """Returns the schema of a field as a client sends it, including the default."""
     schema = dict(field.json_type.schema)
     if schema.get("format") == "date-time" and not isinstance(field.kind, Maybe):
         schema["type"] = "string"
-    if field.default not in (None, {}) and (default := field.write(field.default)) is not None:
-        schema["default"] = default
+    if field.default not in (None, {}):
+        default = field.write(field.default)
+        if default is not None:
+            schema["default"] = default
     return schema
 
 
 def _content_schemas(shape: type, name: str) -> dict[str, Schema]:
+    """Returns the two properties for a payload or result: its JSON value and its Base64 form."""
     encoded: Schema = {
         "type": "string",
         "contentEncoding": "base64",
-        "maxLength": -(-FRAME_SIZE_MAX // 3) * 4,
+        "maxLength": (FRAME_SIZE_MAX + 2) // 3 * 4,  # four characters for every three bytes
         "description": f"`{name}` as Base64-encoded bytes",
     }
     return {name: _described({}, shape, name), f"{name}_base64": encoded}
 
 
 def _schema_of_reply(shape: type, schemas: dict[str, Schema]) -> Schema:
-    """A reference to the schema of a reply, which goes into `schemas` with those that it needs."""
+    """Adds the schema of a reply to `schemas`, and returns a reference to it."""
     reference = {"$ref": f"#/components/schemas/{shape.__name__}"}
     if shape.__name__ in schemas:
         return reference
-    schemas[shape.__name__] = {}  # known from now on, also to itself
+    schemas[shape.__name__] = {}  # a placeholder, which prevents endless recursion
     fields = fields_by_name(shape).values()
-    properties = {one.name: _described(one.json_type.schema, shape, one.field) for one in fields}
-    required = [one.name for one in fields]
+    properties = {
+        field.name: _described(field.json_type.schema, shape, field.field) for field in fields
+    }
+    required = [field.name for field in fields]
     for name, kind in kinds_of(shape).items():
         if is_content(kind):
             properties |= _content_schemas(shape, name)
-            about = f"true: `{name}_base64` is encrypted with a key of the app"
-            properties[ENCRYPTED] = {"type": "boolean", "description": about}
+            description = f"true: `{name}_base64` is encrypted with a key of the app"
+            properties[ENCRYPTED] = {"type": "boolean", "description": description}
         elif inner := record_in(kind):
             properties[name] = {"type": "array", "items": _schema_of_reply(inner, schemas)}
             required.append(name)
         elif isinstance(kind, TermTexts):
             properties[name] = {"type": "object", "properties": TERM_SCHEMAS}
     if shape is ClaimedTask:
-        about = "Stands for this run in the paths below /v1/claims"
-        properties["claim"] = {"type": "string", "description": about}
+        description = "Stands for this run in the paths below /v1/claims"
+        properties["claim"] = {"type": "string", "description": description}
         required.append("claim")
     if shape is Cause:
         properties["text"] = {"type": "string", "description": "The cause as one sentence"}
     schemas[shape.__name__] = {
         "type": "object",
-        "description": _about_of(shape),
+        "description": _description_of(shape),
         "properties": properties,
         "required": required,
     }
@@ -527,7 +602,7 @@ def _schema_of_reply(shape: type, schemas: dict[str, Schema]) -> Schema:
 
 
 def _schema_of_answers(member: type, schemas: dict[str, Schema]) -> Schema:
-    """Of what `answers_text` makes."""
+    """Returns the schema of the reply to a batch, whose successes have the shape `member`."""
     error = {
         "type": "object",
         "properties": {
@@ -536,12 +611,12 @@ def _schema_of_answers(member: type, schemas: dict[str, Schema]) -> Schema:
         },
         "required": ["ok", "error"],
     }
-    good: Schema = {
+    success: Schema = {
         "type": "object",
         "properties": {"ok": {"const": True}},
         "required": ["ok"],
     }
     if member is not Done:
-        good = {"allOf": [good, _schema_of_reply(member, schemas)]}
-    answers = {"type": "array", "items": {"oneOf": [good, error]}}
+        success = {"allOf": [success, _schema_of_reply(member, schemas)]}
+    answers = {"type": "array", "items": {"oneOf": [success, error]}}
     return {"type": "object", "properties": {"answers": answers}, "required": ["answers"]}

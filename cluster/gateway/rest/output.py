@@ -1,9 +1,11 @@
-"""The output of a task as server-sent events, and what a worker writes to it.
+"""Streams the output of a task as server-sent events, and lets REST workers write output.
 
-`taskq.app.events` has the format. A reader that comes back with the `id` of `end` gets 204.
+Output is the text that a running task publishes, piece by piece. A run is one attempt to execute
+the task. `taskq.app.events` defines the format of the events.
 
-An `id` is a cursor, which holds at every node. Each stream asks its node for the next page once its
-client has taken the last one, so nothing piles up for a slow client.
+The `id` of an event is a cursor, from which a client can resume on any node. A client that resumes
+from the final `end` event gets the status 204. A stream fetches the next page only after the client
+has received the previous page, so nothing piles up for a slow client.
 """
 
 from __future__ import annotations
@@ -47,10 +49,10 @@ from taskq.messages.steps import MaybeName
 from taskq.primitives.slices import Steps
 from taskq.results import ProgressDone, ProgressOf
 
-# How long one question waits at the node.
+# How long each long poll for new output waits at the node.
 WAIT_MS = 20_000
 
-# A character takes up to four bytes.
+# The length limit is in characters, and a character takes up to four bytes.
 _Texts = Annotated[list[str], ListOf(Text(PIECE_SIZE_MAX // 4), WRITE_WEIGHT_MAX // PIECE_WEIGHT)]
 
 
@@ -65,61 +67,72 @@ _Values = Annotated[list[RunValue], ListOf(Record(RunValue), VALUE_COUNT_MAX)]
 
 
 class RunWrite(NamedTuple):
-    """What a run has told since its last write. A repeated write changes nothing."""
+    """The output, log lines, progress and values that a run has produced since its last write.
 
-    sequence: Annotated[Number, "1 for the first write of the run, and one more for each further"]
-    pieces: Annotated[_Texts, "its output"] = []  # noqa: RUF012
-    lines: Annotated[_Texts, "lines of its log"] = []  # noqa: RUF012
-    progress: Annotated[ProgressDone, "how much is done; nil: as before"] = None
+    Repeating a write changes nothing.
+    """
+
+    sequence: Annotated[Number, "1 for the run's first write, 2 for the second, and so on"]
+    pieces: Annotated[_Texts, "new pieces of output"] = []  # noqa: RUF012
+    lines: Annotated[_Texts, "new log lines"] = []  # noqa: RUF012
+    progress: Annotated[ProgressDone, "how much is done; nil leaves it unchanged"] = None
     progress_of: ProgressOf = None
-    step: Annotated[MaybeName, "the step that wrote the pieces; empty: the task itself"] = ""
-    values: Annotated[_Values, "values that it has set"] = []  # noqa: RUF012
+    step: Annotated[MaybeName, "the step that wrote the pieces; empty for the task itself"] = ""
+    values: Annotated[_Values, "values that the run has set"] = []  # noqa: RUF012
 
 
-def write_command(task_id: bytes, token: int, given: RunWrite) -> WriteOutput | WriteValues:
-    """The command for one write. On the wire, an empty piece or line would stand for lost ones."""
-    pieces = [text.encode() for text in given.pieces if text]
-    lines = [text.encode() or b" " for text in given.lines]
-    parts = [Part(given.step, pieces)] if pieces else []
-    write = Write(task_id, token, given.sequence, parts, lines, given.progress, given.progress_of)
-    if not given.values:
-        return WriteOutput([write])  # feature level 3 is enough for this
-    return WriteValues([ValueWrite(*write, [NewValue(*one) for one in given.values])])
+def write_command(task_id: bytes, token: int, request: RunWrite) -> WriteOutput | WriteValues:
+    """Builds the command for one write of the run that holds the lease `token`."""
+    # In the protocol, an empty piece or line marks lost output, so none may be sent.
+    pieces = [text.encode() for text in request.pieces if text]
+    lines = [text.encode() or b" " for text in request.lines]
+    parts = [Part(request.step, pieces)] if pieces else []
+    write = Write(
+        task_id, token, request.sequence, parts, lines, request.progress, request.progress_of
+    )
+    if not request.values:
+        return WriteOutput([write])  # older clusters (feature level 3) accept this command too
+    return WriteValues([ValueWrite(*write, [NewValue(*value) for value in request.values])])
 
 
 class Output:
-    """Serves the streams of tasks, for REST and for the page."""
+    """Serves the output streams of tasks, for both the REST API and the web UI."""
 
     def __init__(self, broker: Broker, streams: Streams) -> None:
         self._broker = broker
         self._streams = streams
 
     async def answer(self, request: Request, caller: Caller) -> Response:
-        """The stream of the task `task_id` in the path. Raises Problem, or as `Broker.call`."""
+        """Responds with the output stream of the task `task_id` in the path.
+
+        Raises Problem for an invalid request, and passes on the errors of `Broker.call`.
+        """
         body = body_of(request)
         rights = await body.admit(caller)
         check_accept(request, EVENT_STREAM)
-        task_id, cursor = _asked_in(request)
+        task_id, cursor = _task_and_cursor_of(request)
         if cursor.endswith(END_SUFFIX):
-            return Response(status_code=204, headers=HEADERS)  # an EventSource gives up
+            return Response(status_code=204, headers=HEADERS)  # stops an EventSource reconnecting
         follower = Follower(task_id, cursor, progress=True, decode=_lossless)
         # Some clients forget their last id unless a new stream repeats it.
-        first = RETRY + f"id: {cursor}\n\n".encode()
+        initial_events = RETRY + f"id: {cursor}\n\n".encode()
         try:
-            first += await self._next(caller, follower, body, 0)
+            initial_events += await self._next_page(caller, follower, body, wait_ms=0)
         except TaskqError as error:
-            # An EventSource tries again only after the status 200.
-            if "last-event-id" not in request.headers or not _is_passing(error):
+            # A browser's EventSource reconnects only after the status 200. So if a resuming client
+            # meets a temporary error, it gets an empty stream instead.
+            if "last-event-id" not in request.headers or not _is_temporary(error):
                 raise
-            return Response(first, headers=HEADERS, media_type=EVENT_STREAM)
+            return Response(initial_events, headers=HEADERS, media_type=EVENT_STREAM)
         if request.method == "HEAD":
             return Response(headers=HEADERS, media_type=EVENT_STREAM)
-        events = self._events(caller, follower, body, first)
+        events = self._events(caller, follower, body, initial_events)
         return self._streams.response(events, caller, rights, self._broker.output_stream(caller))
 
     async def _events(
         self, caller: Caller, follower: Follower, body: Body, data: bytes
     ) -> AsyncGenerator[bytes, None]:
+        """Yields `data`, and then the events of each further page until the task has ended."""
         while True:
             if data:
                 yield data
@@ -128,15 +141,21 @@ class Output:
             if follower.is_over:
                 return
             try:
-                data = await self._next(caller, follower, body, WAIT_MS)
+                data = await self._next_page(caller, follower, body, WAIT_MS)
             except TaskqError as error:
-                # Otherwise the client connects again, perhaps to a node that reaches the leader.
-                if not _is_passing(error):
+                # After a temporary error the stream just ends. The client then reconnects, perhaps
+                # to a node that can reach the leader.
+                if not _is_temporary(error):
                     yield event("problem", problem_from(error).document())
                 return
 
-    async def _next(self, caller: Caller, follower: Follower, body: Body, wait_ms: int) -> bytes:
-        """The events of the next page. They stay counted until the answer is released."""
+    async def _next_page(
+        self, caller: Caller, follower: Follower, body: Body, wait_ms: int
+    ) -> bytes:
+        """Fetches the next page of output, and returns it as encoded events.
+
+        Their memory stays reserved until `body.answer.release()` is called.
+        """
         room = body.answer.room
         page = await self._broker.call_in_stream(caller, follower.request(wait_ms), room)
         data = await body.paced(_events_of(follower, page))
@@ -144,34 +163,40 @@ class Output:
         return data
 
 
-def _asked_in(request: Request) -> tuple[bytes, str]:
-    """The task and the cursor. A browser that connects again keeps its URL, so the header counts
-    before the query. Raises Problem."""
-    if [name for name, _ in request.query_params.multi_items()] not in ([], ["after"]):
+def _task_and_cursor_of(request: Request) -> tuple[bytes, str]:
+    """Returns the task id and the cursor of a request, or raises Problem.
+
+    `Last-Event-ID` takes precedence over the parameter `after`, because a browser reconnects with
+    the original URL.
+    """
+    parameter_names = [name for name, _ in request.query_params.multi_items()]
+    if parameter_names not in ([], ["after"]):
         raise BadRequest("the only parameter is after")
     try:
         task_id = fields_by_name(ReadOutput)["task_id"].read(request.path_params["task_id"])
     except ValueError as error:
         raise BadRequest(str(error)) from None
-    last = request.headers.get("last-event-id")
-    cursor = last or request.query_params.get("after") or "0"
+    last_event_id = request.headers.get("last-event-id")
+    cursor = last_event_id or request.query_params.get("after") or "0"
     try:
-        place_of(cursor.removesuffix(END_SUFFIX))
+        place_of(cursor.removesuffix(END_SUFFIX))  # only validates the cursor
     except ValueError:
-        text = f"{'Last-Event-ID' if last else 'after'}: must be the id of an event"
-        raise BadRequest(text) from None
+        source = "Last-Event-ID" if last_event_id else "after"
+        raise BadRequest(f"{source}: must be the id of an event") from None
     return task_id, cursor
 
 
-def _is_passing(error: TaskqError) -> bool:
+def _is_temporary(error: TaskqError) -> bool:
     return problem_from(error).status in RETRY_STATUSES
 
 
 def _lossless(data: bytes, _content_type: str) -> str:
+    """Decodes a piece of output in a way that lets `_event_of` recover the original bytes."""
     return data.decode("utf-8", "surrogateescape")
 
 
 def _events_of(follower: Follower, page: OutputPage) -> Steps[bytes]:
+    """Encodes a page as events, and yields after each so that the work can be paused."""
     events = []
     for item in follower.take(page):
         events.append(_event_of(item))
@@ -182,10 +207,11 @@ def _events_of(follower: Follower, page: OutputPage) -> Steps[bytes]:
 
 
 def _event_of(item: Item) -> bytes:
-    if isinstance(item, Piece):  # it has the bytes as they are stored, which need not be text
+    if isinstance(item, Piece):
+        # Recover the stored bytes, which may be encrypted or may not be valid UTF-8.
         data = item.encode("utf-8", "surrogateescape")
         if sealed.key_id_of(data):
-            said = {"encrypted": True, "text_base64": base64.b64encode(data).decode()}
-            return event("piece", {**said, **step_fields(item)}, item.cursor)
+            properties = {"encrypted": True, "text_base64": base64.b64encode(data).decode()}
+            return event("piece", {**properties, **step_fields(item)}, item.cursor)
         return piece_event(item, data.decode("utf-8", "replace"))
     return item_event(item)

@@ -1,13 +1,22 @@
-"""The header Idempotency-Key: the id that it stands for, and the fingerprint of a submit.
+"""Implements the header `Idempotency-Key`, which makes a request safe to repeat.
 
-From feature level 3 on the cluster compares fingerprints (`taskq/messages/keyed_ids.py`).
-Before that, the
-gateway compares a submit with what it can read of the earlier task.
+The key is hashed to the id of the task or command, so the cluster recognizes a repeat. A submitted
+task also gets a fingerprint, which is a hash of the request. The fingerprint reveals when a key is
+reused for a different request. It is stored in the task's `terms`, a map of further options.
 
-A fingerprint leaves out what a client may compute anew for each attempt: dates, durations, and
-headers other than carried variables, which may name a tenant. That of version 0.3.0 included them.
-Clusters still have such fingerprints, so a submit that is refused with one form is sent again with
-the other.
+The cluster compares fingerprints from feature level 3 on (see `taskq/messages/keyed_ids.py`). The
+feature level is the version of the cluster's replicated rules. At lower levels, the gateway reads
+the earlier task and compares it with the request.
+
+A fingerprint has two forms:
+
+- The current form leaves out what a client may recompute for each attempt: times, durations and
+  most headers. It keeps the content type, and the headers that carry the app's context variables,
+  because those may identify a tenant.
+- The form of version 0.3.0 includes times, durations and headers.
+
+Clusters may store either form, so a task that is refused with one form is sent again with the
+other.
 """
 
 from __future__ import annotations
@@ -39,142 +48,189 @@ from taskq.typed.codec import CONTENT_TYPE_HEADER
 
 KEY_SIZE_MAX = 255
 KEY_AND_ID = "cannot be combined with the header Idempotency-Key"
+# How many bytes are hashed before the work may be paused.
 _STEP_SIZE = 256 * KIB
-# Of an earlier task's payload, so much is compared. So many such tasks are read at once.
+# How much of the payload the gateway compares with that of an earlier task.
 _COMPARED_SIZE = 4 * KIB
+# How many earlier tasks the gateway reads concurrently.
 _READ_COUNT = 50
 
 
 def key_of(request: Request) -> str | None:
-    """The key of a request, if it has one. Raises ValueError."""
+    """Returns the request's idempotency key, or None if it has none.
+
+    Raises ValueError if the key is empty or too long.
+    """
     key = request.headers.get("idempotency-key")
     if key is not None and not 1 <= len(key) <= KEY_SIZE_MAX:
         raise ValueError(f"Idempotency-Key: must have 1 to {KEY_SIZE_MAX} characters")
     return key
 
 
-def id_of_key(place: str, key: str) -> bytes:
-    """The id that an idempotency key stands for, always the same: a UUIDv8 (RFC 9562, section 5.8).
-    In another `place`, a queue or a resource, it is another one."""
-    value = int.from_bytes(sha256(f"{place}\n{key}".encode()).digest()[:16])
-    value = value & ~(0xF << 76) | 0x8 << 76
-    value = value & ~(0b11 << 62) | 0b10 << 62
+def id_of_key(scope: str, key: str) -> bytes:
+    """Derives a deterministic id from an idempotency key.
+
+    `scope` names a queue or a resource. The same key gives different ids in different scopes. The
+    id is a UUIDv8 (RFC 9562, section 5.8).
+    """
+    value = int.from_bytes(sha256(f"{scope}\n{key}".encode()).digest()[:16])
+    value = (value & ~(0xF << 76)) | (0x8 << 76)  # the version bits
+    value = (value & ~(0b11 << 62)) | (0b10 << 62)  # the variant bits
     return value.to_bytes(16)
 
 
-def repeatable(request: Request, place: str, command: Any) -> Any:
-    """The command with its id, if it has such a field: from the header, or a new one."""
+def repeatable(request: Request, scope: str, command: Any) -> Any:
+    """Returns the command with the id that identifies its repeats, if it has such a field.
+
+    The id is derived from the request's idempotency key, or is random if there is no key.
+    """
     key = key_of(request) if is_repeatable(command.__class__) else None
     if key is None:
         return with_ids(command)
     name = id_field_of(command.__class__) or "key"
     if getattr(command, name):
         raise ValueError(f"{name_in(REST, type(command), name)}: {KEY_AND_ID}")
-    made = id_of_key(place, key)
-    return command._replace(**{name: made.hex() if type(command) in SIGNALS else made})
+    derived_id = id_of_key(scope, key)
+    if type(command) in SIGNALS:  # the key of a signal is a string
+        return command._replace(**{name: derived_id.hex()})
+    return command._replace(**{name: derived_id})
 
 
 def with_key(task: NewTask, key: str) -> Steps[NewTask]:
-    """The task with the id of the key, for `Repeats`. Its term has both forms of the fingerprint,
-    with a space between them. The order of names counts in neither."""
-    headers = {n: v for n, v in task.headers.items() if n not in (TRACEPARENT, TRACESTATE)}
-    whole = task._replace(payload=b"", headers=headers)._asdict()
-    lasting = _without_times(whole) | {
-        "headers": {
-            n: v
-            for n, v in headers.items()
-            if n == CONTENT_TYPE_HEADER or n.startswith(HEADER_PREFIX)
-        },
-        "terms": _without_times(task.terms),
+    """Returns the task with the id and the fingerprint for an idempotency key.
+
+    The fingerprint term holds the current form and then, if it differs, the form of 0.3.0,
+    separated by a space. `Repeats` chooses between them. The order of properties affects neither
+    form, except inside a long payload.
+
+    This is a generator, which yields wherever the work may be paused.
+    """
+    headers = {
+        name: value for name, value in task.headers.items() if name not in (TRACEPARENT, TRACESTATE)
     }
-    digests = [sha256(text) for text in dict.fromkeys(map(_text_of, (lasting, whole)))]
+    all_fields = task._replace(payload=b"", headers=headers)._asdict()
+    stable_fields = _without_times(all_fields)
+    stable_fields["headers"] = {
+        name: value
+        for name, value in headers.items()
+        if name == CONTENT_TYPE_HEADER or name.startswith(HEADER_PREFIX)
+    }
+    stable_fields["terms"] = _without_times(task.terms)
+    distinct_texts = dict.fromkeys([_text_of(stable_fields), _text_of(all_fields)])
+    digests = [sha256(text) for text in distinct_texts]
     payload = task.payload
     if is_short(payload):
         with suppress(ValueError):
             payload = json.dumps(json.loads(payload), sort_keys=True).encode()
-    for at in range(0, len(payload), _STEP_SIZE):
+    for offset in range(0, len(payload), _STEP_SIZE):
         for digest in digests:
-            digest.update(payload[at : at + _STEP_SIZE])
+            digest.update(payload[offset : offset + _STEP_SIZE])
             yield
     forms = " ".join(digest.digest()[:FINGERPRINT_SIZE].hex() for digest in digests)
     return task._replace(id=id_of_key(task.queue, key), terms={**task.terms, FINGERPRINT: forms})
 
 
 def _without_times(fields: dict[str, Any]) -> dict[str, Any]:
-    return {name: one for name, one in fields.items() if not name.endswith("_ms")}
+    return {name: value for name, value in fields.items() if not name.endswith("_ms")}
 
 
 def _text_of(fields: dict[str, Any]) -> bytes:
-    """A field that a later version adds must not change the fingerprint of a task without it."""
-    said = {name: one for name, one in fields.items() if one != NewTask._field_defaults.get(name)}
-    return json.dumps(said, sort_keys=True).encode()
+    """Serializes the fields of a task for hashing.
+
+    Fields with default values are left out, so that adding a field in a later version does not
+    change existing fingerprints.
+    """
+    non_defaults = {
+        name: value for name, value in fields.items() if value != NewTask._field_defaults.get(name)
+    }
+    return json.dumps(non_defaults, sort_keys=True).encode()
 
 
 def _with_form(task: NewTask, *, of_0_3: bool) -> NewTask:
-    if not (forms := task.terms.get(FINGERPRINT, "").split()):
+    """Returns the task with only one form of its fingerprint."""
+    forms = task.terms.get(FINGERPRINT, "").split()
+    if not forms:
         return task
-    return task._replace(terms={**task.terms, FINGERPRINT: forms[-1 if of_0_3 else 0]})
+    form = forms[-1] if of_0_3 else forms[0]
+    return task._replace(terms={**task.terms, FINGERPRINT: form})
 
 
 class Repeats:
-    """Submits tasks, which may be those of `with_key`: first `checked`, then `enqueue`."""
+    """Submits tasks that may have fingerprints from `with_key`.
+
+    Pass such tasks to `checked` first, and then to `enqueue`.
+    """
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
-        self._level = 0  # nothing lowers it
-        # During an upgrade from 0.3.0 a repeat may reach a gateway that knows only its own form.
-        self._is_beside_0_3 = False
+        self._level = 0  # the cluster's feature level as last seen; it never decreases
+        # Whether some nodes still run 0.3.0. The old form is then preferred, because a repeat
+        # may reach a gateway that knows no other form.
+        self._has_0_3_nodes = False
 
     async def checked(self, tasks: list[NewTask]) -> list[NewTask]:
-        """The tasks, without fingerprints if the cluster takes none. Raises Problem."""
-        if self._level < KEYED_IDS or self._is_beside_0_3:
+        """Returns the tasks in a form that the cluster accepts.
+
+        If the cluster does not support fingerprints, they are removed, and the gateway compares
+        each task itself. Raises Problem if it finds that a key was used for a different request.
+        """
+        if self._level < KEYED_IDS or self._has_0_3_nodes:
             status = await self._broker.call(GATEWAY, GetCluster())
             versions = {MemberView(*member).version for member in status.members} - {""}
             self._level = max(self._level, status.level)
-            self._is_beside_0_3 = versions > {"0.3.0"}
+            self._has_0_3_nodes = "0.3.0" in versions and len(versions) > 1
         if self._level >= KEYED_IDS:
             return tasks
-        keyed = [task for task in tasks if task.terms.pop(FINGERPRINT, None)]
-        for at in range(0, len(keyed), _READ_COUNT):
-            await asyncio.gather(*map(self._compare, keyed[at : at + _READ_COUNT]))
+        keyed = []
+        for task in tasks:
+            if task.terms.pop(FINGERPRINT, None):
+                keyed.append(task)
+        for start in range(0, len(keyed), _READ_COUNT):
+            await asyncio.gather(*map(self._compare, keyed[start : start + _READ_COUNT]))
         return tasks
 
     async def enqueue(self, caller: Caller, batch: Enqueue) -> BatchReply:
-        """Raises as `Broker.call`."""
+        """Submits a batch, and retries tasks with the other form if their fingerprint differs.
+
+        Passes on the errors of `Broker.call`.
+        """
 
         async def send(tasks: list[NewTask], of_0_3: bool) -> list[Any]:
             tasks = [_with_form(task, of_0_3=of_0_3) for task in tasks]
-            return list((await self._broker.call(caller, batch._replace(tasks=tasks))).answers)
+            reply = await self._broker.call(caller, batch._replace(tasks=tasks))
+            return list(reply.answers)
 
-        first = self._is_beside_0_3
+        prefers_0_3 = self._has_0_3_nodes
         try:
-            answers = await send(batch.tasks, first)
+            answers = await send(batch.tasks, prefers_0_3)
         except RequestRefused as error:  # an atomic batch is refused as a whole
             if not error.message.endswith(ANOTHER_BODY):
                 raise
-            return BatchReply(await send(batch.tasks, not first))
+            return BatchReply(await send(batch.tasks, not prefers_0_3))
         refused = [
-            at
-            for at, (accepted, fields) in enumerate(answers)
+            index
+            for index, (accepted, fields) in enumerate(answers)
             if not accepted and Refusal(*fields).message == ANOTHER_BODY
         ]
         if refused:
-            again = await send([batch.tasks[at] for at in refused], not first)
-            for at, answer in zip(refused, again, strict=True):
-                answers[at] = answer
+            retried = await send([batch.tasks[index] for index in refused], not prefers_0_3)
+            for index, answer in zip(refused, retried, strict=True):
+                answers[index] = answer
         return BatchReply(answers)
 
     async def _compare(self, task: NewTask) -> None:
+        """Raises Problem if a different task already exists under this task's id."""
         assert task.id is not None, "the key gave it one"
         try:
-            found = await self._broker.call(GATEWAY, DescribeTask(task.id, _COMPARED_SIZE))
+            details = await self._broker.call(GATEWAY, DescribeTask(task.id, _COMPARED_SIZE))
         except NotFound:
             return
-        earlier = found.tasks[0]
+        earlier = details.tasks[0]
         if earlier.queue != task.queue:
             text = "Idempotency-Key: its id is taken; use another key, or run taskq cluster upgrade"
             raise Problem(409, ErrorCode.ALREADY_EXISTS, text)
         is_same = (earlier.name, earlier.size) == (task.name, len(task.payload))
-        is_same = is_same and task.payload.startswith(found.payload or b"")
-        if not is_same and "debounce_ms" not in found.terms:  # later submits replace its payload
+        is_same = is_same and task.payload.startswith(details.payload or b"")
+        # A debounced task cannot be compared, because later submissions replace its payload.
+        if not is_same and "debounce_ms" not in details.terms:
             raise Problem(409, ErrorCode.ALREADY_EXISTS, ANOTHER_BODY)

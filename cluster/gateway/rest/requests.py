@@ -1,7 +1,8 @@
-"""What a client sends, as properties by name: from the path, the query or a JSON body.
+"""Reads the parameters of a REST request from its path, its query or its JSON body.
 
-A body is inflated (Content-Encoding), decoded (charset) and parsed in slices, between which the
-event loop serves other requests.
+A body is decompressed, decoded and parsed in short time slices, so that the event loop can serve
+other requests in between. Functions that return `Steps` are generators, which yield wherever the
+work may be paused.
 """
 
 from __future__ import annotations
@@ -36,72 +37,86 @@ from taskq.fields import Bool, Int, ListOf, StateNumber, Time, core_of
 from taskq.primitives.slices import Steps
 from taskq.registry import MESSAGES, Route
 
-# A parameter of every request whose answer has payloads or results.
+# The query parameter with which a client requests payloads and results as Base64.
 BYTES = "bytes"
-# In a path, this stands for the name that the query gives. Clients and proxies change paths that
-# have `.`, `..` or slashes in a name.
+# A placeholder for a path parameter whose value is in the query, as in
+# `/v1/queues/-/tasks?queue=..`. It is needed because clients and proxies rewrite paths in which a
+# name is `.` or `..`, or contains a slash.
 IN_QUERY = "-"
 
+# The accepted values of Content-Type. The empty alternative allows a missing header.
 _JSON_TYPES = re.compile(r"(application|text)/(x-|[\w.-]+\+)?json|")
 _CHARSET = re.compile(r';\s*charset="?([\w-]+)')
-# As in browsers, ISO-8859-1 means its superset.
+# The names of charsets that are decoded as Windows-1252. As in browsers, that includes ISO-8859-1.
 _WESTERN = re.compile("iso[-_]?8859-1|latin-?1|windows-1252|cp1252")
 _COMPRESSED = ("gzip", "x-gzip", "deflate")
-# Some clients name the charset here.
+# Some clients wrongly put their charset into Content-Encoding.
 _UNCOMPRESSED = ("", "identity", "utf-8", "utf8")
+# How many bytes are decompressed in one step.
 _STEP_SIZE = 32 * 1024
-# Tells zlib to take its own header or that of gzip.
+# Makes zlib accept both the zlib header and the gzip header.
 _ANY_HEADER = zlib.MAX_WBITS | 32
+# The parameters with which an `Accept` header excludes a media type.
+_ZERO_QUALITY = frozenset({"q=0", "q=0.0", "q=0.00", "q=0.000"})
 
 
 def names_in_path(request: Request) -> dict[str, str]:
-    """The parameters of the path. Raises Problem."""
+    """Returns the path parameters, with each `IN_QUERY` placeholder replaced by its value.
+
+    Raises Problem if the query has several values for a placeholder.
+    """
     names = dict(request.path_params)
-    for name in _moved(request):
-        names[name], *more = request.query_params.getlist(name)
-        if more:
+    for name in _moved_to_query(request):
+        values = request.query_params.getlist(name)
+        if len(values) > 1:
             raise BadRequest(f"{name}: must be given only once")
+        names[name] = values[0]
     return names
 
 
-def _moved(request: Request) -> list[str]:
+def _moved_to_query(request: Request) -> list[str]:
+    """Returns the names of the path parameters whose values are in the query."""
     path = request.path_params
     return [name for name in path if path[name] == IN_QUERY and name in request.query_params]
 
 
 def _query_of(request: Request) -> list[tuple[str, str]]:
-    moved = _moved(request)
-    return [pair for pair in request.query_params.multi_items() if pair[0] not in moved]
+    """Returns the query parameters, except those that belong to the path."""
+    moved = _moved_to_query(request)
+    return [(name, text) for name, text in request.query_params.multi_items() if name not in moved]
 
 
 def bytes_wanted(request: Request) -> bool:
-    """Whether payloads and results are to come as base64, whatever they hold."""
+    """Returns whether the client has requested all payloads and results as Base64."""
     return request.query_params.get(BYTES) == "base64"
 
 
 def read_query(route: Route, request: Request) -> dict[str, Any]:
-    """The parameters of a query as JSON would have them. Raises Problem."""
+    """Returns the query parameters, typed as if they had been sent in a JSON body.
+
+    Raises Problem if the request is invalid.
+    """
     check_accept(request)
     fields = fields_by_name(route.command)
-    found: dict[str, Any] = {}
+    properties: dict[str, Any] = {}
     for name, text in _query_of(request):
         if name == BYTES:
             _check_bytes(text)
             continue
         field = fields.get(name)
         if field is None:
-            found[name] = text  # refused by name, where all are
+            properties[name] = text  # refused later, when the command is built
         elif isinstance(field.kind, ListOf):
-            found.setdefault(name, []).append(value_of(field, text))
-        elif name in found:
+            properties.setdefault(name, []).append(value_of(field, text))
+        elif name in properties:
             raise BadRequest(f"{name}: must be given only once")
         else:
-            found[name] = value_of(field, text)
-    return found
+            properties[name] = value_of(field, text)
+    return properties
 
 
 def value_of(field: Field, text: str) -> Any:
-    """A parameter of a path or query as JSON would have it."""
+    """Converts the text of a path or query parameter to the JSON type of its field."""
     kind = core_of(field.kind)
     if isinstance(kind, Bool):
         return {"true": True, "false": False}.get(text, text)
@@ -109,7 +124,7 @@ def value_of(field: Field, text: str) -> Any:
         try:
             return read_json(text.encode("utf-8", "replace"))
         except ValueError:
-            return text  # refused with what is allowed
+            return text  # refused later, with a message that describes the valid values
     return text
 
 
@@ -119,14 +134,15 @@ def _check_bytes(text: str) -> None:
 
 
 def check_accept(request: Request, kind: str = JSON_TYPE) -> None:
-    """Raises Problem if the client takes no answer of this type."""
+    """Raises Problem if the request's `Accept` header excludes the media type `kind`."""
     accepted = request.headers.get("accept")
     if accepted is None:
         return
-    ranges = {}
+    ranges = {}  # media range -> whether it is accepted
     for part in accepted.split(","):
-        name, *parameters = (one.strip().lower() for one in part.split(";"))
-        ranges[name] = not any(one in ("q=0", "q=0.0", "q=0.00", "q=0.000") for one in parameters)
+        name, *parameters = (item.strip().lower() for item in part.split(";"))
+        ranges[name] = _ZERO_QUALITY.isdisjoint(parameters)
+    # The most specific matching range decides.
     for name in (kind, f"{kind.partition('/')[0]}/*", "*/*"):
         if name in ranges:
             if ranges[name]:
@@ -137,7 +153,10 @@ def check_accept(request: Request, kind: str = JSON_TYPE) -> None:
 
 
 async def read_body(request: Request) -> dict[str, Any]:
-    """The properties of a JSON object; none if there is no body. Raises Problem."""
+    """Returns the properties in a REST request's body, which may be empty.
+
+    Raises Problem if the request is invalid, or has its parameters in the query instead.
+    """
     check_accept(request)
     for name, text in _query_of(request):
         if name != BYTES:
@@ -148,13 +167,19 @@ async def read_body(request: Request) -> dict[str, Any]:
 
 @cache
 def _content_names() -> frozenset[str]:
-    kinds = (pair for row in MESSAGES.values() for pair in row.kinds.items())
-    return frozenset([*CALL_NAMES, *(name for name, kind in kinds if is_content(kind))])
+    """Returns the names of all properties that hold a payload, a result or a stored value."""
+    names = set(CALL_NAMES)
+    for message in MESSAGES.values():
+        names.update(name for name, kind in message.kinds.items() if is_content(kind))
+    return frozenset(names)
 
 
 async def read_object(request: Request, contents: frozenset[str] = frozenset()) -> dict[str, Any]:
-    """The body of any request to this port. Properties that `contents` names are not parsed, as in
-    `JsonParser.document`. Raises Problem."""
+    """Reads a request's body as a JSON object, for the REST API or the web UI.
+
+    In a long body, the properties named in `contents` stay JSON text (see `JsonParser.document`).
+    Raises Problem if the body is invalid or too large.
+    """
     body = body_of(request)
     parts = await body.read()
     if not parts:
@@ -163,11 +188,11 @@ async def read_object(request: Request, contents: frozenset[str] = frozenset()) 
     try:
         if _is_compressed(request.headers):
             parts = await body.paced(inflated(parts, body.hold))
-        value = await body.paced(_value_in(request, parts, contents))
+        value = await body.paced(_parse_body(request, parts, contents))
     except TooLarge as error:
         raise Problem(413, ErrorCode.PAYLOAD_TOO_LARGE, f"the body: {error}") from None
     except ValueError as error:
-        # For an integer of thousands of digits, Python has advice that is of no use to a client.
+        # Python's message for an overlong integer gives advice that is useless to a client.
         why = "a number is too long" if "int_max_str_digits" in str(error) else error
         raise BadRequest(f"the body: {why}") from None
     if not isinstance(value, dict | None):
@@ -175,7 +200,8 @@ async def read_object(request: Request, contents: frozenset[str] = frozenset()) 
     return value or {}
 
 
-def _value_in(request: Request, parts: deque[bytes], contents: frozenset[str]) -> Steps[Any]:
+def _parse_body(request: Request, parts: deque[bytes], contents: frozenset[str]) -> Steps[Any]:
+    """Decodes and parses an uncompressed body."""
     charset = yield from _charset_of(request.headers, parts)
     if charset == "utf-8" and len(parts) == 1 and is_short(parts[0]):
         return read_json(parts[0]) if parts[0] else None
@@ -184,7 +210,7 @@ def _value_in(request: Request, parts: deque[bytes], contents: frozenset[str]) -
 
 
 def _is_compressed(headers: Headers) -> bool:
-    """Whether the body must be inflated. Raises Problem for an encoding that is not known."""
+    """Returns whether the body is compressed, and raises Problem for an unknown encoding."""
     encoding = ",".join(headers.getlist("content-encoding")).strip().lower()
     if encoding not in (*_COMPRESSED, *_UNCOMPRESSED):
         text = "Content-Encoding: must be gzip or deflate"
@@ -193,23 +219,29 @@ def _is_compressed(headers: Headers) -> bool:
 
 
 def _check_type(headers: Headers) -> None:
-    """Raises Problem if a body is said to be something else than JSON."""
-    if not _JSON_TYPES.fullmatch(headers.get("content-type", "").partition(";")[0].strip().lower()):
+    """Raises Problem if the Content-Type names anything other than JSON."""
+    media_type = headers.get("content-type", "").partition(";")[0].strip().lower()
+    if not _JSON_TYPES.fullmatch(media_type):
         text = f"the body must be {JSON_TYPE}, and its Content-Type must say so (curl: --json)"
         raise Problem(415, ErrorCode.INVALID_REQUEST, text, headers={"Accept": JSON_TYPE})
 
 
 def inflated(parts: deque[bytes], hold: Callable[[int], None]) -> Steps[deque[bytes]]:
-    """Empties `parts`. `hold` gets the size so far, and raises if that is too large. Raises
-    ValueError."""
-    inflater, size = zlib.decompressobj(_ANY_HEADER), 0
-    found: deque[bytes] = deque([b""])
+    """Decompresses a body, and empties `parts` in the process.
+
+    `hold` is called with the decompressed size so far, and must raise if that is too large. Raises
+    ValueError if the data is corrupt or incomplete.
+    """
+    inflater = zlib.decompressobj(_ANY_HEADER)
+    size = 0
+    output: deque[bytes] = deque([b""])
     for data in windows_of(_drained(parts)):
         part = b""
+        # After a step of the full size, more output may be pending even without more input.
         while data or len(part) == _STEP_SIZE:
             if inflater.eof and not data:
                 break
-            if inflater.eof:  # gzip files may follow each other
+            if inflater.eof:  # a body may consist of several concatenated gzip files
                 inflater = zlib.decompressobj(_ANY_HEADER)
             try:
                 part = inflater.decompress(data, _STEP_SIZE)
@@ -218,28 +250,34 @@ def inflated(parts: deque[bytes], hold: Callable[[int], None]) -> Steps[deque[by
             data = inflater.unused_data if inflater.eof else inflater.unconsumed_tail
             size += len(part)
             hold(size)
-            found.append(found.pop() + part if len(found[-1]) < WINDOW_SIZE else part)
+            if len(output[-1]) < WINDOW_SIZE:
+                output[-1] += part
+            else:
+                output.append(part)
             yield
     if not inflater.eof:
         raise ValueError("the compressed data is incomplete")
-    return found
+    return output
 
 
 def _charset_of(headers: Headers, parts: deque[bytes]) -> Steps[str]:
-    """The first bytes tell UTF-8, UTF-16 and UTF-32 apart. Clients often name a charset that they
-    do not use, so a Western one counts only if the body is not UTF-8."""
-    found = json.detect_encoding(parts[0][:4])
-    named = _CHARSET.search(headers.get("content-type", "").lower())
-    if found == "utf-8" and named and _WESTERN.fullmatch(named[1]):
+    """Returns the charset of a body.
+
+    The first bytes distinguish UTF-8, UTF-16 and UTF-32. Clients often declare a charset that they
+    do not use, so a declared Western charset applies only if the body is not valid UTF-8.
+    """
+    detected = json.detect_encoding(parts[0][:4])
+    declared = _CHARSET.search(headers.get("content-type", "").lower())
+    if detected == "utf-8" and declared and _WESTERN.fullmatch(declared[1]):
         try:
-            for _ in text_of(parts, found):
+            for _ in text_of(parts, detected):
                 yield
         except ValueError:
             return "cp1252"
-    return found
+    return detected
 
 
 def _drained(parts: deque[bytes]) -> Iterator[bytes]:
-    """The parts, each of which is freed after its use."""
+    """Yields the parts, and removes each from the deque so that its memory can be freed."""
     while parts:
         yield parts.popleft()

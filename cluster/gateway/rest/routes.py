@@ -1,4 +1,12 @@
-"""REST: a resource for each path of the registry's routes, and what answers its requests."""
+"""Builds the routes of the REST API, and handles their requests.
+
+`taskq.registry` lists the routes. Most handlers convert the request to one command, send the
+command to the node, and convert the reply. A route's `way` selects its handler.
+
+In the handlers, `properties` are the values from the request's body or query. `fixed` holds the
+fields of the command that the route or its path determines. `Body.paced` runs long conversions in
+short time slices.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +59,7 @@ from cluster.gateway.rest.requests import (
     read_query,
     value_of,
 )
-from cluster.gateway.rest.streams import Streams, unless_gone
+from cluster.gateway.rest.streams import Streams, cancel_on_disconnect
 from cluster.gateway.rest.submits import Submits
 from cluster.gateway.rest.talking import NewSignal, location_of, status_of
 from cluster.gateway.upstream.broker import Caller
@@ -73,11 +81,15 @@ from taskq.telemetry.trace_context import carrying, context_of
 from taskq.text.duration import duration_warning
 
 _PING_SECS = 2.0
+# A claim in a URL: the id of a task, a dot, and the token that identifies the worker's lease.
 _CLAIM = re.compile(r"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})\.([0-9]{1,19})")
+_TOKEN_MAX = 2**63 - 1
 WARNING_HEADER = "Taskq-Warning"
 
 
 class _AnyText(PathConvertor):
+    """A path parameter that may contain any character, including slashes and newlines."""
+
     regex = r"[\s\S]+"
 
 
@@ -85,7 +97,7 @@ register_url_convertor("any", _AnyText())
 
 
 def rest_routes(context: Context, streams: Streams) -> list[routing.BaseRoute]:
-    """The resources, in the order of `ROUTES`."""
+    """Returns all routes of the REST API, including the OpenAPI documents and `/try`."""
     handlers = _Handlers(context, streams)
     methods: dict[str, dict[str, Handler]] = {}
     for route in ROUTES:
@@ -94,25 +106,26 @@ def rest_routes(context: Context, streams: Streams) -> list[routing.BaseRoute]:
     parts = openapi(context.settings.version)
     document = {name: msgspec.Raw(msgspec.json.encode(part)) for name, part in parts.items()}
 
-    async def described(request: Request) -> Response:
-        servers = {"servers": [{"url": prefix}]} if (prefix := prefix_of(request)) else {}
+    async def serve_openapi(request: Request) -> Response:
+        prefix = prefix_of(request)
+        servers = {"servers": [{"url": prefix}]} if prefix else {}
         return Response(msgspec.json.encode({**document, **servers}), media_type=JSON_TYPE)
 
     return [
-        routing.Route("/openapi.json", Resource({"GET": described})),
+        routing.Route("/openapi.json", Resource({"GET": serve_openapi})),
         routing.Route(DOCUMENT_PATH, Resource({"GET": partial(describe, context.broker, parts)})),
         routing.Route("/try", Resource({"GET": _try_page()})),
         routing.Route("/v1/events", Resource({"GET": Events(context, streams).answer})),
-        *(routing.Route(path, Resource(found)) for path, found in methods.items()),
+        *(routing.Route(path, Resource(by_method)) for path, by_method in methods.items()),
     ]
 
 
 def _try_page() -> Handler:
-    """Serves the page on which requests can be tried. It loads nothing from elsewhere."""
+    """Returns the handler for `/try`, a self-contained page for trying out requests."""
     page = files(__package__).joinpath("try.html").read_text("utf-8")
 
     def digest(tag: str) -> str:
-        """The hash by which a browser knows the only script, or style, that may run."""
+        """Returns the Content-Security-Policy hash of the page's inline script or style."""
         content = page.partition(f"<{tag}>")[2].partition(f"</{tag}>")[0]
         return f"'sha256-{b64encode(sha256(content.encode()).digest()).decode()}'"
 
@@ -130,7 +143,7 @@ def _try_page() -> Handler:
 
 
 class _Handlers:
-    """Makes commands of requests, and answers of replies."""
+    """Handles the routes of the registry, with one method for each `Way`."""
 
     def __init__(self, context: Context, streams: Streams) -> None:
         self._broker = context.broker
@@ -150,123 +163,147 @@ class _Handlers:
         }
 
     async def answer(self, route: Route, request: Request) -> Response:
-        """Answers a request for a route."""
+        """Authenticates a request, reads its properties, and calls the handler for its route."""
         caller = caller_of(request)
         if route.way is Way.STREAM:
             return await self._output.answer(request, caller)
         await body_of(request).admit(caller)
-        given = read_query(route, request) if route.in_query else await read_body(request)
+        if route.in_query:
+            properties = read_query(route, request)
+        else:
+            properties = await read_body(request)
         try:
-            return await self._ways[route.way](route, request, caller, given)
+            return await self._ways[route.way](route, request, caller, properties)
         except ValueError as error:
             raise BadRequest(str(error)) from error
 
     async def _plain(
-        self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
+        self, route: Route, request: Request, caller: Caller, properties: dict[str, Any]
     ) -> Response:
-        rate = given.get("rate")
-        is_checked = route.command is Signal and take_check(given)
+        """Handles a route that maps directly to one command."""
+        rate = properties.get("rate")
+        wants_check = route.command is Signal and take_check(properties)
         names = names_in_path(request)
         command = await body_of(request).paced(
-            command_of(route.command, given, _fixed(route, names))
+            command_of(route.command, properties, _fixed(route, names))
         )
         if route.method == "PUT" and type(command) is SetKey and command.key is None:
-            raise ValueError("key: is required")  # without one the value would be appended
-        if is_checked:
+            raise ValueError("key: is required")  # without a key, the value would be appended
+        if wants_check:
             await self._check(request, caller, command)
-        place = f"{request.method} {route.path.format_map(names)}"
-        reply = await self._call(request, caller, repeatable(request, place, command))
+        scope = f"{request.method} {route.path.format_map(names)}"
+        reply = await self._call(request, caller, repeatable(request, scope, command))
         response = await _response(request, route, reply)
         response.headers.update(_warning_headers(command, rate))
         return response
 
     async def _signal(
-        self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
+        self, route: Route, request: Request, caller: Caller, properties: dict[str, Any]
     ) -> Response:
+        """Sends a signal to a workflow.
+
+        The request may also start the workflow, and may wait for the workflow's answer.
+        """
         fixed = _fixed(route, names_in_path(request))
-        if (is_checked := take_check(given)) and isinstance(given.get("start"), dict):
+        wants_check = take_check(properties)
+        if wants_check and isinstance(properties.get("start"), dict):
             calls = FunctionCalls(self._broker)
-            fixed = {**fixed, "start": await calls.start_of(request, caller, given.pop("start"))}
-        *fields, wait_ms = await body_of(request).paced(command_of(NewSignal, given, fixed))
+            fixed["start"] = await calls.start_of(request, caller, properties.pop("start"))
+        # `NewSignal` has the leading fields of the command `Deliver`, followed by `wait_ms`.
+        *fields, wait_ms = await body_of(request).paced(command_of(NewSignal, properties, fixed))
         command = repeatable(request, route.path, Deliver(*fields))
-        if is_checked:
+        if wants_check:
             await self._check(request, caller, command)
         command = carrying(command, context_of(request.headers.items()))
         sent = await self._broker.call(caller, command._replace(ask=wait_ms is not None))
         if wait_ms is None:
             return await _response(request, route, sent)
-        question = ReadAnswer(sent.task_id, command.name, command.key, wait_ms)
+        query = ReadAnswer(sent.task_id, command.name, command.key, wait_ms)
         try:
-            answer = await self._call(request, caller, question)
-        except TaskqError:  # an error would make the client send the signal again
+            answer = await self._call(request, caller, query)
+        except TaskqError:
+            # Report "no answer yet", because an error would make the client resend the signal.
             answer = Answer(sent.task_id)
         if not answer.outcome and is_generated(command.key):
-            with suppress(TaskqError):  # The response names the key, and a repeat has it kept.
+            # The response tells the client the generated key, for fetching the answer later.
+            # Repeating the signal makes the cluster keep that key.
+            with suppress(TaskqError):
                 await self._broker.call(caller, command._replace(ask=True))
-        return await _answer_response(request, route, question, answer)
+        return await _answer_response(request, route, query, answer)
 
     async def _check(self, request: Request, caller: Caller, signal: Signal | Deliver) -> None:
-        await body_of(request).paced(await signal_check(partial(self._broker.call, caller), signal))
+        """Raises ValueError if a signal does not match the type that its workflow has published."""
+        validation = await signal_check(partial(self._broker.call, caller), signal)
+        await body_of(request).paced(validation)
 
     async def _read_answer(
-        self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
+        self, route: Route, request: Request, caller: Caller, properties: dict[str, Any]
     ) -> Response:
-        question = read_command(ReadAnswer, given, _fixed(route, names_in_path(request)))
-        answer = await self._call(request, caller, question)
-        return await _answer_response(request, route, question, answer)
+        """Responds with a workflow's answer to an earlier signal."""
+        query = read_command(ReadAnswer, properties, _fixed(route, names_in_path(request)))
+        answer = await self._call(request, caller, query)
+        return await _answer_response(request, route, query, answer)
 
     async def _one_key(
-        self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
+        self, route: Route, request: Request, caller: Caller, properties: dict[str, Any]
     ) -> Response:
+        """Responds with a single entry of a stored map."""
         path = names_in_path(request)
-        key = fields_by_name(Pair)["key"].read(path.get("key") or given.pop("key", None))
+        key = fields_by_name(Pair)["key"].read(path.get("key") or properties.pop("key", None))
         fixed = {**_fixed(route, {"map": path["map"]}), "keys": [key]}
-        reply = await self._call(request, caller, read_command(route.command, given, fixed))
+        reply = await self._call(request, caller, read_command(route.command, properties, fixed))
         if not reply.pairs:
             raise Problem(404, ErrorCode.NOT_FOUND, "there is no such key")
         return await _response(request, route, reply.pairs[0])
 
     async def _lease(
-        self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
+        self, route: Route, request: Request, caller: Caller, properties: dict[str, Any]
     ) -> Response:
+        """Handles a worker's command about a task that it has claimed, such as its result."""
         task_id, token = _claim_in(request)
         fixed = {**route.given, "task_id": task_id, "token": token}
-        command = read_command(route.command, given, fixed)
+        command = read_command(route.command, properties, fixed)
         return await _response(request, route, await self._broker.call(caller, command))
 
     async def _write(
-        self, _route: Route, request: Request, caller: Caller, given: dict[str, Any]
+        self, _route: Route, request: Request, caller: Caller, properties: dict[str, Any]
     ) -> Response:
-        command = write_command(*_claim_in(request), read_command(RunWrite, given, {}))
-        only_answer(await self._broker.call(caller, command))
+        """Stores the output, log lines and progress of a task that a worker has claimed."""
+        command = write_command(*_claim_in(request), read_command(RunWrite, properties, {}))
+        only_answer(await self._broker.call(caller, command))  # raises if the command was refused
         return Response(status_code=204)
 
     async def _one_of_many(
-        self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
+        self, route: Route, request: Request, caller: Caller, properties: dict[str, Any]
     ) -> Response:
-        if given:
-            raise ValueError(f"{next(iter(given))[:60]}: unknown field; this request has no fields")
+        """Sends a batch command for the single task in the path."""
+        if properties:
+            raise ValueError(
+                f"{next(iter(properties))[:60]}: unknown field; this request has no fields"
+            )
         (field,) = fields_by_name(route.command).values()
         command = route.command(field.read([request.path_params["task_id"]]))
-        only_answer(await self._broker.call(caller, command))
+        only_answer(await self._broker.call(caller, command))  # raises if the command was refused
         return Response(status_code=204)
 
     async def _submit(
-        self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
+        self, route: Route, request: Request, caller: Caller, properties: dict[str, Any]
     ) -> Response:
         queue = _fixed(route, names_in_path(request))["queue"]
-        return await self._submits.answer(request, caller, queue, given)
+        return await self._submits.answer(request, caller, queue, properties)
 
     async def _claim(
-        self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
+        self, route: Route, request: Request, caller: Caller, properties: dict[str, Any]
     ) -> Response:
+        """Claims tasks for a worker, and releases them if the response cannot be returned."""
         queue = fields_by_name(SubmitTask)["queue"].read(names_in_path(request)["queue"])
         fixed: dict[str, Any] = {"queues": [queue]}
-        registered = given.get("worker_id") is not None
-        if not registered:
+        is_registered = properties.get("worker_id") is not None
+        if not is_registered:
+            # These are placeholders. `Claims` replaces them with the values of a stand-in worker.
             fixed |= {"worker_id": bytes(16), "claim_number": 1, "lowest_unanswered": 1}
-        command: ClaimTask = read_command(ClaimTask, given, fixed)
-        claim = self._broker.call if registered else self._claims.claim
+        command: ClaimTask = read_command(ClaimTask, properties, fixed)
+        claim = self._broker.call if is_registered else self._claims.claim
         reply: Claimed | None = None
 
         async def answer() -> Response:
@@ -279,7 +316,7 @@ class _Handlers:
             return await _response(request, route, reply)
 
         try:
-            response: Response = await unless_gone(request, answer())
+            response: Response = await cancel_on_disconnect(request, answer())
         except BaseException:
             if reply is not None:
                 self._broker.release(caller, reply)
@@ -287,28 +324,35 @@ class _Handlers:
         return response
 
     async def _refuse_if_revoked(self, caller: Caller) -> None:
-        """The node drops the calls of a revoked key without an answer. An error that asks the
-        worker to send its claim again would be misleading."""
+        """Raises PermissionDenied if the caller's API key has been revoked.
+
+        The node drops the calls of a revoked key without replying. That looks like an unknown
+        outcome, which would wrongly tell the worker to repeat its claim.
+        """
         with suppress(ConnectionFailed, OutcomeUnknown):
             await self._broker.call(caller, Ping(), _PING_SECS)
 
     async def _call(self, request: Request, caller: Caller, command: Any) -> Any:
+        """Sends a command to the node, and cancels a long poll if the client disconnects."""
         call = self._broker.call(caller, command, room=body_of(request).answer.room)
         if getattr(command, "wait_ms", 0):
-            return await unless_gone(request, call)
+            return await cancel_on_disconnect(request, call)
         return await call
 
 
 def _claim_in(request: Request) -> tuple[bytes, int]:
-    """The task id and the token that the path's `claim` stands for. Raises Problem."""
-    found = _CLAIM.fullmatch(request.path_params["claim"])
-    if found is None or int(found[2]) >> 63:
+    """Returns the task id and the lease token in the path, or raises Problem."""
+    match = _CLAIM.fullmatch(request.path_params["claim"])
+    if match is None or int(match[2]) > _TOKEN_MAX:
         raise Problem(404, ErrorCode.NOT_FOUND, "there is no such claim")
-    return UUID(found[1]).bytes, int(found[2])
+    return UUID(match[1]).bytes, int(match[2])
 
 
 def _fixed(route: Route, path: Mapping[str, str]) -> dict[str, Any]:
-    """The fields that the path gives. Raises ValueError."""
+    """Returns the fields of the command that the route and its path parameters determine.
+
+    Raises ValueError if a parameter is invalid.
+    """
     fixed = dict(route.given)
     fields = fields_by_name(route.command)
     for name, value in path.items():
@@ -318,13 +362,15 @@ def _fixed(route: Route, path: Mapping[str, str]) -> dict[str, Any]:
 
 
 async def _response(request: Request, route: Route, reply: Any) -> Response:
-    """A reply as the answer to a request."""
+    """Converts a reply to an HTTP response, with a link to the next page if there is one."""
     if type(reply) is Done:
         return Response(status_code=204)
-    body, headers = body_of(request), {}
+    body = body_of(request)
+    headers = {}
     if type(reply) is BatchReply:
         text = await body.paced(answers_text(reply, MESSAGE_OF[route.command].member))
         return Response(text, media_type=JSON_TYPE)
+    # Estimate the size of the reply from the memory that was reserved for it.
     size = body.answer.room.size // WEIGHT
     text = await body.paced(reply_text(reply, as_bytes=bytes_wanted(request)), size)
     if route.method == "GET" and getattr(reply, "after", None) is not None:
@@ -336,25 +382,27 @@ async def _response(request: Request, route: Route, reply: Any) -> Response:
 
 
 async def _answer_response(
-    request: Request, route: Route, question: ReadAnswer, answer: Answer
+    request: Request, route: Route, query: ReadAnswer, answer: Answer
 ) -> Response:
+    """Returns the response for a signal's answer, with the URL to poll if it is still pending."""
     response = await _response(request, route, answer)
-    response.status_code = status_of(answer, question.name)
+    response.status_code = status_of(answer, query.name)
     if not answer.outcome:
-        response.headers["Location"] = location_of(
-            request, question._replace(task_id=answer.task_id)
-        )
+        response.headers["Location"] = location_of(request, query._replace(task_id=answer.task_id))
     return response
 
 
 def _warning_headers(command: Any, rate: Any) -> dict[str, str]:
-    """Warnings go into a header, because these answers have no body.
+    """Returns the header that warns about a questionable schedule or rate limit, if needed.
 
-    `rate` is that field as the request wrote it.
+    A header is used because these responses have no body. `rate` is the request's original,
+    unparsed property.
     """
     text = ""
     if type(command) is PutSchedule:
         text = " ".join(put_warnings(command))
     elif type(command) is PutLimit and isinstance(rate, str):
         text = duration_warning(rate)
-    return {WARNING_HEADER: text.encode("ascii", "backslashreplace").decode()} if text else {}
+    if not text:
+        return {}
+    return {WARNING_HEADER: text.encode("ascii", "backslashreplace").decode()}

@@ -1,7 +1,8 @@
-"""What all streams of server-sent events share: their form, their bounds and their end.
+"""Sends streams of server-sent events, for queue events and for the output of tasks.
 
-A stream holds a place among the waiting calls. It ends when its client hangs up, when its key is
-revoked or gets other rights, and when the node stops.
+The gateway limits the number of open long polls and streams, and each stream occupies one of these
+slots. A stream ends early when its client disconnects, when its API key is revoked or gets
+different rights, or when the node stops.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractContextManager, aclosing
-from typing import Any
+from typing import TypeVar
 
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
@@ -18,28 +19,36 @@ from starlette.types import Receive, Scope, Send
 from cluster.gateway.upstream.broker import Caller
 from cluster.gateway.upstream.keys import KeyCheck, Rights
 
+Result = TypeVar("Result")
+
 EVENT_STREAM = "text/event-stream"
-# A comment is sent so often, so that proxies keep a quiet connection.
+# How often a comment is sent, so that proxies do not close a quiet connection.
 QUIET_SECS = 15.0
-# The first line of a stream: how many milliseconds a browser waits before it connects again.
+# The first line of a stream. It tells a browser how many milliseconds to wait before reconnecting.
 RETRY = b"retry: 1000\n"
 HEADERS = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
 
 
 def event_text(kind: str, data: bytes, event_id: str | None = None) -> bytes:
-    """One event. `data` is JSON, which escapes the line ends of its texts."""
-    where = "" if event_id is None else f"id: {event_id}\n"
-    return f"event: {kind}\n{where}data: ".encode() + data + b"\n\n"
+    """Encodes one server-sent event.
+
+    `data` must not contain line breaks, which holds for compact JSON.
+    """
+    id_line = "" if event_id is None else f"id: {event_id}\n"
+    return f"event: {kind}\n{id_line}data: ".encode() + data + b"\n\n"
 
 
-async def hung_up(receive: Receive) -> None:
-    """Returns when the client has closed its connection."""
+async def wait_for_disconnect(receive: Receive) -> None:
+    """Waits until the client has closed its connection."""
     while (await receive())["type"] != "http.disconnect":
         pass
 
 
 class Streams:
-    """Makes the streams of one port. `stopping` is set when the node stops."""
+    """Creates the streaming responses of one port.
+
+    `stopping` is set when the node stops.
+    """
 
     def __init__(self, keys: KeyCheck, stopping: asyncio.Event) -> None:
         self._keys = keys
@@ -50,35 +59,45 @@ class Streams:
         events: AsyncGenerator[bytes, None],
         caller: Caller,
         rights: Rights,
-        place: AbstractContextManager[None],
+        slot: AbstractContextManager[None],
     ) -> Response:
-        """An answer that sends `events`, each item of which ends where an event does. Sending it
-        raises Unavailable if there is no `place`."""
-        ends = (self._stopping.wait, lambda: self._keys.until_changed(caller, rights))
-        return _EventResponse(events, place, *ends)
+        """Returns a response that streams `events`.
+
+        Each item of `events` must consist of whole events. `slot` is entered for the duration of
+        the stream, and raises Unavailable if no slot is free.
+        """
+        end_conditions = (self._stopping.wait, lambda: self._keys.until_changed(caller, rights))
+        return _EventResponse(events, slot, *end_conditions)
 
 
 class _EventResponse(Response):
+    """Streams events until they run out, the client disconnects, or an end condition returns."""
+
     media_type = EVENT_STREAM
 
     def __init__(
         self,
         events: AsyncGenerator[bytes, None],
-        place: AbstractContextManager[None],
-        *ends: Callable[[], Awaitable[object]],
+        slot: AbstractContextManager[None],
+        *end_conditions: Callable[[], Awaitable[object]],
     ) -> None:
         self.status_code = 200
         self.init_headers(HEADERS)
         self._events = events
-        self._place = place
-        self._ends = ends
+        self._slot = slot
+        self._end_conditions = end_conditions
         self._sending = asyncio.Lock()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        with self._place:
+        with self._slot:
             await send({"type": "http.response.start", "status": 200, "headers": self.raw_headers})
-            work = [self._pass_on(send), self._keep_alive(send), hung_up(receive)]
-            tasks = [asyncio.ensure_future(one) for one in (*work, *(end() for end in self._ends))]
+            work: list[Awaitable[object]] = [
+                self._send_events(send),
+                self._keep_alive(send),
+                wait_for_disconnect(receive),
+            ]
+            work += [wait_for_end() for wait_for_end in self._end_conditions]
+            tasks = [asyncio.ensure_future(awaitable) for awaitable in work]
             try:
                 done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             finally:
@@ -89,11 +108,11 @@ class _EventResponse(Response):
                 task.result()
             await send({"type": "http.response.body"})
 
-    async def _pass_on(self, send: Send) -> None:
+    async def _send_events(self, send: Send) -> None:
         async with aclosing(self._events):
             async for data in self._events:
                 await self._send(send, data)
-                del data  # it is no longer counted while the next is awaited
+                del data  # free the memory while waiting for the next event
 
     async def _keep_alive(self, send: Send) -> None:
         while True:
@@ -101,20 +120,24 @@ class _EventResponse(Response):
             await self._send(send, b":\n\n")
 
     async def _send(self, send: Send, data: bytes) -> None:
-        async with self._sending:  # large data goes in pieces
+        # Large data is sent in pieces, and a keep-alive comment must not get between them.
+        async with self._sending:
             await send({"type": "http.response.body", "body": data, "more_body": True})
 
 
-async def unless_gone(request: Request, call: Any) -> Any:
-    """What the call gives, unless the client hangs up before. Then the call is cancelled."""
-    answer = asyncio.ensure_future(call)
-    gone = asyncio.ensure_future(hung_up(request.receive))
+async def cancel_on_disconnect(request: Request, call: Awaitable[Result]) -> Result:
+    """Awaits `call`, and returns its result.
+
+    If the client disconnects first, cancels the call and raises ClientDisconnect.
+    """
+    result = asyncio.ensure_future(call)
+    disconnected = asyncio.ensure_future(wait_for_disconnect(request.receive))
     try:
-        await asyncio.wait({answer, gone}, return_when=asyncio.FIRST_COMPLETED)
-        if gone.done():
+        await asyncio.wait({result, disconnected}, return_when=asyncio.FIRST_COMPLETED)
+        if disconnected.done():
             raise ClientDisconnect
-        return answer.result()
+        return result.result()
     finally:
-        for task in (answer, gone):
+        for task in (result, disconnected):
             task.cancel()
-        await asyncio.gather(answer, gone, return_exceptions=True)
+        await asyncio.gather(result, disconnected, return_exceptions=True)

@@ -1,4 +1,12 @@
-"""Answers a submit: of one task or many, with or without terms or an idempotency key."""
+"""Handles the REST requests that submit one task or a batch of tasks.
+
+A task's terms are its further options, such as `unique` or `tags`. Tasks with terms, and atomic
+batches, need the command `Enqueue`. All others use the cheaper `SubmitTask` or `SubmitTasks`.
+
+In this module, `key` is the request's idempotency key. It determines the task's id, and adds a
+fingerprint of the request to the terms (see `repeats.py`). Functions that return `Steps` are
+generators, which `Body.paced` runs in short time slices.
+"""
 
 from __future__ import annotations
 
@@ -31,113 +39,153 @@ from taskq.telemetry.trace_context import carrying, context_of
 
 
 class Submits:
-    """Picks the cheapest command that can carry a submit. Raises ValueError if it is invalid."""
+    """Submits tasks with the cheapest command that supports their options."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         self._repeats = repeats.Repeats(broker)
 
     async def answer(
-        self, request: Request, caller: Caller, queue: str, given: dict[str, Any]
+        self, request: Request, caller: Caller, queue: str, properties: dict[str, Any]
     ) -> Response:
-        """`given`: the properties of the body."""
-        for name in (*Enqueue._fields, "task_id"):
-            if given.get(name) is None:
-                given.pop(name, None)
-        key = repeats.key_of(request)
-        if "tasks" in given:
-            return await self._many(request, caller, queue, given, key)
-        if key is not None and "task_id" in given:
-            raise ValueError(f"task_id: {repeats.KEY_AND_ID}")
-        return await self._one(request, caller, queue, given, key)
+        """Submits the task or batch in the request body's `properties`, and returns the response.
 
-    async def _one(
-        self, request: Request, caller: Caller, queue: str, given: dict[str, Any], key: str | None
+        Raises ValueError if the request is invalid.
+        """
+        # Treat null like an omitted property.
+        for name in (*Enqueue._fields, "task_id"):
+            if properties.get(name) is None:
+                properties.pop(name, None)
+        key = repeats.key_of(request)
+        if "tasks" in properties:
+            return await self._submit_batch(request, caller, queue, properties, key)
+        if key is not None and "task_id" in properties:
+            raise ValueError(f"task_id: {repeats.KEY_AND_ID}")
+        return await self._submit_single(request, caller, queue, properties, key)
+
+    async def _submit_single(
+        self,
+        request: Request,
+        caller: Caller,
+        queue: str,
+        properties: dict[str, Any],
+        key: str | None,
     ) -> Response:
-        task = await body_of(request).paced(read_task(given, queue, key))
+        task = await body_of(request).paced(read_task(properties, queue, key))
         document, status = await self.send(request, caller, task, key)
         return JSONResponse(document, status, location_of(request, document))
 
     async def send(
         self, request: Request, caller: Caller, task: NewTask, key: str | None
     ) -> tuple[dict[str, Any], int]:
-        """Submits one task, which has the id of `key`. Returns the answer and its status."""
-        has_terms, queue = _has_terms(task), task.queue
+        """Submits one task, and returns the JSON object and the HTTP status of the response.
+
+        If `key` is set, the task must already have the id that `repeats.with_key` assigns.
+        """
+        has_terms = _has_terms(task)
+        queue = task.queue
         if key is not None:
             (task,) = await self._repeats.checked([task])
-        new_id = keyed_id(queue, task.id) if task.id and FINGERPRINT in task.terms else task.id
-        known = new_id is not None and await self._is_known(caller, new_id)
+        # The id under which the cluster will store the task, if it is known in advance.
+        new_id = task.id
+        if task.id and FINGERPRINT in task.terms:
+            new_id = keyed_id(queue, task.id)
+        already_existed = new_id is not None and await self._is_known(caller, new_id)
         task = carrying(with_ids(task), context_of(request.headers.items()))
         if task.terms:
-            reply = Enqueued(*only_answer(await self._repeats.enqueue(caller, Enqueue([task]))))
-            known = known or reply.task_id != (new_id or task.id)
+            batch_reply = await self._repeats.enqueue(caller, Enqueue([task]))
+            reply = Enqueued(*only_answer(batch_reply))
+            # A different id means that an existing task took the place of this one.
+            already_existed = already_existed or reply.task_id != (new_id or task.id)
         else:
             reply = await self._broker.call(caller, _without_terms(task))
         document = write_reply(reply if has_terms else Submitted(reply.task_id))
-        return document, 200 if known else 201
+        status = 200 if already_existed else 201
+        return document, status
 
-    async def _many(
-        self, request: Request, caller: Caller, queue: str, given: dict[str, Any], key: str | None
+    async def _submit_batch(
+        self,
+        request: Request,
+        caller: Caller,
+        queue: str,
+        properties: dict[str, Any],
+        key: str | None,
     ) -> Response:
         body = body_of(request)
-        tasks = await body.paced(read_batch(given, queue, key))
-        atomic = fields_by_name(Enqueue)["atomic"].read(given.get("atomic", False))
-        member = Enqueued if atomic or any(map(_has_terms, tasks)) else Submitted
+        tasks = await body.paced(read_batch(properties, queue, key))
+        atomic = fields_by_name(Enqueue)["atomic"].read(properties.get("atomic", False))
+        answer_class = Enqueued if atomic or any(map(_has_terms, tasks)) else Submitted
         if key is not None:
             tasks = await self._repeats.checked(tasks)
-        traced = context_of(request.headers.items())
+        trace_context = context_of(request.headers.items())
         if atomic or any(task.terms for task in tasks):
-            reply = await self._repeats.enqueue(caller, carrying(Enqueue(tasks, atomic), traced))
+            reply = await self._repeats.enqueue(
+                caller, carrying(Enqueue(tasks, atomic), trace_context)
+            )
         else:
             batch = SubmitTasks([_without_terms(task) for task in tasks])
-            reply = await self._broker.call(caller, carrying(batch, traced))
-        return Response(await body.paced(answers_text(reply, member)), media_type=JSON_TYPE)
+            reply = await self._broker.call(caller, carrying(batch, trace_context))
+        return Response(await body.paced(answers_text(reply, answer_class)), media_type=JSON_TYPE)
 
     async def _is_known(self, caller: Caller, task_id: bytes) -> bool:
-        """Whether there is such a task, as far as this node has heard."""
+        """Returns whether a task exists, according to this node's possibly outdated state."""
         try:
-            await self._broker.call(caller, QueryStatus(task_id, 0, False, True))
+            await self._broker.call(caller, QueryStatus(task_id, with_result=False, stale=True))
         except NotFound:
             return False
         return True
 
 
 def location_of(request: Request, document: dict[str, Any]) -> dict[str, str]:
-    """The header that names a submitted task."""
+    """Returns the `Location` header with the URL of a submitted task."""
     return {"Location": f"{prefix_of(request)}/v1/tasks/{document['task_id']}"}
 
 
-def read_task(given: dict[str, Any], queue: str, key: str | None) -> Steps[NewTask]:
-    """`key` gives the id, unless the task has one."""
-    task: NewTask = yield from command_of(NewTask, given, {"queue": queue})
-    return (yield from repeats.with_key(task, key)) if key and task.id is None else task
+def read_task(properties: dict[str, Any], queue: str, key: str | None) -> Steps[NewTask]:
+    """Builds a task from its JSON properties.
+
+    If the task has no id of its own and `key` is set, the id is derived from the key.
+    """
+    task: NewTask = yield from command_of(NewTask, properties, {"queue": queue})
+    if key and task.id is None:
+        return (yield from repeats.with_key(task, key))
+    return task
 
 
-def read_batch(given: dict[str, Any], queue: str, key: str | None) -> Steps[list[NewTask]]:
-    """The tasks, each with an id. Errors name the place."""
-    members = given["tasks"]
-    for name, value in given.items():
+def read_batch(properties: dict[str, Any], queue: str, key: str | None) -> Steps[list[NewTask]]:
+    """Builds the tasks of a batch, each with an id.
+
+    Raises ValueError with a message that includes the index of the invalid task.
+    """
+    members = properties["tasks"]
+    for name, value in properties.items():
         if name not in Enqueue._fields and value is not None:
             raise ValueError(f"{name[:60]}: must be set on each task, not beside `tasks`")
     if not isinstance(members, list) or not 1 <= len(members) <= BATCH_COUNT_MAX:
         raise ValueError(f"tasks: must be an array of 1 to {BATCH_COUNT_MAX} objects")
-    if not all(isinstance(one, dict) for one in members):
+    if not all(isinstance(member, dict) for member in members):
         raise ValueError("tasks: must be an array of objects")
     tasks = []
-    for place, member in enumerate(members):
+    for index, member in enumerate(members):
+        member_key = f"{key}/{index}" if key else None
         try:
-            tasks.append(with_ids((yield from read_task(member, queue, key and f"{key}/{place}"))))
+            task = yield from read_task(member, queue, member_key)
+            tasks.append(with_ids(task))
         except ValueError as error:
-            raise ValueError(f"tasks[{place}].{error}") from None
-        member.clear()  # frees the first copy of its payload
+            raise ValueError(f"tasks[{index}].{error}") from None
+        member.clear()  # the task has its own copy of the payload, so free this copy
         yield
     return tasks
 
 
 def _has_terms(task: NewTask) -> bool:
+    """Returns whether the client has set any terms.
+
+    The fingerprint does not count, because the gateway adds it.
+    """
     return bool(task.terms.keys() - {FINGERPRINT})
 
 
 def _without_terms(task: NewTask) -> SubmitTask:
-    """The command that costs less, and that every feature level takes."""
+    """Converts a task to a `SubmitTask`, which is cheaper and works on older clusters too."""
     return SubmitTask._make(task[: len(SubmitTask._fields)])

@@ -1,4 +1,8 @@
-"""Signals that start their receiver or wait for its answer, and the status of such an answer."""
+"""Defines the REST request that sends a signal, and the HTTP status of a signal's answer.
+
+A signal is a named message to a workflow. The request can start the workflow if it is not running,
+and can wait for the workflow to answer. `routes.py` contains the handlers.
+"""
 
 from __future__ import annotations
 
@@ -17,17 +21,21 @@ from taskq.limits import WAIT_MS_MAX
 from taskq.messages.mailbox import RECEIVER_DEAD, Answer, ReadAnswer, Receiver, Start
 from taskq.messages.steps import NAME_SIZE_MAX, SignalName, SignalValue, StepOutcome
 
-# The type of a problem. On the wire it is an outcome, and no refusal.
+# The error type for a signal that will never be answered. It is not an `ErrorCode`, because the
+# node reports this case as an ordinary reply.
 NOT_ANSWERED = "NOT_ANSWERED"
 
 
 class NewSignal(NamedTuple):
-    """A signal to the task `task_id`, or to the one that has the unique key of `start`. If no task
-    of that key takes the signal, `start` is submitted with it. The same name and key count once."""
+    """Sends a signal to the task `task_id`, or to the task that has the unique key of `start`.
+
+    If no task with that unique key accepts the signal, `start` is submitted and receives it.
+    Signals with the same name and key are delivered only once.
+    """
 
     name: SignalName
     key: Annotated[
-        str, Text(NAME_SIZE_MAX), "tells a repeat from a further signal; empty: a new key"
+        str, Text(NAME_SIZE_MAX), "identifies repeats of this signal; generated if empty"
     ] = ""
     value: SignalValue = b""
     task_id: Receiver = None
@@ -35,12 +43,15 @@ class NewSignal(NamedTuple):
     wait_ms: Annotated[
         int | None,
         Maybe(Duration(0, WAIT_MS_MAX)),
-        "how long to wait for the workflow's answer; nil: none is wanted",
+        "how long to wait for the workflow's answer; nil if no answer is wanted",
     ] = None
 
 
 def status_of(answer: Answer, signal: str) -> int:
-    """202 if there is no answer yet. Raises Problem if none can come now."""
+    """Returns 200 if the workflow has answered the signal, or 202 if the answer is pending.
+
+    Raises Problem if the workflow is dead, or has ended or moved on without answering.
+    """
     if answer.outcome == RECEIVER_DEAD:
         text = f"task {UUID(bytes=answer.task_id)} has the signal {signal!r}, but {answer.error}"
         raise Problem(409, ErrorCode.WRONG_STATE, text, unknown=True)
@@ -49,7 +60,7 @@ def status_of(answer: Answer, signal: str) -> int:
     return 200 if answer.outcome else 202
 
 
-def location_of(request: Request, question: ReadAnswer) -> str:
-    """Where the answer can be read."""
-    query = urlencode({"name": question.name, "key": question.key})
-    return f"{prefix_of(request)}/v1/tasks/{UUID(bytes=question.task_id)}/answer?{query}"
+def location_of(request: Request, command: ReadAnswer) -> str:
+    """Returns the URL at which the client can poll for the answer."""
+    query = urlencode({"name": command.name, "key": command.key})
+    return f"{prefix_of(request)}/v1/tasks/{UUID(bytes=command.task_id)}/answer?{query}"

@@ -1,7 +1,8 @@
-"""What all interfaces of the gateway share: the way to the node, and the limits on its use.
+"""The gateway's access to its node, and the limits on that access.
 
-    broker.py   sends a client's command to the node, and returns the reply
-    links.py    the pool of connections that it uses, each opened through channel.py
+REST, gRPC, the web UI and webhooks all use this package. It does not depend on HTTP or gRPC.
 
-No module here knows HTTP or gRPC.
+- `broker.py` sends a client's command to the node, and returns the reply.
+- `links.py` pools the connections to the node.
+- `channel.py` opens these connections.
 """

@@ -1,7 +1,15 @@
-"""The gateway's way to its node: commands in, replies out, in the name of a client.
+"""Sends commands to the node on behalf of the gateway's clients, and returns the replies.
 
-The node checks the keys; nothing here knows which are valid. A call is cancelled when its client
-hangs up. If it waits, it is then withdrawn from the node, and tasks that it claimed are released.
+Each command is sent with the client's API key, which the node checks. This module uses the
+following terms:
+
+- A waiting call is a long poll (a command with `wait_ms`) or a stream. Each waiting call occupies a
+  slot, and the number of slots is limited.
+- A claim is a worker's request for tasks. A repeated claim gets the same tasks again.
+- A tenant is the group of API keys that are restricted to the same queue pattern.
+
+When a client disconnects, its call is cancelled. A long poll is then withdrawn from the node, and
+any tasks that the call has claimed are released.
 """
 
 from __future__ import annotations
@@ -29,38 +37,45 @@ from taskq.messages.steps import StepPage
 from taskq.registry import MESSAGE_OF, Role
 from taskq.results import FINAL_STATES, Claimed, PingReply, TaskView
 
-# As long as a client without a deadline of its own waits. Seconds.
+# The timeout for clients that have no deadline of their own.
 TIMEOUT_SECS = 30.0
-# Each event is written once for each stream.
+# Event streams have a low limit, because each event is written once for each stream.
 EVENT_STREAM_COUNT_MAX = 100
 _RETRY_AFTER_SECS = 1.0
-# A key that has fewer places than this may use the last tenth.
+# Only a key that occupies fewer slots than this may use the last tenth of all slots.
 FEW = 20
 
 
 class Caller(NamedTuple):
-    """A client: its API key, if it sent one, and its address, "host:port"."""
+    """Identifies a client by its API key (None if it sent none) and its "host:port" address."""
 
     key: str | None
     address: str
 
 
-# The gateway itself. The node lets it do what producers and workers may, on every queue.
+# The caller for the gateway's own commands. It has producer and worker rights on every queue.
 GATEWAY = Caller(None, "")
 
-# What makes a claim the repeat of another: API key, worker and number.
+# Identifies a claim and its repeats: the API key, the worker's id and the claim's number.
 _ClaimName = tuple[str | None, bytes, int]
 
 
 def _address_of(caller: Caller) -> str:
-    """The address that the node sees. An empty one is the gateway itself, which needs no key."""
-    return "" if caller is GATEWAY else caller.address or "unknown"
+    """Returns the client address to report to the node.
+
+    An empty address stands for the gateway itself, which needs no key. A client must therefore
+    never get an empty address.
+    """
+    if caller is GATEWAY:
+        return ""
+    return caller.address or "unknown"
 
 
 class Broker:
-    """Sends commands to the node for the clients of all interfaces, and counts their waiting calls.
+    """Sends the commands of all clients to the node, and limits their waiting calls.
 
-    `channel` leads to the node. Unless `auth_enabled`, all clients count as having the same key.
+    `channel` is the socket through which connections to the node are opened. If `auth_enabled` is
+    false, all clients count as having the same key.
     """
 
     def __init__(
@@ -72,16 +87,18 @@ class Broker:
         self._waiting, self._event_streams, self._workers = _waiting_limits(
             bounds, keyed=auth_enabled
         )
-        self._claiming: Counter[_ClaimName] = Counter()  # claims whose clients are there
+        # The claims in progress whose clients are still connected.
+        self._claiming: Counter[_ClaimName] = Counter()
+        # The abandoned claims whose tasks are being released.
         self._releasing: dict[_ClaimName, asyncio.Task[None]] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Task[None]] = set()  # keeps background tasks alive
         self._large = LargeCommands(bounds.pacing_factor)
-        self._tenants: dict[str | None, str] = {}  # by key, as the node last said
-        self.refused_count = 0  # waiting calls for which there was no place
+        self._tenants: dict[str | None, str] = {}  # API key -> tenant, from the latest ping
+        self.refused_count = 0  # waiting calls that were refused for lack of a slot
 
     @property
     def waiting_count(self) -> int:
-        """Calls and streams that wait now."""
+        """The number of long polls and streams that are open now."""
         return self._waiting.count
 
     async def call(
@@ -91,15 +108,18 @@ class Broker:
         secs: float = TIMEOUT_SECS,
         room: Reservation | None = None,
     ) -> Any:
-        """The reply to a command of the registry.
+        """Sends a command to the node, and returns the reply.
 
-        Repeats by itself within `secs` seconds, to which the time is added that the command itself
-        may wait. Raises what `taskq.Client` does: a subclass of RequestRefused, ConnectionFailed or
-        OutcomeUnknown. TOO_MANY_REQUESTS if it would have to wait and there is no place.
+        Temporary failures are retried for `secs` seconds, plus the command's own `wait_ms`. If
+        `room` is passed, memory for a large reply is reserved there (see `fitting_reply`).
 
-        A large reply is counted in `room`, and waits for it: see `fitting_reply`."""
+        Raises the same errors as `taskq.Client`: RequestRefused, ConnectionFailed or
+        OutcomeUnknown. The error code is TOO_MANY_REQUESTS if the command would have to wait and no
+        slot is free.
+        """
         tenant = self._tenants.get(caller.key)
-        # The gateway sends these two by itself, also for a client that only waits.
+        # Pings and registrations do not count as activity of the tenant. The gateway sends them on
+        # its own, even for a client that is only waiting.
         if tenant is not None and type(command) not in (Ping, RegisterWorker):
             self._large.activity.note(tenant)
             if self._large.concerns(tenant, command):
@@ -108,7 +128,7 @@ class Broker:
         if type(command) is ClaimTask:
             return await self._claim(caller, command, secs, room)
         if type(command) is PutQueue:
-            command = plainest(command)
+            command = plainest(command)  # use the older `CreateQueue` if it is sufficient
         if type(command) is PauseRun:
             return await self._pause(caller, command, secs)
         if room is None:
@@ -116,20 +136,23 @@ class Broker:
         return await fitting_reply(partial(self._call, caller, secs=secs), command, room)
 
     async def _pause(self, caller: Caller, command: PauseRun, secs: float) -> Any:
+        """Sends a `PauseRun`, and falls back to a delayed release if the key may not send it."""
         try:
             return await self._call(caller, command, secs)
         except PermissionDenied as error:
-            if (release := instead_of(command, error)) is None:
+            release = fallback_for_denied_pause(command, error)
+            if release is None:
                 raise
         return await self._call(caller, release, secs)
 
     async def _claim(
         self, caller: Caller, command: ClaimTask, secs: float, room: Reservation | None
     ) -> Any:
+        """Sends a claim, and releases the granted tasks if the caller cannot receive them."""
         name = self._claim_name(caller, command)
-        if name in self._releasing:  # a repeat must not get the tasks that are on their way back
+        if name in self._releasing:  # a repeat must not get tasks that are being released
             await asyncio.wait({self._releasing[name]})
-        granted: list[Nack] = []
+        granted: list[Nack] = []  # the commands that would release the granted tasks
 
         async def ask(claim: ClaimTask) -> Claimed:
             reply: Claimed = await self._call(caller, claim, secs)
@@ -138,7 +161,10 @@ class Broker:
 
         self._claiming[name] += 1
         try:
-            reply = await (ask(command) if room is None else fitting_reply(ask, command, room))
+            if room is None:
+                reply = await ask(command)
+            else:
+                reply = await fitting_reply(ask, command, room)
             granted.clear()
             return reply
         finally:
@@ -149,18 +175,23 @@ class Broker:
                 self._abandon(caller, name, granted)
 
     async def _call(self, caller: Caller, command: Any, secs: float) -> Any:
+        """Sends a command, and occupies a slot while a long poll waits.
+
+        If no slot is free, the command is sent without its wait. It is refused only if the awaited
+        result is not there yet.
+        """
         if not getattr(command, "wait_ms", 0):
             return await self._send(caller, command, secs)
         if not self._links.is_accepted(self._name_of(caller, command)):
-            await self._send(caller, Ping(), secs)  # a wrong key gets no place
+            await self._send(caller, Ping(), secs)  # an invalid key must not occupy a slot
         key = self.key_of(caller)
-        full = self._waiting.why_full(key)
-        if full is not None:
+        limit_error = self._waiting.why_full(key)
+        if limit_error is not None:
             reply = await self._send(caller, command._replace(wait_ms=0), secs)
             if _ends_the_wait(command, reply):
                 return reply
             self.refused_count += 1
-            raise full
+            raise limit_error
         self._waiting.enter(key)
         try:
             return await self._send(caller, command, secs)
@@ -168,14 +199,15 @@ class Broker:
             self._waiting.leave(key)
 
     async def _send(self, caller: Caller, command: Any, secs: float) -> Any:
+        """Sends a command over a pooled connection, and returns the reply."""
         name = self._name_of(caller, command)
-        wait = getattr(command, "wait_ms", 0) / 1000
-        take = self._links.take_to_wait if wait else self._links.take
+        wait_secs = getattr(command, "wait_ms", 0) / 1000
+        take = self._links.take_to_wait if wait_secs else self._links.take
         pooled = take(name, _address_of(caller))
         try:
             try:
-                if wait or type(command) is ClaimTask:
-                    reply = await self._until_hung_up(caller, pooled, command, secs + wait)
+                if wait_secs or type(command) is ClaimTask:
+                    reply = await self._send_withdrawable(caller, pooled, command, secs + wait_secs)
                 else:
                     reply = await pooled.link.send(command, secs)
             finally:
@@ -189,39 +221,43 @@ class Broker:
             self._tenants[caller.key] = reply.queues
         return reply
 
-    async def _until_hung_up(
+    async def _send_withdrawable(
         self, caller: Caller, pooled: PooledLink, command: Any, secs: float
     ) -> Any:
+        """Sends a command, and withdraws it from the node if this coroutine is cancelled."""
         answer, withdraw = pooled.link.send_withdrawable(command, secs)
         try:
             return await shielded(answer)
         except asyncio.CancelledError:
             withdraw()
-            pooled.calls += 1  # until the node has answered
+            pooled.calls += 1  # keep the connection in use until the node has answered
             answer.add_done_callback(partial(self._answered_late, caller, pooled, command))
             raise
 
     def _answered_late(
         self, caller: Caller, pooled: PooledLink, command: Any, answer: asyncio.Future[Any]
     ) -> None:
+        """Handles the reply to a cancelled call, by releasing any tasks that it grants."""
         pooled.leave()
         if answer.cancelled() or answer.exception() or type(command) is not ClaimTask:
             return
         self._abandon(caller, self._claim_name(caller, command), _nacks(answer.result()))
 
     def _abandon(self, caller: Caller, name: _ClaimName, nacks: list[Nack]) -> None:
+        """Starts releasing the tasks of a claim whose client will not receive the reply."""
         if name in self._claiming or name in self._releasing:
             return  # the client has sent the claim again, and gets its tasks that way
-        self._releasing[name] = task = self._spawn(self._release(caller, nacks))
+        task = self._spawn(self._release(caller, nacks))
+        self._releasing[name] = task
         task.add_done_callback(lambda _: self._releasing.pop(name))
 
     def release(self, caller: Caller, claimed: Claimed) -> asyncio.Task[None]:
-        """Gives back tasks that their client will not get. That costs them no attempt."""
+        """Releases claimed tasks that the client will not receive, without using up an attempt."""
         return self._spawn(self._release(caller, _nacks(claimed)))
 
     async def _release(self, caller: Caller, nacks: list[Nack]) -> None:
         async def release(nack: Nack) -> None:
-            with suppress(TaskqError):  # the lease ends by itself
+            with suppress(TaskqError):  # after a failure, the lease simply expires
                 await self._send(caller, nack, TIMEOUT_SECS)
 
         await asyncio.gather(*map(release, nacks))
@@ -235,29 +271,34 @@ class Broker:
     # --- streams ----------------------------------------------------------------------------------
 
     def event_stream(self, caller: Caller) -> AbstractContextManager[None]:
-        """A place among the waiting calls. Enter it after the key was checked. Raises Unavailable
-        with TOO_MANY_REQUESTS."""
-        return self._place(caller, self._event_streams, self._waiting)
+        """Returns a context manager that occupies a slot for a stream of queue events.
+
+        Enter it only after the key has been checked. Entering raises Unavailable with
+        TOO_MANY_REQUESTS if no slot is free.
+        """
+        return self._slot(caller, self._event_streams, self._waiting)
 
     def output_stream(self, caller: Caller) -> AbstractContextManager[None]:
-        """As `event_stream`, for a stream that asks for itself with `call_in_stream`."""
-        return self._place(caller, self._waiting)
+        """Like `event_stream`, but for a stream that polls the node with `call_in_stream`."""
+        return self._slot(caller, self._waiting)
 
-    async def call_in_stream(self, caller: Caller, question: Any, room: Reservation) -> Any:
-        """As `call`. The question may wait in the place of its stream."""
-        return await fitting_reply(partial(self._send, caller, secs=TIMEOUT_SECS), question, room)
+    async def call_in_stream(self, caller: Caller, query: Any, room: Reservation) -> Any:
+        """Like `call`, but takes no slot, because the caller's stream already occupies one."""
+        return await fitting_reply(partial(self._send, caller, secs=TIMEOUT_SECS), query, room)
 
     def worker_stream(self, caller: Caller) -> AbstractContextManager[None]:
-        """As `event_stream`, for a stream that has a connection of its own (`open`)."""
-        return self._place(caller, self._workers, self._waiting)
+        """Like `event_stream`, but for a stream that gets a dedicated connection from `open`."""
+        return self._slot(caller, self._workers, self._waiting)
 
     @contextmanager
-    def _place(self, caller: Caller, *limits: WaitingLimit) -> Iterator[None]:
+    def _slot(self, caller: Caller, *limits: WaitingLimit) -> Iterator[None]:
+        """Occupies one slot in each of `limits` for the duration of the block."""
         key = self.key_of(caller)
-        full: Unavailable | None = next(filter(None, (one.why_full(key) for one in limits)), None)
-        if full is not None:
-            self.refused_count += 1
-            raise full
+        for limit in limits:
+            limit_error = limit.why_full(key)
+            if limit_error is not None:
+                self.refused_count += 1
+                raise limit_error
         for limit in limits:
             limit.enter(key)
         try:
@@ -267,38 +308,48 @@ class Broker:
                 limit.leave(key)
 
     def open(self, caller: Caller, listeners: Collection[PushListener]) -> Link:
-        """A connection for one client alone, which ends it. `listeners` hear what the node sends by
-        itself."""
+        """Opens a dedicated connection for one client.
+
+        The calling code must close the connection. `listeners` receive the messages that the node
+        pushes.
+        """
         return self._links.open(self.key_of(caller), _address_of(caller), listeners)
 
     # --- names ------------------------------------------------------------------------------------
 
     def key_of(self, caller: Caller) -> str | None:
-        """The caller's key; None if keys make no difference."""
+        """Returns the caller's API key, or None if authentication is off."""
         return caller.key if self._auth_enabled else None
 
     def _claim_name(self, caller: Caller, command: ClaimTask) -> _ClaimName:
         return self.key_of(caller), command.worker_id, command.claim_number
 
     def _name_of(self, caller: Caller, command: Any) -> LinkName:
+        """Returns the name of the pooled connection that must carry a command.
+
+        Admin commands get one connection per client, because the audit log records the address of
+        the connection.
+        """
         if caller is GATEWAY:
             return caller
         is_audited = MESSAGE_OF[type(command)].role is Role.ADMIN
-        return self.key_of(caller), _address_of(caller) if is_audited else ANY_ADDRESS
+        address = _address_of(caller) if is_audited else ANY_ADDRESS
+        return self.key_of(caller), address
 
     def stop(self) -> None:
-        """Ends every connection. What is still under way fails."""
+        """Closes every connection, which fails the calls in progress."""
         self._links.stop()
 
 
 class WaitingLimit:
-    """Limits one kind of waiting call: requests with a wait, event streams or workers' streams.
+    """Limits one kind of waiting call, both per API key and in total.
 
-    Each API key has a limit, and so has the gateway. The last tenth of the gateway's places is kept
-    for keys that have few, so that several keys at their limits cannot lock the others out.
+    The last tenth of all slots is reserved for keys that occupy few slots. Several busy keys
+    therefore cannot lock out the others.
 
-    `what` names the calls in errors. `in_all` and `per_key` are each a number and the setting that
-    it comes from. `per_key` is None if clients have no keys.
+    - `what`: the name of these calls in error messages.
+    - `in_all`: the total number of slots, and the name of the setting that it comes from.
+    - `per_key`: the same pair for one key, or None if authentication is off.
     """
 
     def __init__(self, what: str, in_all: tuple[int, str], per_key: tuple[int, str] | None) -> None:
@@ -309,27 +360,31 @@ class WaitingLimit:
         self.count = 0
 
     def why_full(self, key: str | None) -> Unavailable | None:
-        """The error for one more call with this key; None if there is a place."""
-        own, (most, setting) = self._counts[key], self._in_all
-        if self._per_key is not None and own >= self._per_key[0]:
+        """Returns the error that refuses another call with this key, or None if a slot is free."""
+        key_count = self._counts[key]
+        count_max, setting = self._in_all
+        if self._per_key is not None and key_count >= self._per_key[0]:
             return self._full("this API key", *self._per_key)
-        if self.count >= most:
-            return self._full("this node", most, setting)
-        if self._per_key is not None and own >= FEW and self.count >= most - most // 10:
-            return self._full("this node", most, f"{setting}; the last tenth is for other keys")
+        if self.count >= count_max:
+            return self._full("this node", count_max, setting)
+        only_reserve_is_left = self.count >= count_max - count_max // 10
+        if self._per_key is not None and key_count >= FEW and only_reserve_is_left:
+            return self._full(
+                "this node", count_max, f"{setting}; the last tenth is for other keys"
+            )
         return None
 
-    def _full(self, who: str, most: int, setting: str) -> Unavailable:
-        text = f"{who} has reached its limit of {most} {self._what} ({setting})"
+    def _full(self, who: str, count_max: int, setting: str) -> Unavailable:
+        text = f"{who} has reached its limit of {count_max} {self._what} ({setting})"
         return Unavailable(ErrorCode.TOO_MANY_REQUESTS, text, _RETRY_AFTER_SECS)
 
     def enter(self, key: str | None) -> None:
-        """Takes a place."""
+        """Occupies a slot for this key."""
         self._counts[key] += 1
         self.count += 1
 
     def leave(self, key: str | None) -> None:
-        """Gives a place back."""
+        """Frees a slot of this key."""
         self.count -= 1
         self._counts[key] -= 1
         if not self._counts[key]:
@@ -339,7 +394,7 @@ class WaitingLimit:
 def _waiting_limits(
     bounds: Bounds, *, keyed: bool
 ) -> tuple[WaitingLimit, WaitingLimit, WaitingLimit]:
-    """For all waiting calls, and for the event streams and the streams of workers among them."""
+    """Returns three limits: for all waiting calls, for event streams, and for worker streams."""
 
     def limit(what: str, in_all: tuple[int, str], per_key: tuple[int, str]) -> WaitingLimit:
         return WaitingLimit(what, in_all, per_key if keyed else None)
@@ -359,8 +414,12 @@ def _waiting_limits(
     )
 
 
-def instead_of(report: Any, answer: object) -> Nack | None:
-    """If a key may not close a limit, its task waits all the same, and the limit stays open."""
+def fallback_for_denied_pause(report: Any, answer: object) -> Nack | None:
+    """Returns the command to send instead of a `PauseRun` that the key was not allowed to send.
+
+    `PauseRun` delays a task and also closes a limit that other tasks share. The returned `Nack`
+    only delays the task. Returns None for any other report or answer.
+    """
     is_denied = isinstance(answer, PermissionDenied) and answer.code == ErrorCode.PERMISSION_DENIED
     if not is_denied or type(report) is not PauseRun:
         return None
@@ -368,11 +427,11 @@ def instead_of(report: Any, answer: object) -> Nack | None:
 
 
 def _nacks(claimed: Claimed) -> list[Nack]:
-    return [Nack(one.task_id, one.token) for one in claimed.tasks]
+    return [Nack(task.task_id, task.token) for task in claimed.tasks]
 
 
 def _ends_the_wait(command: Any, reply: Any) -> bool:
-    """Whether the node would have given this reply at once to a call that waits."""
+    """Returns whether `reply` already contains what the long poll `command` was waiting for."""
     if type(reply) is TaskView:
         return reply.state in FINAL_STATES
     if type(reply) is Answer:
@@ -380,7 +439,10 @@ def _ends_the_wait(command: Any, reply: Any) -> bool:
     if type(reply) is ValuePage:
         return reply.version != command.version or reply.state in FINAL_STATES
     if type(reply) is StepPage:
-        return not reply.may_linger or reply.ended + reply.told != command.known_count
+        event_count = reply.ended + reply.told  # ended children, signals, timers and cancellations
+        return not reply.may_linger or event_count != command.known_count
     if type(reply) is OutputPage:
         return bool(reply.entries) or reply.state in FINAL_STATES
-    return bool(reply.tasks if type(reply) is Claimed else reply.pairs)
+    if type(reply) is Claimed:
+        return bool(reply.tasks)
+    return bool(reply.pairs)

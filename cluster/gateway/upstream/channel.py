@@ -1,9 +1,13 @@
-"""The pair of sockets between a node and its gateway, and what is sent over it.
+"""Defines the channel, which is the socket pair between a node and its gateway process.
 
 First the node sends `GatewaySettings` as one line of JSON. After that only the gateway sends, in
-records of a fixed size. A record either hands over one end of a new connection, with the address of
-the client that it is for, or is a beat. No other process has this channel, so the node trusts these
-addresses. When one end is closed, the other process ends too.
+records of a fixed size. There are two kinds of record:
+
+- A new connection. The record contains a client's address, and carries a socket's descriptor.
+- A heartbeat. The record contains two counters for the node's metrics.
+
+No other process has access to the channel, so the node trusts the addresses. The gateway exits when
+the node closes its end.
 """
 
 from __future__ import annotations
@@ -21,16 +25,19 @@ from cluster.config.groups import Api, Monitoring
 from cluster.config.groups import Broker as BrokerSettings
 from cluster.config.webhooks import Webhooks
 
-# Room for an IPv6 address with its zone and a port. Every record has this size. Bytes.
+# The size of every record, in bytes. It fits an IPv6 address with its zone and a port.
 RECORD_SIZE = 128
 SETTINGS_SIZE_MAX = 1 << 20
 _BEAT = re.compile(r"([0-9]+) ([0-9]+)")
-# How often the gateway's event loop sends a beat.
+# How often the gateway's event loop sends a heartbeat.
 BEAT_SECS = 1.0
 
 
 class Bounds(BaseModel):
-    """How many calls may wait, and what the node allows: requests on a connection, connections."""
+    """The configured limits that the gateway must respect.
+
+    The default of each field names the setting that it comes from.
+    """
 
     model_config = ConfigDict(frozen=True)
 
@@ -42,10 +49,13 @@ class Bounds(BaseModel):
 
 
 class GatewaySettings(BaseModel):
-    """The settings that concern the gateway. They contain no API keys: the node checks those.
+    """The settings that the node sends to its gateway.
 
-    `rest`, `grpc`: descriptors of the sockets that listen, which the process has inherited.
-    `login_secrets`: the descriptor of the file with the secrets that seal the page's cookies.
+    They contain no API keys, because the node checks the keys. Three fields hold file descriptors
+    that the gateway inherits:
+
+    - `rest` and `grpc`: the listening sockets.
+    - `login_secrets`: the file with the secrets that encrypt the web UI's cookies.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -63,13 +73,15 @@ class GatewaySettings(BaseModel):
 
     @field_serializer("webhooks")
     def _with_secrets(self, group: Webhooks) -> dict[str, Any]:
-        """The gateway signs with them. By default pydantic would send stars."""
-        secrets = {key: one.get_secret_value() for key, one in group if isinstance(one, SecretStr)}
+        """Serializes the webhook secrets unmasked, because the gateway signs requests with them."""
+        secrets = {
+            key: value.get_secret_value() for key, value in group if isinstance(value, SecretStr)
+        }
         return group.model_dump(mode="json") | secrets
 
 
 class ChannelClosed(Exception):
-    """The other process is gone."""
+    """Raised when the process at the other end has closed the channel."""
 
 
 class Received(NamedTuple):
@@ -80,27 +92,30 @@ class Received(NamedTuple):
 
 
 class Beat(NamedTuple):
-    """The gateway serves. With the calls that wait, and those that it has refused in all."""
+    """A heartbeat, which shows that the gateway's event loop is running."""
 
-    waiting_count: int
-    refused_count: int
+    waiting_count: int  # long polls and streams that are open now
+    refused_count: int  # long polls and streams that this process has refused at a limit
 
 
 def hand_over(channel: socket.socket, caller: str) -> socket.socket:
-    """Opens a connection to the node for the client at `caller`; our end of it. Raises OSError."""
-    ours, theirs = socket.socketpair()
-    with theirs:
+    """Opens a connection to the node, and returns the gateway's end.
+
+    `caller` is the address of the client that the connection is for. Raises OSError on failure.
+    """
+    gateway_end, node_end = socket.socketpair()
+    with node_end:
         try:
-            socket.send_fds(channel, [_record(caller)], [theirs.fileno()])
+            socket.send_fds(channel, [_record(caller)], [node_end.fileno()])
         except OSError:
-            ours.close()
+            gateway_end.close()
             raise
-    ours.setblocking(False)
-    return ours
+    gateway_end.setblocking(False)
+    return gateway_end
 
 
 def send_beat(channel: socket.socket, beat: Beat) -> None:
-    """Says that the gateway serves, unless the node does not read."""
+    """Sends a heartbeat, or drops it if the channel is full or closed."""
     with suppress(OSError):
         channel.send(_record(" ".join(map(str, beat))))
 
@@ -110,9 +125,10 @@ def _record(text: str) -> bytes:
 
 
 def take_record(channel: socket.socket) -> Received | Beat | None:
-    """The next record of a channel that does not block; None if there is none yet.
+    """Returns the next record from a non-blocking channel, or None if none has arrived.
 
-    Raises ChannelClosed."""
+    Raises ChannelClosed if the gateway has exited.
+    """
     try:
         data, descriptors, _, _ = socket.recv_fds(channel, RECORD_SIZE, 1)
     except BlockingIOError:
@@ -120,21 +136,25 @@ def take_record(channel: socket.socket) -> Received | Beat | None:
     except OSError as error:
         raise ChannelClosed(str(error)) from error
     if len(data) != RECORD_SIZE:
-        for one in descriptors:
-            socket.close(one)
+        for descriptor in descriptors:
+            socket.close(descriptor)
         raise ChannelClosed("the gateway has exited")
     text = data.rstrip(b"\0").decode("utf-8", "replace")
     if not descriptors:
-        # It may also be a connection for which this process has no descriptor left.
-        found = _BEAT.fullmatch(text)
-        return Beat(*map(int, found.groups())) if found else None
+        # This is usually a heartbeat. But a new connection also arrives without its descriptor if
+        # this process has too many open files.
+        match = _BEAT.fullmatch(text)
+        return Beat(*map(int, match.groups())) if match else None
     connection = socket.socket(fileno=descriptors[0])
     connection.setblocking(False)
     return Received(text, connection)
 
 
 def read_settings(channel: socket.socket) -> str:
-    """The line with which the node begins. Raises ChannelClosed."""
+    """Returns the line of JSON that the node sends first.
+
+    Raises ChannelClosed if the node exits before the line is complete.
+    """
     data = b""
     while not data.endswith(b"\n") and len(data) < SETTINGS_SIZE_MAX:
         part = channel.recv(65_536)
@@ -145,13 +165,16 @@ def read_settings(channel: socket.socket) -> str:
 
 
 async def connect(
-    channel: socket.socket, caller: str, make: Callable[[], asyncio.BaseProtocol]
+    channel: socket.socket, caller: str, protocol_factory: Callable[[], asyncio.BaseProtocol]
 ) -> object:
-    """Connects the protocol that `make` makes to the node. Raises OSError."""
+    """Opens an asyncio connection to the node for the client at the address `caller`.
+
+    Raises OSError on failure.
+    """
     loop = asyncio.get_running_loop()
     connection = hand_over(channel, caller)
     try:
-        return await loop.create_unix_connection(make, sock=connection)
+        return await loop.create_unix_connection(protocol_factory, sock=connection)
     except BaseException:
         connection.close()
         raise

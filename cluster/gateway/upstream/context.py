@@ -1,4 +1,4 @@
-"""What each interface of the gateway is given when it is made."""
+"""Defines the objects that the gateway passes to its HTTP, gRPC and webhook interfaces."""
 
 from __future__ import annotations
 
@@ -12,11 +12,10 @@ from cluster.watched_files import WatchedFiles
 
 
 class Context(NamedTuple):
-    """Shared by all interfaces. `certificates` is None without TLS. `files` reports changed files.
-    `stopping` is set when the node stops: long requests must end then."""
+    """The settings and services that all interfaces of one gateway share."""
 
     settings: GatewaySettings
-    broker: Broker
-    certificates: PortCertificates | None
-    files: WatchedFiles
-    stopping: asyncio.Event
+    broker: Broker  # sends commands to the node
+    certificates: PortCertificates | None  # None if TLS is off
+    files: WatchedFiles  # reports changes to files, such as certificates
+    stopping: asyncio.Event  # set when the node stops; long requests must then end

@@ -1,5 +1,8 @@
-"""Ids that make a command safe to repeat. The gateway repeats by itself after a lost answer, so it
-fills in those that a client left out."""
+"""Adds the ids that make a command safe to retry.
+
+The cluster recognizes a repeated command by its id. The gateway retries a command when the reply is
+lost, so it generates any id that the client left out. A `shape` is the class of a command.
+"""
 
 from __future__ import annotations
 
@@ -11,29 +14,39 @@ from taskq.fields import Id, ListOf, core_of, kinds_of, record_in
 from taskq.messages.mailbox import Deliver
 from taskq.messages.steps import Signal
 
-# Commands whose `key` tells a repeat.
+# The commands whose repeats are recognized by their `key` field, rather than by an id.
 SIGNALS = Signal, Deliver
 
 
 @cache
 def id_field_of(shape: Any) -> str | None:
-    """The field by which the cluster recognises a repeat of such a command, if it has one."""
-    kinds = ((name, core_of(kind)) for name, kind in kinds_of(shape).items())
-    return next((name for name, kind in kinds if isinstance(kind, Id) and kind.repeatable), None)
+    """Returns the name of the id field that identifies repeats, or None if there is none."""
+    for name, kind in kinds_of(shape).items():
+        core_kind = core_of(kind)
+        if isinstance(core_kind, Id) and core_kind.repeatable:
+            return name
+    return None
 
 
 def is_repeatable(shape: Any) -> bool:
-    """Whether the cluster can recognise a repeat of such a command: by an id, or a signal's key."""
+    """Returns whether the cluster can recognize a repeat of a command of this class."""
     return shape in SIGNALS or id_field_of(shape) is not None
 
 
 def with_ids(command: Any) -> Any:
-    """The command with an id; a batch of tasks with one for each."""
+    """Returns the command with its missing id generated.
+
+    In a batch, each member gets an id.
+    """
     if type(command) in SIGNALS:
-        is_chosen = command.key or getattr(command, "ask", False)  # an asker must know its key
-        return command if is_chosen else command._replace(key=new_signal_key())
-    if (batch := _batch_field_of(command.__class__)) is not None:
-        return command._replace(**{batch: [with_ids(one) for one in getattr(command, batch)]})
+        # A sender that asks for an answer needs the key to read it, so it must choose the key.
+        if command.key or getattr(command, "ask", False):
+            return command
+        return command._replace(key=new_signal_key())
+    batch_field = _batch_field_of(command.__class__)
+    if batch_field is not None:
+        members = [with_ids(member) for member in getattr(command, batch_field)]
+        return command._replace(**{batch_field: members})
     name = id_field_of(command.__class__)
     if name is None or getattr(command, name) is not None:
         return command
@@ -42,6 +55,10 @@ def with_ids(command: Any) -> Any:
 
 @cache
 def _batch_field_of(shape: Any) -> str | None:
-    kinds = kinds_of(shape).items()
-    records = ((name, record_in(kind)) for name, kind in kinds if isinstance(kind, ListOf))
-    return next((name for name, record in records if record and id_field_of(record)), None)
+    """Returns the name of the list field whose members have ids, or None if there is none."""
+    for name, kind in kinds_of(shape).items():
+        if isinstance(kind, ListOf):
+            member_shape = record_in(kind)
+            if member_shape and id_field_of(member_shape):
+                return name
+    return None

@@ -1,7 +1,7 @@
-"""Asks the node whether an API key is valid, before anything that its client sent is decoded.
+"""Checks a client's API key with the node, before the gateway decodes the client's request.
 
-The node's answer is kept for a second, so a busy client costs one question a second. This decides
-only whether a request is read. The node checks the key of each command again.
+The node's answer is cached for a second, so a busy client costs one check per second. The check
+only decides whether the gateway reads a request. The node checks the key again for each command.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from cluster.gateway.upstream.broker import Broker, Caller
 from taskq.commands import Ping
 from taskq.errors import TaskqError
 
-# How long the node's answer about a key is cached. Seconds.
+# How long the node's answer about a key is cached.
 VALID_SECS = 1.0
-# The longest API key that `Hello` accepts, in characters.
+# The longest API key that the node's handshake accepts, in characters.
 KEY_LENGTH_MAX = 500
 
 
@@ -35,7 +35,10 @@ class KeyCheck:
         self._valid: dict[str | None, Rights] = {}
 
     async def check(self, caller: Caller) -> Rights:
-        """The rights of a caller. Raises PermissionDenied, or what else `Broker.call` raises."""
+        """Returns the rights of the caller's key.
+
+        Raises PermissionDenied for an invalid key, and passes on other errors of `Broker.call`.
+        """
         if not self._auth_enabled:
             return Rights()
         rights = self._valid.get(caller.key)
@@ -48,10 +51,13 @@ class KeyCheck:
         return rights
 
     async def until_changed(self, caller: Caller, rights: Rights) -> None:
-        """Returns within two seconds after the key was revoked or got other rights, or if the node
-        no longer says. For streams, which must end then."""
+        """Waits until the key no longer has `rights`, so that the caller's stream can be ended.
+
+        A revocation or a change is noticed within two seconds. The wait also ends if the node stops
+        answering.
+        """
         try:
-            while await self.check(caller) == rights:  # noqa: ASYNC110  # the node is asked
+            while await self.check(caller) == rights:  # noqa: ASYNC110  # polls the node
                 await asyncio.sleep(VALID_SECS)
         except TaskqError:
             return

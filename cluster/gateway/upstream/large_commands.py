@@ -1,8 +1,10 @@
-"""Keeps one tenant's large commands from holding up the node for the others.
+"""Throttles one tenant's large commands, so that they do not delay other tenants.
 
-The node does nothing else while it decodes, logs and applies a command, and it writes all commands
-to one log. So while another tenant is active, a large batch goes in pieces, and each large command
-is followed by a pause. A tenant is the pattern of a key's queues; without keys there is only one.
+A tenant is the group of API keys that are restricted to the same queue pattern. Without
+authentication there is only one tenant.
+
+The node does nothing else while it decodes, logs and applies a command. While another tenant is
+active, the gateway therefore splits large batches into pieces, and pauses after each large command.
 """
 
 from __future__ import annotations
@@ -23,35 +25,40 @@ from taskq.results import BatchReply
 
 Send = Callable[[Any], Awaitable[Any]]
 
-# A command above this size is large. A piece has at most this size, or one member.
+# A command above this size is large. A piece of a batch exceeds this size only if it consists of a
+# single member.
 PIECE_SIZE = 256 * KIB
 # The longest pause after one large command.
 PAUSE_SECS_MAX = 2.0
-# A command is delayed by at most this in all, so that it keeps its deadline. Results wait half as
-# long, because their leases run out.
+# The longest total delay of one command, so that it still meets its deadline. The results of tasks
+# are delayed only half as long, because the workers' leases could expire.
 DELAY_SECS_MAX = 20.0
-# A tenant counts as active for so long after a request. If it were short, one that sends a request
-# now and then would meet the node in the middle of a flood each time.
+# How long a tenant counts as active after a request. The period is long, so that it also protects a
+# tenant that sends only occasional requests.
 ACTIVE_SECS = 30.0
 _RESULTS = (TaskResult, TaskResults)
 
 
 class Activity:
-    """Which tenants have sent requests lately."""
+    """Tracks which tenants have sent requests recently."""
 
     def __init__(self) -> None:
-        # The last two tenants that sent a request, and when.
-        self._last = self._before = ("", float("-inf"))
+        # The tenant that sent the latest request, and the time of that request.
+        self._last = ("", float("-inf"))
+        # The same pair for the latest request of any other tenant.
+        self._before = self._last
 
     def note(self, tenant: str) -> None:
-        """A tenant has sent a request."""
+        """Records that `tenant` has sent a request."""
         if tenant != self._last[0]:
             self._before = self._last
         self._last = (tenant, monotonic())
 
-    def beside(self, tenant: str) -> bool:
-        """Whether another tenant is active."""
-        _, other_at = self._before if tenant == self._last[0] else self._last
+    def has_other_than(self, tenant: str) -> bool:
+        """Returns whether any tenant other than `tenant` is active."""
+        last_tenant, other_at = self._last
+        if last_tenant == tenant:
+            _, other_at = self._before
         return monotonic() - other_at < ACTIVE_SECS
 
 
@@ -63,14 +70,18 @@ class _Throttle:
         self._lock = asyncio.Lock()
         self._paused_until = 0.0
 
-    async def send(self, send: Send, command: Any, latest: float, *, pauses: bool) -> Any:
-        """At the time `latest` the command is sent, even if it is not its turn."""
+    async def send(self, send: Send, command: Any, deadline: float, *, pauses: bool) -> Any:
+        """Sends the command when its turn comes, or at `deadline` at the latest.
+
+        If `pauses` is true, the command also waits for the pause after the previous command.
+        """
         has_lock = False
         try:
             with suppress(TimeoutError):
-                async with asyncio.timeout(latest - monotonic()):
+                async with asyncio.timeout(deadline - monotonic()):
                     has_lock = await self._lock.acquire()
-                    await asyncio.sleep(self._paused_until - monotonic() if pauses else 0)
+                    pause_secs = self._paused_until - monotonic()
+                    await asyncio.sleep(pause_secs if pauses else 0)
             began = monotonic()
             reply = await send(command)
             ended = monotonic()
@@ -82,28 +93,37 @@ class _Throttle:
 
 
 class LargeCommands:
-    """Throttles each tenant's large commands. A pause is `factor` times as long as its command."""
+    """Throttles the large commands of each tenant.
+
+    The pause after a command is `factor` times as long as the command took.
+    """
 
     def __init__(self, factor: int) -> None:
         self.activity = Activity()
         self._throttles: defaultdict[str, _Throttle] = defaultdict(lambda: _Throttle(factor))
 
     def concerns(self, tenant: str, command: Any) -> bool:
-        """Whether the command is to go through `send`."""
-        return self.activity.beside(tenant) and size_of(command) > PIECE_SIZE
+        """Returns whether the command must be throttled by passing it to `send`."""
+        return self.activity.has_other_than(tenant) and size_of(command) > PIECE_SIZE
 
     async def send(self, tenant: str, command: Any, send: Send) -> Any:
-        """The reply to the whole command. Raises what `send` raises."""
+        """Sends a command, in pieces if possible, and returns the reply to the whole command.
+
+        An error in the first piece is raised unchanged. If a later piece is refused, the reply
+        lists its members as refused. Any other failure of a later piece raises OutcomeUnknown.
+        """
         delay_max = DELAY_SECS_MAX / 2 if type(command) in _RESULTS else DELAY_SECS_MAX
-        throttle, latest = self._throttles[tenant], monotonic() + delay_max
+        throttle = self._throttles[tenant]
+        deadline = monotonic() + delay_max
         if not _is_divisible(command):
-            return await throttle.send(send, command, latest, pauses=True)
+            return await throttle.send(send, command, deadline, pauses=True)
         answers: list[Any] = []
+        # The first field of a batch is the list of its members.
         for members in _pieces(command[0]):
             piece = type(command)(members)
             try:
                 reply = await throttle.send(
-                    send, piece, latest, pauses=self.activity.beside(tenant)
+                    send, piece, deadline, pauses=self.activity.has_other_than(tenant)
                 )
             except TaskqError as error:
                 if not answers:
@@ -112,24 +132,28 @@ class LargeCommands:
                     text = f"the first {len(answers)} of the batch were carried out; then: {error}"
                     raise OutcomeUnknown(text) from error
                 refusal = Refusal(str(error.code), error.message, round(error.retry_after * 1000))
+                # Each answer is a pair: whether the member was accepted, and the details.
                 reply = BatchReply([[False, list(refusal)] for _ in members])
             answers += reply.answers
         return BatchReply(answers)
 
 
 def _is_divisible(command: Any) -> bool:
+    """Returns whether the command is a batch whose members may be sent separately."""
     shape = type(command)
     return shape in (SubmitTasks, TaskResults) or (shape is Enqueue and not command.atomic)
 
 
 def _pieces(members: list[Any]) -> Iterator[list[Any]]:
+    """Splits the members of a batch into lists of about `PIECE_SIZE` bytes."""
     piece: list[Any] = []
-    room = PIECE_SIZE
+    size_left = PIECE_SIZE
     for member in members:
         size = size_of(member)
-        if piece and size > room:
+        if piece and size > size_left:
             yield piece
-            piece, room = [], PIECE_SIZE
+            piece = []
+            size_left = PIECE_SIZE
         piece.append(member)
-        room -= size
+        size_left -= size
     yield piece

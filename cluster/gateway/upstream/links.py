@@ -1,8 +1,9 @@
-"""The gateway's connections to its node, and which call takes which.
+"""Pools the gateway's connections to its node, which are called links.
 
-All clients with one API key share a connection. An admin's command goes over a connection for its
-client alone, because the audit log names the address of the connection. Calls that wait have
-connections of their own, as many as they need, so they never hold up the others.
+All clients with the same API key share a link, with two exceptions:
+
+- Admin commands use one link per client, because the audit log records the address of the link.
+- Long polls use separate links, so that they never delay other calls.
 """
 
 from __future__ import annotations
@@ -19,21 +20,27 @@ from taskq.client.network.known_cluster import KnownCluster
 from taskq.client.network.link import Link, PushListener
 from taskq.errors import ErrorCode, Unavailable
 
-# Connections for calls that do not wait. The node counts them as it counts those of any client.
+# The maximum number of links for calls other than long polls. They count against the node's
+# connection limit.
 LINK_COUNT_MAX = 200
-# Those among them whose key the node has not accepted yet. So a crowd of wrong keys, which the node
-# is slow to refuse, keeps nobody out who is in.
+# How many of these links may have a key that the node has not accepted yet. The node is slow to
+# refuse invalid keys, and a flood of them must not displace the links of valid keys.
 NEW_COUNT_MAX = 50
-# Waiting calls on one connection. The node reads nothing more from a connection that has
-# `broker.max_requests_in_flight` requests, so there are fewer if that is low.
+# The maximum number of long polls on one link. The pool lowers this number if
+# `broker.max_requests_in_flight` is low, because the node stops reading from a connection that
+# reaches that limit.
 WAITING_COUNT_MAX = 250
-# One that was not used for so long is closed. Seconds.
+# A link is closed after it has been unused for this long.
 IDLE_SECS = 60.0
-LOOK_SECS = 15.0
+# How often the pool checks for idle links.
+SWEEP_SECS = 15.0
 
 
 class _OwnNode(Address):
-    """Links of the gateway go through the channel, so errors have no address to name."""
+    """A placeholder address for error messages.
+
+    Links are local socket pairs, so they have no network address.
+    """
 
     def __str__(self) -> str:
         return "this node"
@@ -41,24 +48,24 @@ class _OwnNode(Address):
 
 _NODE = ClusterUrl((_OwnNode("127.0.0.1", 1),))
 
-# Calls with the same name share connections: an API key, and an address or `ANY_ADDRESS`.
+# An API key, and either a client's address or `ANY_ADDRESS`. Calls with the same name share links.
 LinkName = tuple[str | None, str]
 ANY_ADDRESS = "*"
 
 
 class PooledLink:
-    """A link and how many calls use it. `accepted`: the node has answered on it."""
+    """A link, together with the pool's record of its use."""
 
     __slots__ = ("accepted", "calls", "link", "used_at")
 
     def __init__(self, link: Link) -> None:
         self.link = link
-        self.accepted = False
-        self.calls = 0
-        self.used_at = 0.0
+        self.accepted = False  # whether a call has succeeded, which proves that the key is valid
+        self.calls = 0  # the number of calls in progress
+        self.used_at = 0.0  # when the latest call ended
 
     def leave(self) -> None:
-        """A call has ended."""
+        """Records that a call on this link has ended."""
         self.calls -= 1
         self.used_at = self.link.loop.time()
 
@@ -72,41 +79,53 @@ class LinkPool:
     def __init__(self, channel: socket.socket, request_count_max: int) -> None:
         self._channel = channel
         self._waiting_count_max = max(1, min(WAITING_COUNT_MAX, (request_count_max - 1) // 2))
-        self._links: dict[LinkName, PooledLink] = {}  # those that were not used for longest first
+        self._links: dict[LinkName, PooledLink] = {}  # least recently used first
+        # The separate links for long polls.
         self._waiting: dict[LinkName, list[PooledLink]] = {}
         self._sweeping: asyncio.TimerHandle | None = None
 
     def is_accepted(self, name: LinkName) -> bool:
-        """Whether the node has accepted the key on a connection that is still kept."""
+        """Returns whether the node has accepted this key on a link that is still in the pool."""
         pooled = self._links.get(name)
         return name in self._waiting or (pooled is not None and pooled.accepted)
 
     def take(self, name: LinkName, address: str) -> PooledLink:
-        """The link for a call that does not wait. The caller calls `leave`. Raises Unavailable."""
+        """Returns the link for a call that is not a long poll.
+
+        Call the link's `leave` afterwards. Raises Unavailable if the pool is full of busy links.
+        """
         pooled = self._links.pop(name, None)
         if pooled is None:
             self._make_room()
-            pooled = PooledLink(self.open(name[0], address))
+            key, _ = name
+            pooled = PooledLink(self.open(key, address))
         self._links[name] = pooled
         pooled.calls += 1
         return pooled
 
     def take_to_wait(self, name: LinkName, address: str) -> PooledLink:
-        """A link with room for a call that waits. The caller calls `leave`."""
+        """Returns a link with capacity for another long poll.
+
+        Call the link's `leave` afterwards.
+        """
         links = self._waiting.setdefault(name, [])
-        pooled = next((one for one in links if one.calls < self._waiting_count_max), None)
+        pooled = next((link for link in links if link.calls < self._waiting_count_max), None)
         if pooled is None:
-            pooled = PooledLink(self.open(name[0], address))
+            key, _ = name
+            pooled = PooledLink(self.open(key, address))
             links.append(pooled)
         pooled.calls += 1
         return pooled
 
     def refused(self, name: LinkName) -> None:
-        """The node does not know the key: closes its connections that no call uses."""
-        self._close_idle([name], float("inf"))
+        """Closes the idle links of a key that the node has refused."""
+        self._close_idle([name], unused_since=float("inf"))
 
     def open(self, key: str | None, address: str, listeners: Collection[PushListener] = ()) -> Link:
-        """A new link, which the caller ends."""
+        """Opens a new link without adding it to the pool.
+
+        The caller must close the link.
+        """
         if self._sweeping is None:
             self._sweep()
         return Link(
@@ -122,24 +141,29 @@ class LinkPool:
         )
 
     def _make_room(self) -> None:
-        new = {name: pooled for name, pooled in self._links.items() if not pooled.accepted}
-        for crowd, most in ((new, NEW_COUNT_MAX), (self._links, LINK_COUNT_MAX)):
-            if len(crowd) < most:
+        """Closes the least recently used idle link if the pool is at a limit.
+
+        Raises Unavailable if no link is idle.
+        """
+        unaccepted = {name: pooled for name, pooled in self._links.items() if not pooled.accepted}
+        for links, count_max in ((unaccepted, NEW_COUNT_MAX), (self._links, LINK_COUNT_MAX)):
+            if len(links) < count_max:
                 continue
-            idle = next((name for name, pooled in crowd.items() if not pooled.calls), None)
+            idle = next((name for name, pooled in links.items() if not pooled.calls), None)
             if idle is None:
-                text = f"clients with {most} different keys are waiting for responses"
-                raise Unavailable(ErrorCode.TOO_MANY_CONNECTIONS, text, 1.0)
+                text = f"clients with {count_max} different keys are waiting for responses"
+                raise Unavailable(ErrorCode.TOO_MANY_CONNECTIONS, text, retry_after=1.0)
             self._links.pop(idle).link.end()
 
     def _sweep(self) -> None:
+        """Closes the links that have been idle for too long, and schedules the next sweep."""
         loop = asyncio.get_running_loop()
         self._close_idle({*self._links, *self._waiting}, loop.time() - IDLE_SECS)
-        self._sweeping = loop.call_later(LOOK_SECS, self._sweep)
+        self._sweeping = loop.call_later(SWEEP_SECS, self._sweep)
 
-    def _close_idle(self, names: Collection[LinkName], before: float) -> None:
+    def _close_idle(self, names: Collection[LinkName], unused_since: float) -> None:
         def is_idle(pooled: PooledLink) -> bool:
-            return not pooled.calls and pooled.used_at < before
+            return not pooled.calls and pooled.used_at < unused_since
 
         for name in names:
             if name in self._links and is_idle(self._links[name]):
@@ -151,7 +175,7 @@ class LinkPool:
                     self._waiting.setdefault(name, []).append(pooled)
 
     def stop(self) -> None:
-        """Ends every connection. What is still under way fails."""
+        """Closes every link, which fails the calls in progress."""
         if self._sweeping is not None:
             self._sweeping.cancel()
         for links in (self._links.values(), *self._waiting.values()):

@@ -1,8 +1,10 @@
-"""What seals the cookies of the page: one secret for each API key, made of the key's hash.
+"""Provides the secrets that encrypt the login cookies of the web UI.
 
-So a login holds on every node that has its key, whatever else differs, and ends with the key. The
-node keeps the secrets in a file without a name, which the gateway inherits and reads when it needs
-one. They give no access to anything else.
+Each API key has one secret, which is derived from the key's hash. A login is therefore valid on
+every node that has the key, and ends when the key is removed. The secrets grant no other access.
+
+The node writes the secrets to an anonymous file. The gateway process inherits that file, and reads
+it whenever it needs a secret.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ SECRET_SIZE = 32
 
 
 def secret_of(key: str) -> bytes:
-    """The secret for an API key."""
+    """Returns the secret for an API key."""
     return _secret_of_hash(f"sha256:{sha256(key.encode()).hexdigest()}")
 
 
@@ -25,7 +27,7 @@ def _secret_of_hash(key_hash: str) -> bytes:
 
 
 def new_file() -> int:
-    """The descriptor of an empty file for them."""
+    """Creates an empty anonymous file for the secrets, and returns its descriptor."""
     if hasattr(os, "memfd_create"):  # a container may have no folder that can be written
         descriptor: int = os.memfd_create("taskq-logins")
         return descriptor
@@ -34,13 +36,13 @@ def new_file() -> int:
 
 
 def write_secrets(descriptor: int, key_hashes: Iterable[str]) -> None:
-    """Replaces them by those of these keys."""
+    """Replaces the contents of the file with the secrets for these key hashes."""
     data = b"".join(map(_secret_of_hash, key_hashes))
     os.pwrite(descriptor, data, 0)
     os.ftruncate(descriptor, len(data))
 
 
 def read_secrets(descriptor: int) -> list[bytes]:
-    """Those of the keys that the node has now."""
+    """Returns the secrets of the node's current API keys."""
     data = os.pread(descriptor, os.fstat(descriptor).st_size, 0)
-    return [data[at : at + SECRET_SIZE] for at in range(0, len(data), SECRET_SIZE)]
+    return [data[offset : offset + SECRET_SIZE] for offset in range(0, len(data), SECRET_SIZE)]

@@ -1,8 +1,11 @@
-"""Limits the memory that requests hold together, for their bodies or for their answers.
+"""Limits the total memory that the gateway uses for request bodies and for responses.
 
-A request that finds no room waits for it. One tenant may fill half of the room, and one request of
-each API key may exceed it. So a key waits only for its own requests, and requests that have half of
-what they need cannot deadlock. A tenant is the pattern of a key's queues.
+Each request reserves bytes from a shared budget, and waits if too few are free. One tenant may use
+half of the budget. A tenant is the group of API keys that are restricted to the same queue pattern.
+
+For each API key, one request at a time may exceed the budget. A key therefore waits only for its
+own requests. This also prevents a deadlock between requests that each hold a part of the memory
+that they need.
 """
 
 from __future__ import annotations
@@ -19,62 +22,77 @@ from taskq.limits import KIB, MIB
 from taskq.registry import MESSAGE_OF, Sort
 
 RETRY_AFTER_SECS = 1.0
-# The room for the answers of one port, and the size up to which an answer is not counted.
+# The budget for the responses of one port.
 ANSWERS_SIZE = 64 * MIB
+# A response up to this size is not counted.
 ANSWER_FREE_SIZE = 128 * KIB
-# Until it is encoded, a reply counts so many times its size: for itself, its text and a copy.
+# Until a reply is encoded, it reserves this multiple of its size. That covers the reply itself, its
+# encoded form, and a copy.
 WEIGHT = 4
-# A larger page of a listing is asked for again with a lower limit.
+# If a page of a listing exceeds this size, it is requested again with a lower `limit`.
 PAGE_SIZE_MAX = 4 * MIB
-# How long a question waits for room, and a claim, whose leases run meanwhile. Seconds.
+# How long a query waits for memory.
 ROOM_WAIT_SECS = 60.0
+# A worker's claim for tasks waits less long, because the leases of its tasks are already running.
 CLAIM_ROOM_WAIT_SECS = 10.0
-# What a field or an item takes, besides its text.
+# The estimated overhead of one field or list item, in bytes.
 _VALUE_SIZE = 16
 
 
 class Memory:
-    """A budget of `size` bytes that requests share. `what` names its use in errors.
+    """A budget of `size` bytes that requests share.
 
-    A request of at most `free_size` is not counted: the limit on connections bounds their number.
+    `what` names the budget in error messages. Requests of at most `free_size` bytes are not
+    counted, because the limit on connections already bounds their total.
     """
 
     def __init__(self, what: str, size: int, free_size: int) -> None:
         self.what = what
         self.free_size = free_size
         self._size = size
-        self._held: Counter[str] = Counter()  # by tenant
-        self._beyond: dict[str | None, Reservation] = {}  # by key
-        self._waiting: dict[Reservation, tuple[int, asyncio.Future[None]]] = {}  # the oldest first
+        self._held: Counter[str] = Counter()  # tenant -> reserved bytes
+        # API key -> the one reservation of that key that may exceed the budget.
+        self._over_budget: dict[str | None, Reservation] = {}
+        # Waiting reservation -> the size that it needs, and the future that wakes it. Oldest first.
+        self._waiting: dict[Reservation, tuple[int, asyncio.Future[None]]] = {}
 
     def reservation(self, tenant: str, key: str | None) -> Reservation:
-        """For one request. Without a tenant, keys make no difference."""
+        """Returns an empty reservation for one request.
+
+        If `tenant` is empty, authentication is off and `key` is ignored.
+        """
         return Reservation(self, tenant, key if tenant else None)
 
     def take(self, reservation: Reservation, size: int) -> bool:
-        """Lets a request hold `size` bytes in all, if it may."""
-        more = size - reservation.size
-        is_refused = more > 0 and not self._fits(reservation.tenant, more)
-        if is_refused and self._beyond.setdefault(reservation.key, reservation) is not reservation:
-            return False
+        """Tries to resize a reservation to `size` bytes, and returns whether that was allowed."""
+        growth = size - reservation.size
+        if growth > 0 and not self._fits(reservation.tenant, growth):
+            allowed_to_exceed = self._over_budget.setdefault(reservation.key, reservation)
+            if allowed_to_exceed is not reservation:
+                return False
         self.count(reservation, size)
         return True
 
     def count(self, reservation: Reservation, size: int) -> None:
-        """A request holds `size` bytes in all, whether or not there is room."""
-        more, reservation.size = size - reservation.size, size
-        self._held[reservation.tenant] += more
-        if more >= 0:
+        """Resizes a reservation to `size` bytes, even if that exceeds the budget.
+
+        If the reservation shrinks, waiting requests get the freed memory.
+        """
+        growth = size - reservation.size
+        reservation.size = size
+        self._held[reservation.tenant] += growth
+        if growth >= 0:
             return
-        for key, one in list(self._beyond.items()):
-            if not one.size or self._fits(one.tenant, 0):
-                del self._beyond[key]
-        for one, (wanted, granted) in self._waiting.items():
-            if not granted.done() and self.take(one, max(wanted, one.size)):
+        # A reservation that fits again no longer needs its key's permission to exceed the budget.
+        for key, other in list(self._over_budget.items()):
+            if not other.size or self._fits(other.tenant, growth=0):
+                del self._over_budget[key]
+        for other, (wanted, granted) in self._waiting.items():
+            if not granted.done() and self.take(other, max(wanted, other.size)):
                 granted.set_result(None)
 
     async def wait(self, reservation: Reservation, size: int, secs: float) -> bool:
-        """As `take`, as soon as possible within `secs`."""
+        """Like `take`, but waits up to `secs` seconds for memory to become free."""
         granted = asyncio.get_running_loop().create_future()
         self._waiting[reservation] = size, granted
         try:
@@ -85,16 +103,16 @@ class Memory:
         return reservation.size >= size
 
     def is_awaited(self, reservation: Reservation) -> bool:
-        """Whether other requests of the tenant wait for room."""
-        return any(one.tenant == reservation.tenant for one in self._waiting)
+        """Returns whether any request of the reservation's tenant is waiting for memory."""
+        return any(other.tenant == reservation.tenant for other in self._waiting)
 
-    def _fits(self, tenant: str, more: int) -> bool:
+    def _fits(self, tenant: str, growth: int) -> bool:
         share = self._size // 2 if tenant else self._size
-        return self._held[tenant] + more <= share and self._held.total() + more <= self._size
+        return self._held[tenant] + growth <= share and self._held.total() + growth <= self._size
 
 
 class Reservation:
-    """The share of a `Memory` that one request holds: `size` bytes."""
+    """The `size` bytes that one request has reserved from a `Memory`."""
 
     __slots__ = ("_memory", "key", "size", "tenant")
 
@@ -105,67 +123,81 @@ class Reservation:
         self.size = 0
 
     def take(self, size: int) -> bool:
-        """Holds at least `size` bytes, if that needs no wait."""
+        """Tries to reserve at least `size` bytes without waiting, and returns whether it did."""
         return size <= max(self.size, self._memory.free_size) or self._memory.take(self, size)
 
     async def wait(self, size: int, secs: float) -> None:
-        """Holds at least `size` bytes. Raises Unavailable if there is no room within `secs`."""
+        """Reserves at least `size` bytes, waiting if necessary.
+
+        Raises Unavailable if the memory is not free within `secs` seconds.
+        """
         if not self.take(size) and not await self._memory.wait(self, size, secs):
             text = f"other requests with this API key use the memory for {self._memory.what}"
             raise Unavailable(ErrorCode.TOO_MANY_REQUESTS, f"{text}; retry later", RETRY_AFTER_SECS)
 
     def count(self, size: int) -> None:
-        """Holds exactly `size` bytes, which are in memory already."""
-        if self.size or size > self._memory.free_size:
-            self._memory.count(self, size if size > self._memory.free_size else 0)
+        """Records that the request already uses `size` bytes, even if that exceeds the budget."""
+        if size > self._memory.free_size:
+            self._memory.count(self, size)
+        elif self.size:
+            self._memory.count(self, 0)
 
     def release(self) -> None:
-        """Holds nothing any more."""
+        """Returns all reserved bytes to the budget."""
         self.count(0)
 
     @property
     def is_awaited(self) -> bool:
-        """Whether other requests wait for what this one holds."""
+        """Whether this reservation holds memory that other requests are waiting for."""
         return bool(self.size) and self._memory.is_awaited(self)
 
 
 def answer_memory() -> Memory:
-    """The room for the answers of one port."""
+    """Creates the budget for the responses of one port."""
     return Memory("answers", ANSWERS_SIZE, ANSWER_FREE_SIZE)
 
 
 async def fitting_reply(
     ask: Callable[[Any], Awaitable[Any]], command: Any, room: Reservation
 ) -> Any:
-    """What `ask` returns for a command, once `room` has reserved its size.
+    """Sends a command with `ask`, and returns the reply once its size is reserved in `room`.
 
-    The size of a reply is known only when it has arrived. If there is no room then, the reply is
-    dropped, and asked for again when there is. That is safe because only questions and claims have
-    large replies, and both can be repeated. Raises what `ask` and `Reservation.wait` raise.
+    The size of a reply is known only after it has arrived. If too little memory is free, the reply
+    is dropped, and is requested again when the memory has been reserved. That is safe because only
+    queries and claims have large replies, and both can be repeated.
+
+    Passes on the errors of `ask` and `Reservation.wait`.
     """
     is_claim = type(command) is ClaimTask
     if not is_claim and MESSAGE_OF[type(command)].sort is not Sort.READ:
         return await ask(command)
-    loop, latest = asyncio.get_running_loop(), 0.0
+    loop = asyncio.get_running_loop()
+    deadline = 0.0
     while True:
         reply = await ask(command)
         size = size_of(reply, _VALUE_SIZE)
         if size > PAGE_SIZE_MAX and hasattr(command, "limit") and len(reply[0]) > 1:
-            # With a tenth to spare, so that the next try is likely to be the last.
+            # The first field of a page is its list of items. Aim for nine tenths of the maximum
+            # size, so that the next page is likely to fit.
             count = len(reply[0]) * PAGE_SIZE_MAX * 9 // (10 * size)
-            command, size = command._replace(limit=max(count, 1)), PAGE_SIZE_MAX
+            command = command._replace(limit=max(count, 1))
+            size = PAGE_SIZE_MAX
         elif room.take(WEIGHT * size):
             return reply
         del reply
-        latest = latest or loop.time() + (CLAIM_ROOM_WAIT_SECS if is_claim else ROOM_WAIT_SECS)
-        await room.wait(WEIGHT * size, latest - loop.time())
+        if not deadline:
+            wait_secs = CLAIM_ROOM_WAIT_SECS if is_claim else ROOM_WAIT_SECS
+            deadline = loop.time() + wait_secs
+        await room.wait(WEIGHT * size, deadline - loop.time())
         if hasattr(command, "wait_ms"):
             command = command._replace(wait_ms=0)
 
 
 def size_of(fields: Any, value_size: int = 0) -> int:
-    """Roughly the bytes of a message or a record: those of its texts and contents, and `value_size`
-    for each value."""
+    """Estimates the size of a message or a record, in bytes.
+
+    The estimate is the length of all strings and bytes in it, plus `value_size` for each value.
+    """
     size = value_size * len(fields)
     for value in fields:
         kind = type(value)

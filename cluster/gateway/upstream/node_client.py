@@ -1,4 +1,8 @@
-"""A connection to the node for one worker, as the client that a `SessionLink` needs."""
+"""A minimal client for workers that run inside the gateway.
+
+The gRPC worker streams and the webhook dispatcher manage their leases with the client library's
+`SessionLink`. That class expects an `AsyncClient`, and `NodeClient` takes its place.
+"""
 
 from __future__ import annotations
 
@@ -12,9 +16,12 @@ from taskq.client.worker_session import AsyncWorkerSession
 
 
 class NodeClient:
-    """The part of `AsyncClient` that a worker needs. The node sees `caller`'s key and address."""
+    """Implements the part of `AsyncClient` that a worker needs, on a dedicated connection.
 
-    # The gateway speaks to one node, which never changes its cluster while it runs.
+    The node sees the API key and the address of `caller`.
+    """
+
+    # The id is not tracked, because the gateway's node never changes its cluster while it runs.
     cluster_id = ""
 
     def __init__(self, broker: Broker, caller: Caller) -> None:
@@ -22,19 +29,22 @@ class NodeClient:
         self._link = broker.open(caller, self._listeners)
 
     def send(
-        self, command: Any, timeout: Duration | None = None, *, wait: float = 0.0, **how: Any
+        self, command: Any, timeout: Duration | None = None, *, wait: float = 0.0, **options: Any
     ) -> asyncio.Future[Any]:
-        """The future of the reply. `how`: see `Link.send`."""
+        """Sends a command, and returns a future for the reply.
+
+        `wait` seconds are added to the timeout. `options` are passed to `Link.send`.
+        """
         secs = TIMEOUT_SECS if timeout is None else seconds_of(timeout, "timeout")
-        return self._link.send(command, secs + wait, **how)
+        return self._link.send(command, secs + wait, **options)
 
     @property
     def channel(self) -> NodeClient:
-        """What knows the cluster."""
+        """This client itself, because worker sessions read `client.channel.cluster_id`."""
         return self
 
     def worker(self, **options: Any) -> AsyncWorkerSession:
-        """See `AsyncClient.worker`."""
+        """Creates a worker session, like `AsyncClient.worker`."""
         session = AsyncWorkerSession(self, **options)
         self._listeners.append(session)
         return session

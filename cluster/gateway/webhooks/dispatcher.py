@@ -1,7 +1,11 @@
-"""The worker for deliveries, one in each gateway: claims them, posts them, reports the outcomes.
+"""The worker that delivers webhooks, which runs in each node's gateway process.
 
-Retries, leases and dead letters are those of any task. So another node takes over the deliveries of
-one that dies. Body and signature have the form of Standard Webhooks.
+When a task with a webhook ends, the cluster adds a delivery to an internal queue. This worker
+claims the delivery, posts it to the receiving server, and reports the outcome. The body and its
+signature follow the Standard Webhooks specification.
+
+A delivery is an ordinary task, with retries and a lease. If a node dies, another node therefore
+takes over its deliveries.
 """
 
 from __future__ import annotations
@@ -48,24 +52,29 @@ from taskq.results import ClaimedTask, TaskView
 
 log = structlog.get_logger(__name__)
 
-# After two of these intervals without contact, other nodes get this one's deliveries.
+# If this worker misses two heartbeats, other nodes take over its deliveries.
 HEARTBEAT_SECS = 5.0
-# Its own, so that a short default lease does not cause repeated deliveries.
+# Deliveries have a fixed lease, so that a short default lease cannot cause duplicates.
 LEASE_SECS = 30.0
-# After a claim that the cluster has refused.
+# The pause before claiming again after the cluster has refused a claim.
 PAUSE_SECS = 1.0
-# The gateway has two seconds to stop: for what is under way, and then to release the rest.
+# Stopping has two steps, which must fit into two seconds together. First the deliveries in progress
+# may finish, and then the remaining deliveries are released.
 STOP_STEP_SECS = 0.9
-# Deliveries to slow receivers that may be held besides, so that the claims get to those behind.
+# How many deliveries to slow receivers may be held on top of the configured concurrency. Holding
+# them lets the worker reach the deliveries behind them in the queue.
 SLOW_COUNT_MAX = PARKED_COUNT_MAX + 500
-# With these, `Retry-After` speaks for the receiver as a whole.
+# With these statuses, `Retry-After` applies to all deliveries to the receiver.
 OVERLOADED = (429, 503)
-# Web frameworks refuse bodies from 100 kB on by default. Receivers fetch larger results.
+# Larger results are left out of the event, and the receiver must fetch them. Some web frameworks
+# refuse bodies above 100 kB by default.
 RESULT_SIZE_MAX = 64 * KIB
+# The minimum delay of a retry starts at one second, and doubles at most this many times.
+_DOUBLINGS_MAX = 11
 
 
 class _EndedTask(BaseModel):
-    """The payload of a delivery, which the machine wrote when the task ended."""
+    """The payload of a delivery, which describes the task that has ended."""
 
     url: str
     task_id: UUID
@@ -82,7 +91,8 @@ class WebhookDispatcher:
 
     def __init__(self, context: Context) -> None:
         settings = context.settings.webhooks
-        self._keys = [key_of(one) for one in (settings.secret, settings.previous_secret) if one]
+        secrets = (settings.secret, settings.previous_secret)
+        self._keys = [key_of(secret) for secret in secrets if secret]
         self._headers = {
             "content-type": "application/json",
             "user-agent": f"taskq/{context.settings.version}",
@@ -91,15 +101,17 @@ class WebhookDispatcher:
         self._client = NodeClient(context.broker, GATEWAY)
         name = f"webhooks@{context.settings.node_id}"
         link = SessionLink(self._client, name, settings.concurrency, HEARTBEAT_SECS, LEASE_SECS)
+        # The mark keeps this worker out of the lists and counts of workers.
         link.session.worker_id = GATEWAY_WORKER_MARK + os.urandom(16 - len(GATEWAY_WORKER_MARK))
-        # One receiver never has all of this node's places.
+        # One receiver may use only three quarters of this node's concurrency.
         share = max(1, settings.concurrency * 3 // 4)
         self._receivers = Receivers(
             min(RECEIVER_CONCURRENCY, share), settings.concurrency, self._slowed
         )
         self._concurrency = settings.concurrency
+        # The keeper claims deliveries and renews their leases. These are its callbacks.
         holder = Holder(
-            room=self._room,
+            room=self._capacity,
             take=self._take,
             stop=self._stop_delivery,
             answered=self._answered,
@@ -108,25 +120,27 @@ class WebhookDispatcher:
         )
         self._keeper: Keeper = Keeper(link, holder, name, HEARTBEAT_SECS)
         self._is_stopping = False
-        self._running: dict[int, asyncio.Task[None]] = {}  # by token
+        self._running: dict[int, asyncio.Task[None]] = {}  # by the token of the lease
 
     async def start(self) -> None:
-        """Delivers from now on, as soon as the cluster has a leader."""
+        """Starts claiming deliveries, which succeeds once the cluster has a leader."""
         self._claim()
 
     async def stop(self) -> None:
-        """Deliveries that do not end at once go back to the queue."""
+        """Stops the worker, and returns deliveries that do not finish quickly to the queue."""
         self._is_stopping = True
-        self._keeper.claim_from()
+        self._keeper.claim_from()  # without queues, this stops claiming
         await self._keeper.until(lambda: not self._keeper.held, STOP_STEP_SECS)
         await self._keeper.close(0.0, STOP_STEP_SECS)
         await self._client.close()
 
-    def _room(self) -> int:
+    def _capacity(self) -> int:
+        """Returns how many more deliveries the worker may claim now."""
         slow_count = min(self._receivers.slow_count, SLOW_COUNT_MAX)
         return max(0, self._concurrency + slow_count - len(self._keeper.held))
 
     def _slowed(self) -> None:
+        """Wakes the keeper, because a receiver that has become slow frees capacity."""
         self._keeper.changed.set()
 
     def _claim(self) -> None:
@@ -147,16 +161,21 @@ class WebhookDispatcher:
         self._keeper.report(outcome)
 
     def _stop_delivery(self, task: ClaimedTask, is_lost: bool) -> None:
-        """The report is sent only if the lease is not lost."""
+        """Cancels a delivery, and reports it as failed.
+
+        The keeper drops the report if the lease has been lost.
+        """
         self._running.pop(task.token).cancel()
         self._keeper.report(failed(task, "cancelled while it was being delivered"))
 
     def _answered(self, holding: Holding, report: Report, answer: Answer) -> None:
+        """Logs a warning if the cluster did not accept the report of a delivery."""
         if isinstance(answer, TaskqError):
             delivery_id = str(UUID(bytes=report.task_id))
             log.warning("a webhook may be delivered again", delivery=delivery_id, why=str(answer))
 
     async def _attempt(self, task: ClaimedTask) -> Report:
+        """Attempts a delivery, and returns the report to send to the cluster."""
         delivery_id = str(UUID(bytes=task.task_id))
         try:
             status = await self._post(delivery_id, _EndedTask.model_validate_json(task.payload))
@@ -168,8 +187,9 @@ class WebhookDispatcher:
             text = f"{NotDelivered.__name__}: {error}"
             if error.retry_secs is None:
                 return failed(task, text)
-            # A receiver that always asks for a second must not use up the retries in a moment.
-            secs = max(error.retry_secs, 2 ** min(task.attempt - 1, 11))
+            # Back off even if the receiver asks for short delays, which would use up the retries.
+            backoff_secs = 2 ** min(task.attempt - 1, _DOUBLINGS_MAX)
+            secs = max(error.retry_secs, backoff_secs)
             return RetryAfter(task.task_id, task.token, text, math.ceil(secs * 1000))
         except Exception as error:
             if not isinstance(error, NotAllowed | Gone | NotDelivered | TaskqError):
@@ -180,6 +200,7 @@ class WebhookDispatcher:
         return completed(task, write_json({"status": status}))
 
     async def _post(self, delivery_id: str, ended: _EndedTask) -> int:
+        """Waits for the receiver's turn, posts the signed event, and returns the HTTP status."""
         async with self._receivers.turn(self._sender.origin_of(ended.url)) as receiver:
             body = _event_body(ended, await self._completed_task(ended))
             headers = self._headers | _signature_headers(
@@ -199,6 +220,7 @@ class WebhookDispatcher:
             return status
 
     async def _completed_task(self, ended: _EndedTask) -> TaskView | None:
+        """Fetches the task with its result, or returns None if it did not complete or is gone."""
         if ended.state != "completed":
             return None
         try:
@@ -209,11 +231,14 @@ class WebhookDispatcher:
 
 
 def _event_body(ended: _EndedTask, task: TaskView | None) -> bytes:
-    """`task`: what the cluster has under that id now, for the result."""
+    """Returns the JSON body of a webhook.
+
+    `task` is the task that the cluster currently stores under the id. It supplies the result.
+    """
     data = ended.model_dump(mode="json", exclude={"url", "ended_wall_ms"})
-    # After its retention, another client may have reused the id.
-    same = task and (task.queue, task.ended_wall_ms) == (ended.queue, ended.ended_wall_ms)
-    if task and same and task.result is not None and len(task.result) <= RESULT_SIZE_MAX:
+    # The original task may have expired, and another client may have reused its id.
+    is_same_task = task and (task.queue, task.ended_wall_ms) == (ended.queue, ended.ended_wall_ms)
+    if task and is_same_task and task.result is not None and len(task.result) <= RESULT_SIZE_MAX:
         data |= write_content("result", task.result, task.headers, as_bytes=False)
     moment = time_text(ended.ended_wall_ms)
     return write_json({"type": f"task.{ended.state}", "timestamp": moment, "data": data})
@@ -222,7 +247,7 @@ def _event_body(ended: _EndedTask, task: TaskView | None) -> bytes:
 def _signature_headers(
     keys: Sequence[bytes], delivery_id: str, unix_secs: int, body: bytes
 ) -> dict[str, str]:
-    """The headers that prove where a body is from: one signature for each key."""
+    """Returns the headers that authenticate a body, with one signature for each key."""
     content = f"{delivery_id}.{unix_secs}.".encode() + body
     digests = (base64.b64encode(hmac.digest(key, content, "sha256")).decode() for key in keys)
     return {

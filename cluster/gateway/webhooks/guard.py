@@ -1,7 +1,8 @@
-"""Where a webhook may go. Pure.
+"""Decides which URLs and IP addresses a webhook may be sent to, without doing any I/O.
 
-A URL is checked at the submit and again at each attempt, because settings change. Addresses are
-checked at each attempt, because names change.
+A URL is checked when its task is submitted. It is checked again before each delivery attempt,
+because the settings may have changed. IP addresses are checked before each attempt, because DNS
+records can change.
 """
 
 from __future__ import annotations
@@ -13,17 +14,19 @@ from urllib.parse import quote
 from cluster.config.webhooks import Webhooks
 from taskq.messages.webhook_url import Address, NotAllowed, Origin, receiver_at, split_url
 
-# What may stand in path and query as it is (RFC 3986), and escapes that are there already.
+# The characters that need no escaping in a path or query (RFC 3986). "%" is included, so that
+# existing escapes are kept.
 _UNESCAPED = "/?:@!$&'()*+,;=[]%"
 _GLOBAL_IPV6 = ip_network("2000::/3")
-# Some versions of Python take these for public: protocol assignments, tunnels, documentation.
+# Networks that some versions of Python wrongly treat as public. They are reserved for protocol
+# assignments, tunnels and documentation.
 _SPECIAL = tuple(
     map(ip_network, ("192.0.0.0/24", "192.88.99.0/24", "2001::/23", "2002::/16", "3fff::/20"))
 )
 
 
 class Destination(NamedTuple):
-    """A URL that is allowed. `target`: path and query, escaped."""
+    """An allowed URL, split into its origin and its `target` (the escaped path and query)."""
 
     origin: Origin
     target: str
@@ -33,11 +36,11 @@ class Guard:
     """Checks URLs against `webhooks.allowed_hosts`, and addresses against `own_networks`."""
 
     def __init__(self, settings: Webhooks) -> None:
-        self._allowed = [Origin.parse(one) for one in settings.allowed_hosts]
-        self._own = [ip_network(one) for one in settings.own_networks]
+        self._allowed = [Origin.parse(host) for host in settings.allowed_hosts]
+        self._own_networks = [ip_network(network) for network in settings.own_networks]
 
     def why_not(self, url: str) -> str | None:
-        """Why a submit that names this URL is refused; None if it is allowed."""
+        """Returns the reason why a URL is not allowed, or None if it is allowed."""
         try:
             self.destination(url)
         except NotAllowed as error:
@@ -45,28 +48,33 @@ class Guard:
         return None
 
     def destination(self, url: str) -> Destination:
-        """The parts of a URL. Raises NotAllowed."""
+        """Checks a URL, and returns its parts.
+
+        Raises NotAllowed if webhooks may not be sent there.
+        """
         if not self._allowed:
             raise NotAllowed("webhooks are off; set webhooks.allowed_hosts on every node")
         origin, path = split_url(url)
-        found = Destination(origin, "/" + quote(path, _UNESCAPED).removeprefix("/"))
-        if not any(one.covers(found.origin) for one in self._allowed):
-            raise NotAllowed(f"{found.origin} is not in webhooks.allowed_hosts")
+        destination = Destination(origin, "/" + quote(path, _UNESCAPED).removeprefix("/"))
+        if not any(allowed.covers(destination.origin) for allowed in self._allowed):
+            raise NotAllowed(f"{destination.origin} is not in webhooks.allowed_hosts")
         try:
-            address = ip_address(found.origin.host)
+            address = ip_address(destination.origin.host)
         except ValueError:
-            return found  # a name
-        self.check(found.origin, address)
-        return found
+            return destination  # a host name, whose addresses are checked after the DNS lookup
+        self.check(destination.origin, address)
+        return destination
 
     def check(self, origin: Origin, address: Address) -> None:
-        """Raises NotAllowed unless `origin` may be called at this address."""
+        """Raises NotAllowed unless webhooks for `origin` may be sent to this IP address."""
         address = receiver_at(origin, address)
-        if not _is_public(address) and not any(address in one for one in self._own):
+        if _is_public(address):
+            return
+        if not any(address in network for network in self._own_networks):
             raise NotAllowed(f"{origin} has a private address outside webhooks.own_networks")
 
 
 def _is_public(address: Address) -> bool:
     if address.version == 6 and address not in _GLOBAL_IPV6:
         return False
-    return address.is_global and not any(address in one for one in _SPECIAL)
+    return address.is_global and not any(address in network for network in _SPECIAL)

@@ -1,11 +1,12 @@
-"""Decides when this gateway may send the next request to a receiver, which is a host and a port.
+"""Decides when the gateway may send the next webhook to a receiver, which is a host and a port.
 
-A delivery passes two limits: that of its `Receiver`, and then `Places`, which all receivers share.
-If it cannot pass soon, it goes back to the queue for a while (`Later`), so that it takes no place
-from the deliveries to other receivers.
+A delivery must pass two concurrency limits. `Receiver` limits the requests to one receiver.
+`Places` limits the requests to all receivers together, and each request occupies one place. A
+delivery that waits too long raises `Later`, and returns to the queue for a while.
 
-From feature level 3 on, the machine has a lane for each receiver. The limits here apply on top of
-that, and also to deliveries that an older version has made.
+From feature level 3 on, the cluster also limits how many deliveries it hands out per receiver. (The
+feature level is the version of the cluster's replicated rules.) The limits here apply in addition,
+and also cover deliveries that were created at an older level.
 """
 
 from __future__ import annotations
@@ -16,30 +17,33 @@ from contextlib import asynccontextmanager
 
 from taskq.messages.webhook_url import Origin
 
-# How long a delivery waits here for its turn, and after that in the queue. Seconds.
+# How long a delivery waits to pass its receiver's limit.
 TURN_SECS = 1.0
+# How long a postponed delivery stays in the queue.
 LATER_SECS = 5.0
-# How long it waits for one of the node's places. Meanwhile it fills its receiver's lane, so the
-# cluster hands out no more of that backlog. Seconds.
+# How long a delivery waits for a place. While it waits, it counts against the cluster's limit for
+# its receiver, so the cluster does not hand out the rest of that receiver's backlog.
 PLACE_SECS = 60.0
-# If more deliveries to slow receivers than these wait, further ones do only until the reserve has
-# been freed. The worker must not hold too many leases.
+# Beyond this many deliveries to slow receivers, further deliveries wait only briefly. This
+# bounds the number of leases that the worker holds.
 PARKED_COUNT_MAX = 8000
-# A receiver that gave no response so many times in a row is down. It is tried four times a second.
+# A receiver counts as down after this many requests in a row without a response.
 DOWN_COUNT = 32
+# The minimum interval between two requests to a receiver that is down.
 DOWN_GAP_SECS = 0.25
-# `Retry-After` holds back the other deliveries to a receiver for at most this long, because many
-# tenants may share a host. Seconds.
+# The longest time for which a `Retry-After` delays other deliveries to the same receiver. It is
+# limited because many tenants may share a host.
 PAUSE_SECS_MAX = 300.0
-# Receivers that are remembered while nothing is sent to them.
+# Beyond this many known receivers, the least recently used idle receiver is forgotten.
 IDLE_COUNT_MAX = 10_000
-# A request that takes longer is slow. Seconds.
+# A request that takes longer than this is slow.
 SLOW_SECS = 1.0
+# How many times a slow receiver's exclusion from the reserve can double (see `Places`).
 _STRIKES_MAX = 10
 
 
 class Later(Exception):
-    """A delivery has not had its attempt. It should wait for `secs`."""
+    """Raised to postpone a delivery by `secs` seconds, without using up an attempt."""
 
     def __init__(self, secs: float) -> None:
         super().__init__(secs)
@@ -47,39 +51,42 @@ class Later(Exception):
 
 
 class Receiver:
-    """One host and port. Times are the loop's."""
+    """Limits the requests to one host and port."""
 
     def __init__(self, concurrency: int) -> None:
-        self.users = 0
+        self.users = 0  # deliveries to this receiver that are waiting or being sent
         self.speed = Responsiveness()
         self._places = asyncio.Semaphore(concurrency)
-        self._failures = 0
-        self._next_at = 0.0  # no request begins before
+        self._failures = 0  # requests in a row without a response
+        self._next_at = 0.0  # the earliest start of the next request, on the event loop's clock
 
     def responded(self) -> None:
-        """It sent a response, of whatever status."""
+        """Records that the receiver sent a response, with any status."""
         self._failures = 0
 
     def was_silent(self) -> None:
-        """It could not be reached, or sent no response in time."""
+        """Records that the receiver was unreachable, or did not respond in time."""
         self._failures += 1
 
     def pause(self, secs: float) -> None:
-        """It asked for no requests in this time."""
+        """Delays new requests to this receiver by `secs` seconds, up to `PAUSE_SECS_MAX`."""
         until = asyncio.get_running_loop().time() + min(secs, PAUSE_SECS_MAX)
         self._next_at = max(self._next_at, until)
 
     async def enter(self) -> None:
-        """Waits for a turn. Raises Later."""
+        """Waits until a request may be sent to this receiver.
+
+        Raises Later if that would take longer than `TURN_SECS`.
+        """
         loop = asyncio.get_running_loop()
         try:
             async with asyncio.timeout(TURN_SECS):
                 await self._places.acquire()
                 try:
-                    while (left := self._next_at - loop.time()) > 0:
-                        if left > TURN_SECS:
-                            raise Later(left)
-                        await asyncio.sleep(left)
+                    while (pause_secs := self._next_at - loop.time()) > 0:
+                        if pause_secs > TURN_SECS:
+                            raise Later(pause_secs)
+                        await asyncio.sleep(pause_secs)
                 except BaseException:
                     self._places.release()
                     raise
@@ -89,7 +96,7 @@ class Receiver:
             self.pause(DOWN_GAP_SECS)
 
     def leave(self) -> None:
-        """The request has ended."""
+        """Records that a request has ended."""
         self._places.release()
 
 
@@ -106,23 +113,27 @@ class Receivers:
         self._concurrency = concurrency
         self._places = Places(place_count, slowed)
         self._in_use: set[Receiver] = set()
-        self._known: dict[tuple[str, int], Receiver] = {}  # the one that was used last at the end
+        self._known: dict[tuple[str, int], Receiver] = {}  # least recently used first
 
     @property
     def slow_count(self) -> int:
-        """Deliveries to slow receivers that are being sent, or wait here."""
-        return sum(one.users for one in self._in_use if one.speed.strikes)
+        """The number of deliveries to slow receivers that are waiting or being sent."""
+        return sum(receiver.users for receiver in self._in_use if receiver.speed.strikes)
 
     @asynccontextmanager
     async def turn(self, origin: Origin) -> AsyncIterator[Receiver]:
-        """The time for one request. Raises Later."""
+        """Waits until both limits allow a request to `origin`, which the block then sends.
+
+        Raises Later if the delivery must be postponed.
+        """
         name = origin.host, origin.port
         receiver = self._known.pop(name, None) or Receiver(self._concurrency)
         self._known[name] = receiver
         receiver.users += 1
         self._in_use.add(receiver)
         if len(self._known) > IDLE_COUNT_MAX:
-            del self._known[next(key for key, one in self._known.items() if not one.users)]
+            oldest_idle = next(key for key, known in self._known.items() if not known.users)
+            del self._known[oldest_idle]
         try:
             await receiver.enter()
             try:
@@ -139,50 +150,61 @@ class Receivers:
 
 
 class Responsiveness:
-    """How fast one receiver is. `is_slow` is None until a request has shown it."""
+    """Tracks whether one receiver responds quickly."""
 
     def __init__(self) -> None:
-        self.is_slow: bool | None = None
-        self.running = 0
-        self.overdue = 0
-        self.strikes = 0  # how often it has turned out to be slow since it was last fast
-        self._barred_until = 0.0
+        self.is_slow: bool | None = None  # None while the speed is unknown
+        self.running = 0  # requests in progress
+        self.overdue = 0  # requests in progress that have exceeded `SLOW_SECS`
+        self.strikes = 0  # how often the receiver was found slow since it was last fast
+        self._barred_until = 0.0  # when a slow receiver may try the reserve again
 
     def was_slow(self, now: float) -> None:
-        """A request has taken too long."""
+        """Records that a request has exceeded `SLOW_SECS`."""
         if not self.is_slow:
-            self._barred_until = now + (2 ** min(self.strikes, _STRIKES_MAX) - 1) * SLOW_SECS
-            self.is_slow, self.strikes = True, self.strikes + 1
+            barred_secs = (2 ** min(self.strikes, _STRIKES_MAX) - 1) * SLOW_SECS
+            self._barred_until = now + barred_secs
+            self.is_slow = True
+            self.strikes += 1
 
     def may_be_fast(self, now: float) -> bool:
-        """Whether it may use the reserve."""
+        """Returns whether the receiver may use the reserve (see `Places`).
+
+        Resets the speed of an idle, slow receiver to unknown once its exclusion has ended.
+        """
         if self.is_slow and not self.running and now >= self._barred_until:
             self.is_slow = None
         return not self.is_slow
 
 
 class _Request:
+    """A request that occupies a place, or waits for one."""
+
     def __init__(self, speed: Responsiveness, limit: asyncio.Timeout) -> None:
         self.speed = speed
-        self.limit = limit
-        self.turn = asyncio.Event()
-        self.timer: asyncio.TimerHandle | None = None
-        self.is_overdue = self.is_aborted = False
+        self.limit = limit  # expires to end the wait, or to abort the request
+        self.turn = asyncio.Event()  # set when the request gets a place
+        self.timer: asyncio.TimerHandle | None = None  # marks the request as overdue
+        self.is_overdue = False
+        self.is_aborted = False
 
 
 class Places:
-    """Shares `count` concurrent requests among the receivers, so that slow ones delay no other.
+    """Shares `count` concurrent requests, so that slow receivers do not delay fast receivers.
 
-    A receiver is slow if its last request took long, or if one under way does. Three quarters of
-    the places are for all receivers. The rest is a reserve for those that are not slow. If the
-    reserve is full, a request in it that has turned out to be slow is aborted for one that waits.
-    A slow receiver gets another chance there after a time that doubles, so that one bad moment does
-    not last.
+    A receiver is slow if its last request, or a request in progress, has exceeded `SLOW_SECS`.
+    Three quarters of the places are open to all receivers. The rest is a reserve for receivers that
+    are not slow. If the reserve is full, a slow request in it is aborted in favour of a waiting
+    request.
 
-    `slowed` is called when a request has turned out to be slow.
+    A slow receiver is excluded from the reserve only temporarily. The exclusion doubles each time
+    the receiver is found slow again.
+
+    `slowed` is called whenever a request becomes slow.
     """
 
     def __init__(self, count: int, slowed: Callable[[], None]) -> None:
+        # The reserve has at least one place, unless there is only one place in total.
         self._reserve_count = max(count // 4, min(count - 1, 1))
         self._common_count = count - self._reserve_count
         self._slowed = slowed
@@ -194,8 +216,11 @@ class Places:
     async def place(
         self, speed: Responsiveness, wait_secs: float, later_secs: float
     ) -> AsyncIterator[None]:
-        """The time for one request. Raises Later if there is no place within `wait_secs`, or if the
-        request is aborted."""
+        """Occupies a place for the duration of the block.
+
+        Raises `Later(later_secs)` if no place is free within `wait_secs`, or if the request is
+        aborted.
+        """
         limit = asyncio.timeout(wait_secs)
         request = _Request(speed, limit)
         try:
@@ -205,7 +230,7 @@ class Places:
                 await request.turn.wait()
                 limit.reschedule(None)
                 request.timer = asyncio.get_running_loop().call_later(
-                    SLOW_SECS, self._is_overdue, request
+                    SLOW_SECS, self._mark_overdue, request
                 )
                 yield
         except TimeoutError:
@@ -215,7 +240,7 @@ class Places:
         finally:
             self._leave(request)
 
-    def _is_overdue(self, request: _Request) -> None:
+    def _mark_overdue(self, request: _Request) -> None:
         request.is_overdue = True
         request.speed.was_slow(asyncio.get_running_loop().time())
         request.speed.overdue += 1
@@ -223,34 +248,48 @@ class Places:
         self._slowed()
 
     def _leave(self, request: _Request) -> None:
+        """Removes a request that has ended, and passes its place on."""
         if not request.turn.is_set():
             self._stop_waiting(request)
             return
-        (self._reserve if request in self._reserve else self._common).remove(request)
+        places = self._reserve if request in self._reserve else self._common
+        places.remove(request)
         speed = request.speed
         speed.running -= 1
-        speed.overdue -= request.is_overdue
+        if request.is_overdue:
+            speed.overdue -= 1
         if request.timer is not None:
             request.timer.cancel()
             if not request.is_overdue and not speed.overdue:
-                speed.is_slow, speed.strikes = False, 0
+                speed.is_slow = False
+                speed.strikes = 0
         self._hand_out()
 
     def _hand_out(self) -> None:
+        """Assigns free places to waiting requests, and aborts slow requests in the reserve."""
         while self._waiting and len(self._common) < self._common_count:
-            self._begin(next(iter(self._waiting.values()))[0], self._common)
+            next_receivers_requests = next(iter(self._waiting.values()))
+            self._begin(next_receivers_requests[0], self._common)
         now = asyncio.get_running_loop().time()
-        wanted = [speed for speed in self._waiting if speed.may_be_fast(now)]
-        slow = [one for one in self._reserve if one.is_overdue]
-        # Receivers that are known to be fast come first. Any other gets a single place.
-        for speed in sorted(wanted, key=lambda one: (one.is_slow is None, one.strikes)):
-            count = None if speed.is_slow is False else int(not speed.running)
-            for request in self._waiting[speed][:count]:
+        eligible = [speed for speed in self._waiting if speed.may_be_fast(now)]
+        overdue = [request for request in self._reserve if request.is_overdue]
+        # Receivers that are known to be fast come first.
+        for speed in sorted(eligible, key=lambda speed: (speed.is_slow is None, speed.strikes)):
+            # A receiver of unknown speed gets only one request at a time.
+            if speed.is_slow is False:
+                requests = list(self._waiting[speed])
+            elif speed.running:
+                requests = []
+            else:
+                requests = self._waiting[speed][:1]
+            for request in requests:
                 if len(self._reserve) < self._reserve_count:
                     self._begin(request, self._reserve)
-                elif not slow:
+                    continue
+                if not overdue:
                     return
-                elif not (victim := slow.pop(0)).is_aborted:
+                victim = overdue.pop(0)
+                if not victim.is_aborted:
                     victim.is_aborted = True
                     victim.limit.reschedule(0)
 
@@ -261,7 +300,8 @@ class Places:
         request.turn.set()
 
     def _stop_waiting(self, request: _Request) -> None:
-        own = self._waiting.pop(request.speed)
-        own.remove(request)
-        if own:
-            self._waiting[request.speed] = own
+        """Removes a waiting request, and moves its receiver to the end of the waiting order."""
+        requests = self._waiting.pop(request.speed)
+        requests.remove(request)
+        if requests:
+            self._waiting[request.speed] = requests

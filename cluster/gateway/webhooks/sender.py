@@ -1,8 +1,8 @@
-"""One attempt to post a body to a URL.
+"""Makes one attempt to post a webhook to its URL.
 
-The name is looked up once, and the connection goes to an address that the guard has seen. So a name
-that changes its address in between gains nothing. There are no redirects, proxies or cookies, and
-the body of the answer is not read.
+The host name is resolved once, and the connection goes to an address that `Guard` has checked.
+Changing the DNS record after the check therefore cannot redirect the request. Redirects, proxies
+and cookies are not used, and the body of the response is not read.
 """
 
 from __future__ import annotations
@@ -25,18 +25,21 @@ from taskq.messages.webhook_url import Origin
 
 Resolve = Callable[[Origin], Awaitable[Sequence[str]]]
 
-# Addresses of one host that an attempt tries. They share its time.
+# How many addresses of a host one attempt tries. The timeout is divided among them.
 ADDRESS_COUNT_MAX = 4
-# A longer `Retry-After` counts as this. Seconds.
+# A longer `Retry-After` is reduced to this.
 RETRY_SECS_MAX = 86_400.0
 
 
 class NotDelivered(Exception):
-    """The receiver has not taken it; a later attempt may succeed."""
+    """Raised when an attempt has failed, but a later attempt may succeed."""
 
 
 class Declined(NotDelivered):
-    """The receiver has responded with an error. `retry_secs`: what its `Retry-After` asks for."""
+    """Raised when the receiver responds with an error status.
+
+    `retry_secs` is the delay from the response's `Retry-After` header, if there is one.
+    """
 
     def __init__(self, text: str, status: int, retry_secs: float | None) -> None:
         super().__init__(text)
@@ -45,41 +48,53 @@ class Declined(NotDelivered):
 
 
 class Gone(Exception):
-    """The receiver wants no further attempt."""
+    """Raised when the receiver responds with 410 Gone, which rules out further attempts."""
 
 
 class Resolver:
-    """Asks the system for addresses. Each look-up has a thread of its own and is shared by all who
-    wait for that host, so a name server that hangs delays only its own hosts."""
+    """Resolves host names with the system's resolver.
+
+    Concurrent requests for one host share a lookup. Each lookup has its own thread, so a name
+    server that hangs does not delay other hosts.
+    """
 
     def __init__(self) -> None:
-        self._under_way: dict[str, asyncio.Task[list[Place]]] = {}
+        self._lookups: dict[str, asyncio.Task[list[Place]]] = {}
 
     async def __call__(self, origin: Origin) -> list[str]:
-        """The best first. Raises OSError."""
+        """Returns the IP addresses of the origin's host, in order of preference.
+
+        Raises OSError if the lookup fails.
+        """
         host = origin.host
-        if host not in self._under_way:
-            self._under_way[host] = asyncio.create_task(look_up(host, origin.port))
-            self._under_way[host].add_done_callback(lambda _: self._ended(host))
-        places = await shielded(self._under_way[host])
-        return list(dict.fromkeys(str(place[0]) for _, place in places))
+        if host not in self._lookups:
+            self._lookups[host] = asyncio.create_task(look_up(host, origin.port))
+            self._lookups[host].add_done_callback(lambda _: self._ended(host))
+        results = await shielded(self._lookups[host])
+        return list(dict.fromkeys(str(socket_address[0]) for _, socket_address in results))
 
     def _ended(self, host: str) -> None:
-        task = self._under_way.pop(host)
+        task = self._lookups.pop(host)
         if not task.cancelled():
-            task.exception()  # retrieved here, in case all who waited have given up
+            task.exception()  # avoids asyncio's warning if no caller is waiting any more
 
 
 def new_transport() -> httpx.AsyncBaseTransport:
-    """Trusts the system's authorities. Keeps no connection: the pool knows them by address, and
-    would use one for another host whose certificate it has never seen."""
+    """Creates an HTTP transport that trusts the system's certificate authorities.
+
+    Connections are not reused. The pool identifies them by IP address, so it could otherwise reuse
+    a connection for another host without checking that host's certificate.
+    """
     limits = httpx.Limits(max_connections=None, max_keepalive_connections=0)
     return httpx.AsyncHTTPTransport(verify=ssl.create_default_context(), limits=limits)
 
 
 def retry_secs_of(headers: Mapping[str, str], unix_secs: float) -> float | None:
-    """What `Retry-After` asks for; None if it is missing or invalid. A date is by the receiver's
-    clock, so it is compared with the response's `Date` if there is one."""
+    """Returns the delay that `Retry-After` requests, or None if it is missing or invalid.
+
+    A date in that header refers to the receiver's clock. It is therefore compared with the
+    response's `Date`, and with the local time `unix_secs` only if `Date` is missing.
+    """
     text = headers.get("retry-after", "").strip()
     if text.isascii() and text.isdigit():
         return min(float(text), RETRY_SECS_MAX)
@@ -99,7 +114,7 @@ def _unix_secs_of(date: str) -> float | None:
 
 
 class Sender:
-    """Posts to the URLs that `settings` allow, within their time-out."""
+    """Posts webhooks to the URLs that `settings` allow, with the configured timeout."""
 
     def __init__(
         self, settings: Webhooks, resolve: Resolve, transport: httpx.AsyncBaseTransport
@@ -110,34 +125,39 @@ class Sender:
         self._transport = transport
 
     def origin_of(self, url: str) -> Origin:
-        """Where a URL leads. Raises NotAllowed."""
+        """Returns the scheme, host and port of a URL, or raises NotAllowed."""
         return self._guard.destination(url).origin
 
     async def post(self, url: str, headers: Mapping[str, str], body: bytes) -> int:
-        """The status, 200 to 299. Raises NotAllowed, Gone or NotDelivered."""
+        """Posts `body` to `url`, and returns the 2xx status of the response.
+
+        Raises NotAllowed, Gone or NotDelivered on failure.
+        """
         destination = self._guard.destination(url)
         origin = destination.origin
         try:
             async with asyncio.timeout(self._secs):
-                response = await self._to_any_address(destination, headers, body)
+                response = await self._post_to_any_address(destination, headers, body)
         except (TimeoutError, httpx.TimeoutException):
             raise NotDelivered(f"{origin} did not answer within {self._secs:g} s") from None
         except httpx.ProtocolError:
-            # Its text would quote what was answered, to everybody who may see the task.
+            # Hide the original error. It quotes the response, which everybody who may see the task
+            # could then read.
             raise NotDelivered(f"{origin} sent an invalid HTTP response") from None
         except (OSError, httpx.TransportError) as error:
             raise NotDelivered(f"{origin}: {str(error) or 'the connection broke'}") from None
         status = response.status_code
         if httpx.codes.is_success(status):
             return status
-        said = f"{origin} answered {status} {httpx.codes.get_reason_phrase(status)}".rstrip()
+        message = f"{origin} answered {status} {httpx.codes.get_reason_phrase(status)}".rstrip()
         if status == httpx.codes.GONE:
-            raise Gone(said)
-        raise Declined(said, status, retry_secs_of(response.headers, time.time()))
+            raise Gone(message)
+        raise Declined(message, status, retry_secs_of(response.headers, time.time()))
 
-    async def _to_any_address(
+    async def _post_to_any_address(
         self, destination: Destination, headers: Mapping[str, str], body: bytes
     ) -> httpx.Response:
+        """Checks all addresses of the host, and posts to the first that accepts a connection."""
         origin = destination.origin
         addresses = await self._resolve(origin)
         for address in addresses:

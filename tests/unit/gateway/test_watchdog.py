@@ -10,7 +10,7 @@ def secs_until_frozen(ticks_at, *, started=True, beats=False):
     if started:
         watchdog.beat()
     for now in range(1, 300):
-        watchdog.look(now, ticks_at(now))
+        watchdog.check(now, ticks_at(now))
         if watchdog.is_frozen:
             return now
         if beats and now % 4 == 0:
@@ -37,8 +37,8 @@ def test_a_suspended_machine_has_not_stood_still():
     watchdog = Watchdog(5, 0)
     assert watchdog.trouble() == "the gateway is starting"
     watchdog.beat()
-    watchdog.look(3_600, 0)
+    watchdog.check(3_600, 0)
     assert (watchdog.is_frozen, watchdog.trouble()) == (False, "")
     for now in (3_601, 3_602):
-        watchdog.look(now, 0)
+        watchdog.check(now, 0)
     assert watchdog.trouble() == "the gateway has not responded for 3 s"
