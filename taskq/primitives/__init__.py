@@ -1,1 +1,1 @@
-"""Small building blocks that know nothing of tasks: packing, exact types, compiler hints."""
+"""Small general-purpose building blocks, such as serialization helpers and compiler hints."""

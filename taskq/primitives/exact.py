@@ -1,7 +1,7 @@
-"""Values of subclasses of str, int and float, such as members of a StrEnum, as their base type.
+"""Converts instances of subclasses of str, int and float, such as enum members, to the base type.
 
-The checks of the protocol take exact types only, and `str()` or `format()` of such a member may
-give its name in place of its value.
+The protocol's validation accepts only the exact base types. Calling `str()` is not enough, because
+it may return an enum member's name instead of its value.
 """
 
 from __future__ import annotations
@@ -10,18 +10,20 @@ from typing import Any
 
 
 def exact(value: Any) -> Any:
-    """The str, int or float that `value` is. A bool and any other value stay as they are."""
+    """Converts a str, int or float to its base type. Booleans and other values are unchanged."""
     if isinstance(value, str):
         return str.__str__(value)
     if isinstance(value, int) and not isinstance(value, bool):
         return int.__int__(value)
-    return float.__float__(value) if isinstance(value, float) else value
+    if isinstance(value, float):
+        return float.__float__(value)
+    return value
 
 
 def all_exact(value: Any) -> Any:
-    """`exact`, also for the members of lists and dicts."""
+    """Applies `exact` to a value, and recursively to the contents of lists and dictionaries."""
     if isinstance(value, list):
-        return [all_exact(one) for one in value]
+        return [all_exact(item) for item in value]
     if isinstance(value, dict):
-        return {exact(key): all_exact(one) for key, one in value.items()}
+        return {exact(key): all_exact(item) for key, item in value.items()}
     return exact(value)

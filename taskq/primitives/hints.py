@@ -1,4 +1,4 @@
-"""Hints for the compiler. They change nothing in pure Python, and need no package there."""
+"""Provides hints for the mypyc compiler, without a run-time dependency on `mypy_extensions`."""
 
 from __future__ import annotations
 
@@ -9,6 +9,9 @@ _Class = TypeVar("_Class", bound=type)
 
 
 def mypyc_attr(*, acyclic: bool) -> Callable[[_Class], _Class]:
-    """The compiler takes this for the decorator of `mypy_extensions`. `acyclic`: no instance is
-    ever part of a reference cycle, so the garbage collector need not know of it."""
+    """Returns a class decorator that has no effect in pure Python.
+
+    The compiler treats it as `mypy_extensions.mypyc_attr`. `acyclic` promises that instances are
+    never part of a reference cycle, so the garbage collector need not track them.
+    """
     return lambda decorated: decorated

@@ -1,8 +1,8 @@
-"""Keeps Python from dropping a Ctrl-C.
+"""Prevents Python from losing a Ctrl-C.
 
-A signal handler raises KeyboardInterrupt in whatever code is running. If that is a finalizer,
-Python prints "Exception ignored" and goes on. Every import ends in such a finalizer, so a program
-that is interrupted while it starts would sometimes keep running.
+Python raises KeyboardInterrupt in whatever code is running. If that code is a finalizer, Python
+prints "Exception ignored" and continues. Every import ends with a finalizer, so a program that is
+interrupted during start-up would sometimes keep running.
 """
 
 import sys
@@ -10,8 +10,10 @@ from collections.abc import Callable
 
 
 def keep_interrupts() -> Callable[[], None]:
-    """From now on, a KeyboardInterrupt that a finalizer drops is raised again at the next call.
-    Returns a function that undoes this."""
+    """Installs a hook that re-raises a lost KeyboardInterrupt at the next function call.
+
+    Returns a function that removes the hook.
+    """
     previous = sys.unraisablehook
 
     def hook(dropped: "sys.UnraisableHookArgs") -> None:
@@ -24,7 +26,8 @@ def keep_interrupts() -> Callable[[], None]:
             if event in ("call", "c_call"):
                 raise error
 
-        # This hook cannot raise it either. A profile function can, and is removed when it does.
+        # Python would ignore an exception from this hook too, so raise it from a profile function.
+        # Python removes a profile function once it has raised.
         sys.setprofile(raise_again)
 
     def undo() -> None:

@@ -1,4 +1,4 @@
-"""The fastest msgpack that is installed, for what a node packs: records, entries and replies."""
+"""Selects the fastest installed msgpack library for a node's records, log entries and replies."""
 
 from __future__ import annotations
 
@@ -8,9 +8,11 @@ from typing import Any, Final
 
 import msgpack
 
-# A value of each form that records have, at each size at which its encoding changes.
-_FORMS = (
-    [sign * 2**bits - less for sign in (1, -1) for bits in range(63) for less in (0, 1)],
+# Sample values for comparing two libraries. They cover the types that records contain, at the sizes
+# where the encoding changes.
+_POWERS_OF_TWO = [sign * 2**bits for sign in (1, -1) for bits in range(63)]
+_SAMPLES = (
+    [power - offset for power in _POWERS_OF_TWO for offset in (0, 1)],
     [("x" * size, bytes(size)) for size in (0, 31, 32, 255, 256, 65_535, 65_536)],
     [([0] * size, {str(-key): "é" for key in range(size)}) for size in (0, 15, 16)],
     (None, True, False, 2**63),
@@ -20,9 +22,12 @@ _FORMS = (
 def _fastest() -> tuple[
     Callable[[Any], bytes], Callable[[bytes | memoryview], Any], type[Exception]
 ]:
-    """msgspec comes with a node, and packs a task's head in a quarter of the time. All nodes must
-    write the same bytes, so it is used only if it packs as msgpack does."""
-    usual = (
+    """Returns the pack function, the unpack function and the exception type for invalid data.
+
+    msgspec is installed with a node, and packs a task's record four times as fast as msgpack. All
+    nodes must write identical bytes, so msgspec is used only if its output matches msgpack's.
+    """
+    fallback = (
         msgpack.Packer().pack,
         partial(msgpack.unpackb, strict_map_key=False),
         msgpack.UnpackException,
@@ -31,14 +36,16 @@ def _fastest() -> tuple[
         from msgspec import DecodeError
         from msgspec.msgpack import Decoder, Encoder
     except ImportError:
-        return usual
-    fast = Encoder().encode
-    return (fast, Decoder().decode, DecodeError) if fast(_FORMS) == msgpack.packb(_FORMS) else usual
+        return fallback
+    encode = Encoder().encode
+    if encode(_SAMPLES) != msgpack.packb(_SAMPLES):
+        return fallback
+    return encode, Decoder().decode, DecodeError
 
 
-# For values of the forms above only, and never for bytes that a client sent.
+# Use these functions only for the types in `_SAMPLES`, and never to unpack data from a client.
 _CODEC: Final = _fastest()
 pack_array: Final = _CODEC[0]
 unpack_array: Final = _CODEC[1]
-# What `unpack_array` raises for bytes that are no such value.
+# The exceptions that `unpack_array` raises for invalid data.
 UNPACK_ERRORS: Final = (_CODEC[2], ValueError, TypeError, OverflowError, RecursionError)

@@ -1,8 +1,10 @@
-"""The format in which pairs of the state's ordered map travel between nodes and into backups.
+"""Serializes the key-value pairs of a node's state, for transfers between nodes and for backups.
 
-    key size (4), value size (4), key, value, and again; keys ascend within and between chunks
+Each pair has this layout, with big-endian sizes:
 
-Numbers are big-endian. A chunk ends with a whole pair.
+    key size (4 bytes) | value size (4 bytes) | key | value
+
+A chunk is a sequence of complete pairs. Keys are in ascending order, within and across chunks.
 """
 
 from __future__ import annotations
@@ -13,31 +15,33 @@ _SIZES = struct.Struct(">II")
 
 
 def pack_pair(key: bytes, value: bytes) -> bytes:
-    """One pair of the map, as part of a chunk."""
+    """Serializes one pair. Concatenate the results to build a chunk."""
     return _SIZES.pack(len(key), len(value)) + key + value
 
 
 def unpack_pairs(chunk: bytes, after: bytes | None) -> list[tuple[bytes, bytes]]:
-    """The pairs of a chunk, whose keys ascend from above `after` (None: from the first) on.
+    """Returns the pairs in a chunk.
 
-    Raises ValueError if the chunk is empty, or was not made by `pack_pair`.
+    `after` is the last key of the previous chunk, or None for the first chunk. Raises ValueError if
+    the chunk is empty or truncated, or if its keys are out of order.
     """
     if not chunk:
         raise ValueError("a chunk without pairs")
     pairs: list[tuple[bytes, bytes]] = []
-    offset, size = 0, len(chunk)
+    offset = 0
+    size = len(chunk)
     while offset < size:
         if offset + _SIZES.size > size:
             raise ValueError(f"a chunk ends within the sizes at byte {offset}")
         key_size, value_size = _SIZES.unpack_from(chunk, offset)
-        start = offset + _SIZES.size
-        middle = start + key_size
-        offset = middle + value_size
+        key_start = offset + _SIZES.size
+        value_start = key_start + key_size
+        offset = value_start + value_size
         if offset > size:
-            raise ValueError(f"a chunk ends within the pair at byte {start}")
-        key = chunk[start:middle]
+            raise ValueError(f"a chunk ends within the pair at byte {key_start}")
+        key = chunk[key_start:value_start]
         if after is not None and key <= after:
-            raise ValueError(f"a chunk's keys do not ascend at byte {start}")
-        pairs.append((key, chunk[middle:offset]))
+            raise ValueError(f"a chunk's keys do not ascend at byte {key_start}")
+        pairs.append((key, chunk[value_start:offset]))
         after = key
     return pairs

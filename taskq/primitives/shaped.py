@@ -1,4 +1,4 @@
-"""Makes a `NamedTuple` of an array that was checked, in less than half the time of its call."""
+"""Builds a `NamedTuple` from validated fields, more than twice as fast as its constructor."""
 
 from __future__ import annotations
 
@@ -8,5 +8,7 @@ _new: Final[Any] = tuple.__new__
 
 
 def shaped(shape: Any, field_count: int, fields: Any) -> Any:
-    """`shape(*fields)`. `field_count`: how many fields the shape has."""
-    return _new(shape, fields) if len(fields) == field_count else shape(*fields)
+    """Returns `shape(*fields)`, where `shape` is a `NamedTuple` class with `field_count` fields."""
+    if len(fields) == field_count:
+        return _new(shape, fields)
+    return shape(*fields)  # the constructor fills in the defaults

@@ -1,4 +1,8 @@
-"""Long work as a generator, which yields whenever it may be interrupted."""
+"""Supports long computations that are written as generators.
+
+Such a generator yields wherever it can be paused, so that its caller can do other work in between.
+Its return value is the result of the computation.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ Steps = Generator[None, None, Value]
 
 
 def finish(steps: Steps[Value]) -> Value:
-    """The result of work that is known to be short, or that keeps nobody waiting."""
+    """Runs a computation without pausing, and returns its result. This blocks the caller."""
     try:
         while True:
             next(steps)

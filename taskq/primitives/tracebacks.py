@@ -1,4 +1,7 @@
-"""Keeps keys out of tracebacks. Error trackers and debug pages show the variables of each frame."""
+"""Keeps secret keys out of tracebacks.
+
+Error trackers and debug pages display the local variables of each frame in a traceback.
+"""
 
 from __future__ import annotations
 
@@ -12,12 +15,15 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 def hides_variables(function: Function) -> Function:
-    """For a function that handles a key. If it raises, its frame and those below it lose their
-    variables, also in chained exceptions. Their files and lines stay."""
+    """Decorates a function that handles a secret, so that its exceptions expose no local variables.
+
+    The variables are cleared in the function's frame, in the frames that it has called, and in
+    chained exceptions. File names and line numbers are kept.
+    """
 
     @wraps(function)
-    def call(*args: Any, **kwargs: Any) -> Any:
-        handled = sys.exception()  # the caller's, which keeps its variables
+    def call(*args: object, **kwargs: object) -> object:
+        handled = sys.exception()  # an exception that the caller is handling keeps its variables
         try:
             return function(*args, **kwargs)
         except BaseException as error:
@@ -29,6 +35,7 @@ def hides_variables(function: Function) -> Function:
 
 
 def _clear(error: BaseException, seen: set[int]) -> None:
+    """Clears the frames of an exception and related exceptions, skipping the ids in `seen`."""
     seen.add(id(error))
     traceback.clear_frames(error.__traceback__)
     members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
