@@ -1,4 +1,4 @@
-"""Codes for what may be wrong with a member of a cluster."""
+"""Defines the problem codes that a cluster's status reports for its member nodes."""
 
 from __future__ import annotations
 
@@ -6,24 +6,44 @@ from enum import StrEnum
 
 
 class Condition(StrEnum):
-    """What is wrong with a member, as a code for programs. Codes are on the wire and are never
-    reused. A later version may add some."""
+    """A member's problem, as seen by the node that reports the status.
 
-    LOST_LOG = "lost_log"  # it has no vote until it has caught up
-    SUPERSEDED = "superseded"  # its name was given to another disk
-    DISK_FAILED = "disk_failed"  # writes to its disk fail; it tries again
-    DISK_STUCK = "disk_stuck"  # a write does not end
-    DISK_FULL = "disk_full"  # free space is below the reserve: as leader it would refuse new tasks
-    DIFFERS = "differs"  # its state differs from that of another member
-    SILENT = "silent"  # its connection is open, but nothing arrives: it may be frozen
-    ONE_WAY = "one_way"  # the answering node reaches it, but it does not reach that node
-    RECEIVING = "receiving"  # another member is sending it the state
-    BEHIND = "behind"  # it has not applied entries that were committed seconds ago
-    OTHER_SECRET = "other_secret"  # its raft.secret differs
-    OTHER_CERTIFICATE = "other_certificate"  # one of the two sides refuses the other's certificate
-    OTHER_CLUSTER = "other_cluster"  # the node at its address belongs to another cluster
-    WRONG_NODE = "wrong_node"  # another node is at its address
-    UNKNOWN_NODE = "unknown_node"  # it does not know the node that answered as a member
-    TWICE = "twice"  # two processes have its id; one of them is refused
-    COPY = "copy"  # the answering node has the id of another process, and is refused
-    STOPPING = "stopping"  # it still serves, and will be stopped in a moment
+    The codes are part of the protocol, and are never reused. Later versions may add codes.
+    """
+
+    # The member has lost its log, and cannot vote until it has caught up.
+    LOST_LOG = "lost_log"
+    # A node with a different disk has taken over the member's name.
+    SUPERSEDED = "superseded"
+    # The member's disk writes are failing, and it is retrying them.
+    DISK_FAILED = "disk_failed"
+    # A write to the member's disk is hanging.
+    DISK_STUCK = "disk_stuck"
+    # The member's free disk space is below the reserve. As leader, it would refuse new tasks.
+    DISK_FULL = "disk_full"
+    # The member's replicated state differs from another member's.
+    DIFFERS = "differs"
+    # The member's connection is open, but no data arrives. Its process may be frozen.
+    SILENT = "silent"
+    # The reporting node can connect to the member, but the member cannot connect back.
+    ONE_WAY = "one_way"
+    # The member is receiving a snapshot of the state from another member.
+    RECEIVING = "receiving"
+    # The member has not applied log entries that were committed seconds ago.
+    BEHIND = "behind"
+    # The member has a different `raft.secret` setting.
+    OTHER_SECRET = "other_secret"
+    # Either the member or the reporting node rejects the other's certificate.
+    OTHER_CERTIFICATE = "other_certificate"
+    # The node at the member's address belongs to another cluster.
+    OTHER_CLUSTER = "other_cluster"
+    # A different node answers at the member's address.
+    WRONG_NODE = "wrong_node"
+    # The member does not recognize the reporting node as part of the cluster.
+    UNKNOWN_NODE = "unknown_node"
+    # Two processes use the member's id, and one of them is rejected.
+    TWICE = "twice"
+    # The reporting node is rejected, because another process uses its id.
+    COPY = "copy"
+    # The member is still serving, but is about to stop.
+    STOPPING = "stopping"

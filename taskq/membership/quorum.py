@@ -1,5 +1,8 @@
-"""Which members can be relied on, and which are missing, for a node's log and monitoring port, and
-for the command line. Pure."""
+"""Determines which members of a cluster are healthy, and how many more may fail.
+
+The input is the cluster's status, as reported by one node. The results appear in that node's log
+and monitoring endpoints, and on the command line.
+"""
 
 from __future__ import annotations
 
@@ -9,22 +12,22 @@ from typing import NamedTuple
 from taskq.membership.condition import Condition
 from taskq.results import ClusterStatus, MemberRole, MemberView
 
-# Members that can vote and accept entries now, as far as the answering node knows.
+# The roles in which a member can currently vote and accept log entries.
 COUNTED = frozenset({MemberRole.LEADER, MemberRole.FOLLOWER, MemberRole.CANDIDATE})
-# Nodes that the cluster knows but that are not members.
+# The roles of nodes that are not yet, or no longer, members.
 OUTSIDE = frozenset({MemberRole.LEARNER, MemberRole.REMOVED})
-_WHY = {
+_DEFAULT_REASONS = {
     MemberRole.UNREACHABLE: "cannot be reached",
     MemberRole.NON_VOTING: "lost its log and does not vote",
     MemberRole.FOUNDING: "belongs to no cluster yet",
 }
 # A member reports its condition every 2 s. After a longer silence it may be frozen.
 SILENT_MS = 6_000
-# A member catches up with this many entries in a moment. If it lacks more, it is not up to date.
+# A member that lacks more log entries than this cannot catch up quickly.
 LAG_COUNT_MAX = 1_000
-# With one of these conditions a member may vote, but the cluster may stop if it has to rely on it.
+# A member with one of these conditions may still vote, but does not count as healthy.
 _UNRELIABLE = frozenset(Condition) - {Condition.TWICE}
-# Conditions that a setting or a command can repair, so that no data has to be given up.
+# The conditions that a setting or a command can fix without losing data.
 MENDABLE = frozenset(
     {
         Condition.ONE_WAY,
@@ -38,67 +41,79 @@ MENDABLE = frozenset(
         Condition.SILENT,
     }
 )
-# The state of these is a whole sentence. Other states continue a sentence that begins with the
-# name.
-_SENTENCES = MENDABLE - {Condition.ONE_WAY, Condition.DISK_FAILED}
-# Nodes of version 0.1.0 send no condition. Their states begin with these words instead.
-_UNRELIABLE_WORDS = ("is being given the state", "its state is not that of")
+# For these conditions, a member's `state` text is a complete sentence. For all others, the text is
+# written to follow the member's name.
+_SENTENCE_CONDITIONS = MENDABLE - {Condition.ONE_WAY, Condition.DISK_FAILED}
+# Nodes of version 0.1.0 send no condition, so their `state` text is checked for these prefixes.
+_UNRELIABLE_PREFIXES = ("is being given the state", "its state is not that of")
 
-# What to do if too few members answer to elect a leader (A8). Losing data comes last.
+# The advice for when too few members can vote to elect a leader. A member that has lost its log has
+# no vote (rule A8 in `cluster/DESIGN.md`). Recovery can lose data, so it is the last resort.
 REMEDY = "Restart them. Only if their disks are permanently lost, use `taskq cluster recover`."
 
 
 def voters(members: Sequence[MemberView]) -> list[MemberView]:
-    """The members, without nodes that are being added or were removed."""
-    return [one for one in members if one.role not in OUTSIDE]
+    """Returns the members, excluding nodes that are being added or have been removed."""
+    return [member for member in members if member.role not in OUTSIDE]
 
 
 def majority(members: Sequence[MemberView]) -> int:
-    """How many members must reach each other to elect a leader."""
+    """Returns how many members must reach each other to elect a leader."""
     return len(voters(members)) // 2 + 1
 
 
 def relied_on(member: MemberView) -> bool:
-    """Whether the cluster can rely on this member if it loses another one now."""
+    """Returns whether a member is healthy: able to vote, responsive and up to date."""
     if member.role not in COUNTED or member.condition in _UNRELIABLE:
         return False
     silent = member.heard_ms_ago is not None and member.heard_ms_ago > SILENT_MS
     behind = member.match_index and member.lag is not None and member.lag > LAG_COUNT_MAX
-    return not silent and not behind and not member.state.startswith(_UNRELIABLE_WORDS)
+    return not silent and not behind and not member.state.startswith(_UNRELIABLE_PREFIXES)
 
 
 class Headcount(NamedTuple):
-    """How many members there are, can vote, and can be relied on, and how many more may fail."""
+    """The numbers that summarize a cluster's fault tolerance."""
 
     members: int
+    # The members that can currently vote.
     voting: int
+    # The voting members that are also responsive and up to date.
     healthy: int
+    # How many healthy members can fail without the cluster losing its majority.
     spare: int
 
 
 def headcount(nodes: Sequence[MemberView]) -> Headcount:
     """Counts the members among the nodes."""
     members = voters(nodes)
-    voting, healthy = sum(one.role in COUNTED for one in members), sum(map(relied_on, members))
-    return Headcount(len(members), voting, healthy, max(healthy - majority(members), 0))
+    voting = [member for member in members if member.role in COUNTED]
+    healthy = [member for member in members if relied_on(member)]
+    spare = max(len(healthy) - majority(members), 0)
+    return Headcount(len(members), len(voting), len(healthy), spare)
 
 
 def is_member(status: ClusterStatus) -> bool:
-    """Whether the node that answered is a member of a cluster."""
+    """Returns whether the node that reported the status is a member of a cluster."""
     members = voters(status.members)
-    return any(one.node_id == status.node_id and one.role != MemberRole.FOUNDING for one in members)
+    return any(
+        member.node_id == status.node_id and member.role != MemberRole.FOUNDING
+        for member in members
+    )
 
 
 def missing(members: Sequence[MemberView]) -> str:
-    """The members that cannot be counted on, each with the reason; empty if there are none. A
-    reason that several share is named once."""
-    found: dict[str, list[str]] = {}
+    """Returns a text that lists the members that cannot vote, with the reasons.
+
+    Members that share a reason may be listed together. The text is empty if all can vote.
+    """
+    # Maps each text to the node ids that are printed before it.
+    ids_by_text: dict[str, list[str]] = {}
     for member in voters(members):
         role = MemberRole(member.role)
         if role in COUNTED:
             continue
-        if member.condition in _SENTENCES:
-            found.setdefault(f": {member.state}", []).append(member.node_id)
+        if member.condition in _SENTENCE_CONDITIONS:
+            ids_by_text.setdefault(f": {member.state}", []).append(member.node_id)
         else:
-            found[f"{member.node_id} {member.state or _WHY[role]}"] = []
-    return "; ".join(" and ".join(names) + why for why, names in found.items())
+            ids_by_text[f"{member.node_id} {member.state or _DEFAULT_REASONS[role]}"] = []
+    return "; ".join(" and ".join(node_ids) + text for text, node_ids in ids_by_text.items())
