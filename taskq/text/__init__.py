@@ -1,1 +1,1 @@
-"""Text that people write and read: durations, rates, hosts, files and reasons. Pure."""
+"""Parses and formats text, such as durations, rates and error messages. No module here does I/O."""

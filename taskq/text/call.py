@@ -1,7 +1,8 @@
-"""The arguments of a task, written as in a call of Python: `4711, who='Ann'`.
+"""Formats a task's arguments for display, as in a Python call: `4711, who='Ann'`.
 
-Those of a Celery task come from its headers `argsrepr` and `kwargsrepr`, as in Celery's own logs.
-So they do not depend on the serializer, and a caller that sets these headers decides what is shown.
+The payload of a Celery task is one line of JSON with its headers, followed by its body. As in
+Celery's own logs, the arguments are taken from the headers `argsrepr` and `kwargsrepr`. This works
+with any serializer, and lets the caller control what is shown.
 """
 
 from __future__ import annotations
@@ -9,73 +10,93 @@ from __future__ import annotations
 import json
 import re
 
-# Tasks with this header are messages of kombu. Its value is Celery's id of the task, if any.
+# This header marks a task sent through Celery's library kombu. It holds the Celery task id, if any.
 CELERY_ID_HEADER = "celery-id"
 
-# So many bytes at the beginning of a message are read. Celery cuts each text at 1,024 characters.
+# Only this many bytes of a payload are read. Celery truncates each header to 1,024 characters.
 _READ_SIZE_MAX = 16_384
-# A string of JSON, which may be cut anywhere.
+# Matches the end of a JSON key and its string value. Group 1 is the string's content. Group 2 is
+# the closing quote, which is missing if the payload was truncated.
 _STRING = rb'": ?"((?:[^"\\]|\\u[0-9a-fA-F]{4}|\\["\\/bfnrt])*+)("?)'
 _POSITIONAL = re.compile(rb'"argsrepr' + _STRING)
 _NAMED = re.compile(rb'"kwargsrepr' + _STRING)
+# Matches a key, a string or a bracket in the `repr` of a dictionary.
 _TOKEN = re.compile(r"""'(?P<name>\w+)': |'(?:[^'\\]|\\.)*+'?|"(?:[^"\\]|\\.)*+"?|[][(){}]""")
-# How the body of a task without a chain, a chord or callbacks ends.
+# The end of the body of every Celery task that has no chain, chord or callbacks.
 _NO_CANVAS = b', {"callbacks": null, "errbacks": null, "chain": null, "chord": null}]'
 
 
 def written_call(body: object) -> str | None:
-    """The arguments in a decoded payload; None if it is not the call of a function."""
+    """Formats the arguments in a decoded payload. Returns None if it is not a function call."""
     if not isinstance(body, dict) or not body.keys() <= {"args", "kwargs"}:
         return None
-    positional, named = body.get("args", []), body.get("kwargs", {})
+    positional = body.get("args", [])
+    named = body.get("kwargs", {})
     if not isinstance(positional, list) or not isinstance(named, dict):
         return None
-    return ", ".join(
-        [*map(repr, positional), *(f"{name}={value!r}" for name, value in named.items())]
-    )
+    parts = [repr(value) for value in positional]
+    parts += [f"{name}={value!r}" for name, value in named.items()]
+    return ", ".join(parts)
 
 
 def celery_call(payload: bytes) -> tuple[str, bool] | None:
-    """The arguments in the beginning of a message, and whether they are complete. None if the
-    message does not describe them."""
-    head = payload[:_READ_SIZE_MAX].partition(b"\n")[0]
-    positional, named = _POSITIONAL.search(head), _NAMED.search(head)
+    """Formats the arguments in a Celery payload, which may be truncated.
+
+    Returns the text and whether it is complete, or None if the `argsrepr` header is missing.
+    """
+    headers, newline, _ = payload[:_READ_SIZE_MAX].partition(b"\n")
+    positional = _POSITIONAL.search(headers)
+    named = _NAMED.search(headers)
     if positional is None:
         return None
-    parts = [_positional(_text(positional)), "" if named is None else _named(_text(named))]
-    is_whole = len(head) < len(payload[:_READ_SIZE_MAX]) or bool(named and named[2])
-    return ", ".join(filter(None, parts)), is_whole
+    parts = [_format_positional(_decode_string(positional))]
+    is_complete = bool(newline)
+    if named is not None:
+        parts.append(_format_named(_decode_string(named)))
+        has_closing_quote = bool(named[2])
+        is_complete = is_complete or has_closing_quote
+    return ", ".join(filter(None, parts)), is_complete
 
 
 def celery_body(payload: bytes) -> bytes:
-    """The serialized arguments, without the words that every message has."""
+    """Returns the body of a Celery payload, without the standard `_NO_CANVAS` ending."""
     body = payload.partition(b"\n")[2]
-    return body.removesuffix(_NO_CANVAS) + b"]" if body.endswith(_NO_CANVAS) else body
+    if body.endswith(_NO_CANVAS):
+        return body.removesuffix(_NO_CANVAS) + b"]"
+    return body
 
 
-def _text(found: re.Match[bytes]) -> str:
-    text: str = json.loads(f'"{found[1].decode(errors="replace")}"', strict=False)
-    return text.encode(errors="replace").decode()  # the cut may leave half a surrogate pair
+def _decode_string(match: re.Match[bytes]) -> str:
+    """Decodes the JSON string that `_STRING` has matched."""
+    content = match[1].decode(errors="replace")
+    text: str = json.loads(f'"{content}"', strict=False)
+    return text.encode(errors="replace").decode()  # truncation may leave half a surrogate pair
 
 
-def _positional(text: str) -> str:
-    """`(1,)` or `[1]` as `1`."""
+def _format_positional(text: str) -> str:
+    """Removes the enclosing brackets, so that `(1,)` and `[1]` become `1`."""
     if not text.startswith(("(", "[")):
         return text
-    return text[1:].removesuffix(")" if text[0] == "(" else "]").removesuffix(",")
+    closing_bracket = ")" if text[0] == "(" else "]"
+    return text[1:].removesuffix(closing_bracket).removesuffix(",")
 
 
-def _named(text: str) -> str:
-    """`{'a': {'b': 1}}` as `a={'b': 1}`."""
+def _format_named(text: str) -> str:
+    """Rewrites a dictionary as keyword arguments: `{'a': {'b': 1}}` becomes `a={'b': 1}`."""
     if not text.startswith("{"):
         return text
     depth = 0
 
     def rewritten(token: re.Match[str]) -> str:
         nonlocal depth
-        depth += (token[0] in "([{") - (token[0] in ")]}")
+        if token[0] in "([{":
+            depth += 1
+        elif token[0] in ")]}":
+            depth -= 1
         if depth < 0:
-            return ""
-        return f"{token['name']}=" if token["name"] and depth == 0 else token[0]
+            return ""  # the closing brace of the outer dictionary
+        if token["name"] and depth == 0:
+            return f"{token['name']}="
+        return token[0]
 
     return _TOKEN.sub(rewritten, text[1:])

@@ -1,4 +1,4 @@
-"""Reads durations such as `5`, `5s`, `500 ms`, `1h30m`, `2 days` or `PT5M`, and writes them."""
+"""Parses and formats durations such as `5`, `5s`, `500 ms`, `1h30m`, `2 days` or `PT5M`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import re
 from fractions import Fraction
 from functools import lru_cache
 
-# Each unit in milliseconds, and how people write it.
+# Maps the length of each unit, in milliseconds, to its accepted spellings.
 _SPELLINGS = {
     1: ("ms", "msec", "msecs", "millisecond", "milliseconds"),
     1000: ("s", "sec", "secs", "second", "seconds"),
@@ -16,16 +16,16 @@ _SPELLINGS = {
     604_800_000: ("w", "wk", "wks", "week", "weeks"),
 }
 _UNITS = {word: size for size, words in _SPELLINGS.items() for word in words}
-# ASCII only, and short: `\d` would take digits of every script, and a long number takes time.
+# `\d` is avoided because it matches non-ASCII digits. The length is limited to keep parsing fast.
 _NUMBER = r"[0-9]{1,20}(?:\.[0-9]{1,18})?"
 _PART = re.compile(rf"\s*({_NUMBER})\s*([a-z]+)")
-# ISO 8601. Before the T, M is a month.
+# An ISO 8601 duration. Group 1 is the date part, where M means months. Group 2 is the time part.
 _ISO = re.compile(rf"p(?=.)((?:{_NUMBER}[ymwd])*)(?:t((?:{_NUMBER}[hms])+))?")
-_UNEVEN = re.compile(r"mo|mon|mos|months?|y|yrs?|years?")
+_MONTHS_OR_YEARS = re.compile(r"mo|mon|mos|months?|y|yrs?|years?")
 
 
 def parse_duration(text: str) -> float:
-    """Seconds. A number without a unit is one of seconds. Raises ValueError."""
+    """Returns a duration in seconds, which is also the default unit. Raises ValueError."""
     lower = text.strip().lower()
     if re.fullmatch(_NUMBER, lower):
         return float(lower)
@@ -33,12 +33,15 @@ def parse_duration(text: str) -> float:
 
 
 def parse_duration_ms(text: str) -> Fraction:
-    """Milliseconds, exactly. Each number needs a unit. Raises ValueError."""
+    """Returns a duration in exact milliseconds. Each number needs a unit. Raises ValueError."""
     lower = text.strip().lower()
     if iso := _ISO.fullmatch(lower):
-        lower = iso[1].replace("m", "mo") + (iso[2] or "")
-    parts = _PART.findall(lower) if re.fullmatch(f"({_PART.pattern})+", lower) else []
-    if any(_UNEVEN.fullmatch(unit) for _, unit in parts):
+        date_part, time_part = iso.groups(default="")
+        lower = date_part.replace("m", "mo") + time_part
+    parts = []
+    if re.fullmatch(f"({_PART.pattern})+", lower):
+        parts = _PART.findall(lower)
+    if any(_MONTHS_OR_YEARS.fullmatch(unit) for _, unit in parts):
         raise ValueError(
             f"{text!r} is not a duration, because months and years differ in length; write days,"
             " such as 30d. For a schedule, cron can be @monthly or @yearly"
@@ -49,8 +52,11 @@ def parse_duration_ms(text: str) -> Fraction:
 
 
 def duration_warning(text: str) -> str:
-    """A warning if a duration, or the period of a rate, has the unit M: other tools read that as
-    months. Empty if it has not, or if hours or seconds beside it show that minutes are meant."""
+    """Returns a warning if a duration or rate has an ambiguous unit M, or else an empty string.
+
+    taskq reads M as minutes, but other tools read it as months. The unit is not ambiguous next to
+    hours or seconds, or in an ISO 8601 duration (which starts with P).
+    """
     units = re.findall("[A-Za-z]+", text.replace("per", " "))
     if "M" not in units or any(unit[0] in "hHsSP" for unit in units):
         return ""
@@ -60,16 +66,17 @@ def duration_warning(text: str) -> str:
     )
 
 
-@lru_cache  # a long table says the same thousands of times
+@lru_cache  # a long table can contain the same duration thousands of times
 def duration_text(secs: float) -> str:
-    """ "0.25 s", "5 s", "2 min 5 s", "3 h", "2 d 4 h": two units at most."""
+    """Formats a duration with at most two adjacent units, such as "0.25 s" or "2 min 5 s"."""
     if secs < 60:
         return f"{secs:.3g} s"
-    rest, words = round(secs), []
-    for size, unit in ((86400, "d"), (3600, "h"), (60, "min"), (1, "s")):
-        count, rest = divmod(rest, size)
+    remaining = round(secs)
+    parts = []
+    for unit_secs, unit in ((86400, "d"), (3600, "h"), (60, "min"), (1, "s")):
+        count, remaining = divmod(remaining, unit_secs)
         if count:
-            words.append(f"{count} {unit}")
-        elif words:
+            parts.append(f"{count} {unit}")
+        elif parts:
             break
-    return " ".join(words[:2])
+    return " ".join(parts[:2])

@@ -1,15 +1,14 @@
-"""Turns the bytes of text files into text. All other modules use this one.
+"""Decodes the text files that users provide, such as configuration files.
 
-Editors on Windows write byte-order marks and UTF-16, and end lines with CR LF; all of that is read.
-A file in a legacy code page is refused: nothing in it says which code page it is, and the same byte
-is another letter in each.
+It accepts the byte-order marks, UTF-16 and CR LF line endings that Windows editors write. It
+rejects legacy code pages, because a file does not say which code page it uses.
 """
 
 from __future__ import annotations
 
 import codecs
 
-# The longer mark first: that of UTF-32 begins with that of UTF-16.
+# UTF-32 must be tested first, because its byte-order mark begins with the mark of UTF-16.
 _MARKS = (
     (codecs.BOM_UTF32_LE, "utf-32-le"),
     (codecs.BOM_UTF32_BE, "utf-32-be"),
@@ -17,30 +16,28 @@ _MARKS = (
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
-# A file without a mark: if its first character is ASCII, zero bytes show the encoding (YAML 1.2,
-# section 5.2). "0" is a zero byte, "x" any other, from the first byte on.
-_WIDTHS = (
-    ("x000", "utf-32-le"),
-    ("000x", "utf-32-be"),
-    ("x0x0", "utf-16-le"),
-    ("0x0x", "utf-16-be"),
-)
-# A byte-order mark in the middle comes from a file that was appended to another. It is invisible.
+# Without a mark, the zero bytes around ASCII characters reveal the encoding (YAML 1.2, section
+# 5.2). Each pattern describes the first four bytes: "0" is a zero byte, and "x" is any other byte.
+_ENCODINGS_BY_PATTERN = {
+    "x000": "utf-32-le",
+    "000x": "utf-32-be",
+    "x0x0": "utf-16-le",
+    "0x0x": "utf-16-be",
+}
+# The decoded byte-order mark. In concatenated files, it can also appear in the middle.
 _MARK = "\ufeff"
-# Some DOS programs write it after the last line.
+# Some DOS programs write this character after the last line.
 _END_OF_FILE = "\x1a"
 
 
 class NotText(ValueError):
-    """The bytes cannot be read as text. The message says why, and continues a sentence that begins
-    with the file's name."""
+    """A file cannot be decoded. The message, such as "is not text", follows the file's name."""
 
 
 def decode(raw: bytes, *, ascii_counts: bool = False) -> str:
-    """The text of a file, with a line feed at the end of each line.
+    """Decodes UTF-8, UTF-16 or UTF-32, and converts line endings to line feeds. Raises NotText.
 
-    It reads UTF-8, UTF-16 and UTF-32, with or without a byte-order mark. `ascii_counts`: only ASCII
-    characters matter, so that a legacy code page is accepted, too. Raises NotText.
+    Set `ascii_counts` if only the ASCII characters matter. Legacy code pages are then accepted too.
     """
     encoding = _encoding_of(raw)
     try:
@@ -59,13 +56,15 @@ def _encoding_of(raw: bytes) -> str:
     for mark, encoding in _MARKS:
         if raw.startswith(mark):
             return encoding
-    shape = "".join("x" if byte else "0" for byte in raw[:4])
-    return next((encoding for start, encoding in _WIDTHS if shape == start), "utf-8")
+    pattern = "".join("x" if byte else "0" for byte in raw[:4])
+    return _ENCODINGS_BY_PATTERN.get(pattern, "utf-8")
 
 
 def _reason(raw: bytes, encoding: str, start: int) -> str:
+    """Returns the message for a decoding error at the byte offset `start`."""
     if encoding != "utf-8":
-        return f"begins as {encoding[:6].upper()} text, but ends in the middle of a character"
+        name = encoding.rpartition("-")[0].upper()  # without the byte order
+        return f"begins as {name} text, but ends in the middle of a character"
     if b"\0" in raw:
         return "is not text"
     line = raw[:start].replace(b"\r\n", b"\n").replace(b"\r", b"\n").count(b"\n") + 1

@@ -1,11 +1,16 @@
-"""Reads an error text: what it says in one line, and where it was raised.
+"""Extracts a one-line summary and a source location from the error text of a failed task.
 
-    a worker of taskq    ends with `KeyError: 'tea' (shop.py, line 12, in order)`
-    plain Python         `File "/srv/shop.py", line 12, in order`, the innermost last
-    Node.js, the JVM     the message, then `at order (/srv/shop.js:12:3)`, the innermost first
+They are used to group similar failures. Three formats are recognized:
 
-The place is the innermost frame outside of libraries. It has neither folder nor line, so that a
-deploy does not change it. The machine stores `summary`, so a change of that needs a feature level.
+- A taskq worker ends its text with a line like `KeyError: 'tea' (shop.py, line 12, in order)`.
+- A Python traceback has frames like `File "/srv/shop.py", line 12, in order`, innermost last.
+- Node.js and the JVM have frames like `at order (/srv/shop.js:12:3)`, innermost first.
+
+An error's place is its innermost frame outside libraries, such as `shop.py, in order`. The place
+omits the folder and line number, so that it stays the same across deploys. A task's reason is the
+one-line text that is stored when the task fails permanently.
+
+All nodes must store the same `summary`, so changing it needs a feature level (`taskq/levels.py`).
 """
 
 from __future__ import annotations
@@ -14,21 +19,23 @@ import re
 from itertools import islice
 from typing import NamedTuple
 
-# Of an error text, what the head of a task keeps; the whole stands with the attempt.
+# The maximum length of a reason. The full error text is stored with the task's attempt.
 REASON_SIZE_MAX = 500
-# How long a message may be in a group.
+# The maximum length of the message of a group of failures.
 MESSAGE_SIZE_MAX = 200
-# These leave room for the place in a reason.
-_HEADLINE_LENGTH_MAX, _NAME_LENGTH_MAX = 250, 110
+# With these limits, a message, a file name and a function name together fit in a reason.
+_HEADLINE_LENGTH_MAX = 250
+_NAME_LENGTH_MAX = 110
 _FRAME_COUNT_MAX = 50
 
-# `ValueError: no such file`, `zlib.error: ...`, `UNKNOWN_TASK: ...`; `KeyboardInterrupt` alone, but
-# not any other single word.
+# Matches the type in `ValueError: no such file`, `zlib.error: ...` or `UNKNOWN_TASK: ...`. A type
+# without a message, such as `KeyboardInterrupt`, must start with a capital letter.
 _TYPE = re.compile(r"([A-Za-z_][\w.]*): |((?:\w+\.)*[A-Z]\w+)$")
-# If a line is known to be that of an exception, also `f.<locals>.Full` and `Error [ERR_CLOSED]`.
+# A looser pattern, for a line that is known to describe an exception. It also finds the type in
+# `f.<locals>.Full` and `Error [ERR_CLOSED]`.
 _RAISED_TYPE = re.compile(r"[\w.$<>]+(?=:|$| [(\[])")
-# What differs from one failure to the next: UUIDs, addresses of memory, long hex numbers, numbers
-# with all that joins them (dates, versions, addresses of the network).
+# Matches the details that vary between similar failures: UUIDs, memory addresses, long hex numbers,
+# and decimal numbers (including dates, versions and IP addresses).
 _VARYING = re.compile(
     r"\b[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}\b"
     r"|\b0x[0-9a-f]+"
@@ -36,142 +43,200 @@ _VARYING = re.compile(
     r"|[0-9]+(?:[.,:/-][0-9]+)*",
     re.IGNORECASE,
 )
+# Matches the ending ` (FILE, line N, in FUNCTION)`, and captures the file and the function.
 _PLACE = re.compile(r" \(((?:[^()]|\([^()]*\))+), line [0-9]+, in ([^()]+)\)$")
-# A workflow raises this one type for all its steps. The step's own error follows `STEP_RAISED`.
+# Every failed workflow step raises StepFailed. The step's original error follows `STEP_RAISED`.
 _STEP_FAILED = re.compile(r"taskq\.StepFailed: step .+? failed with ([\w.<>]+)")
 STEP_RAISED = "\nThe step raised "
 _CHILD_FAILED = re.compile(r"taskq\.errors\.TaskFailed: ([\w.<>]{1,100})(?=:| \()")
-# An exception that only wraps others, and the first of its members or causes that does not.
+# Matches the exception types that only wrap other exceptions.
 _WRAPPER = re.compile(r"(?:(?:Base)?ExceptionGroup|taskq\.[\w.]{0,40}Retry)\b")
+# Captures the type and traceback of a wrapper's first member or cause that is not a wrapper itself.
 _MEMBER = re.compile(
     rf"\n\n(?:1 of [0-9]+|Cause): (?!{_WRAPPER.pattern})([\w.<>]{{1,100}})(.*?)\n\n", re.DOTALL
 )
 _TRACEBACK = "Traceback (most recent call last):"
+# Captures the file and the function of a Python frame.
 _PYTHON_FRAME = re.compile(r'\n  File "([^"\n]+)", line [0-9]+, in ([^\r\n]+)(?:\r?\n   .*)*')
+# Captures the text of a Node.js or JVM frame.
 _STACK_LINE = re.compile(r"\n[ \t]++at ([^\r\n]{1,1000})")
+# Captures the line number at the end of such a frame.
 _POSITION = re.compile(r":([0-9]{1,9})(?::[0-9]+)?\)?(?: \{)?$")
 _LIBRARY = re.compile(r"node_modules|(?:site|dist)-packages|/lib/python3|^(?:node:|internal/|<)")
 
 
 class ErrorCause(NamedTuple):
-    """An error, as failures are grouped. `line` is its summary. `message` is that line without the
-    type and without what varies. `place` is `shop.py, in order`, or empty if it is unknown."""
+    """The properties of an error by which failures are grouped."""
 
+    # The exception's type, or an empty string.
     error: str
+    # The summary without the type, and with `#` in place of numbers and ids.
     message: str
+    # Where the error was raised, or an empty string if that is unknown.
     place: str
+    # The one-line summary.
     line: str
 
     @property
     def group(self) -> tuple[str, str]:
-        """The `error` and `message` that select all failures of its group."""
+        """The `error` and `message` filters that select all failures in this error's group."""
         return self.error, any_message(self.place) or self.message
 
     @property
     def example(self) -> str:
-        """What people are shown. The line of a wrapper may not name its cause."""
+        """The text to display. For a wrapper exception, it also names the wrapped error."""
         is_wrapper = _WRAPPER.match(self.line) and " at " in self.place
         return f"{self.line}, from {self.place}" if is_wrapper else self.line
 
     def matches(self, error: str | None, message: str | None) -> bool:
-        """Whether it meets these conditions of a filter."""
-        known = self.group, (self.error, self.message), split_error(self.line)
-        return any(error in (None, kind) and message in (None, text) for kind, text in known)
+        """Returns whether this error matches both filters. A filter of None matches anything."""
+        forms = (self.group, (self.error, self.message), split_error(self.line))
+        for own_error, own_message in forms:
+            if error in (None, own_error) and message in (None, own_message):
+                return True
+        return False
+
+
+class _StackFrame(NamedTuple):
+    """A frame of a Node.js or JVM stack trace."""
+
+    file: str
+    line_number: str
+    function: str
 
 
 def any_message(place: str) -> str:
-    """The `message` that stands for all that are raised at a place; empty without a place."""
-    return place and f"* ({place})"
+    """Returns the `message` filter for all errors at a place. It is empty if `place` is empty."""
+    return f"* ({place})" if place else ""
 
 
 def cause_of(error: str, reason: str = "") -> ErrorCause:
-    """The cause of a failed task. `error` is the text of its last attempt. The `reason` of a dead
-    task counts instead if it says something else."""
+    """Returns the cause of a task's failure.
+
+    `error` is the error text of the last attempt. If the task's `reason` describes a different
+    failure, the reason is used instead.
+    """
     line = summary(error)
     if reason and reason != last_line(error):
-        error, line = error if reason.startswith(line) else "", reason
-    kind, message = split_error(line)
-    place, raised = place_in(line) or place_in(error), line
-    if not place and (frames := list(_PYTHON_FRAME.finditer(error.rpartition(_TRACEBACK)[2]))):
-        place = _place_among(frames)
-        raised = frames[-1].string[frames[-1].end() :].strip()[:REASON_SIZE_MAX]
-    if place and (found := _RAISED_TYPE.match(raised)):
-        kind = found[0]
-    return ErrorCause(kind, message, _wrapped(error, line, place) or place, line)
+        if not reason.startswith(line):
+            error = ""
+        line = reason
+    error_type, message = split_error(line)
+    place = place_in(line) or place_in(error)
+    exception_text = line
+    if not place:
+        last_traceback = error.rpartition(_TRACEBACK)[2]
+        frames = list(_PYTHON_FRAME.finditer(last_traceback))
+        if frames:
+            place = _innermost_place(frames)
+            after_frames = last_traceback[frames[-1].end() :]
+            exception_text = after_frames.strip()[:REASON_SIZE_MAX]
+    if place:
+        type_match = _RAISED_TYPE.match(exception_text)
+        if type_match:
+            error_type = type_match[0]
+    return ErrorCause(error_type, message, _wrapped_place(error, line, place) or place, line)
 
 
-def _wrapped(error: str, line: str, place: str) -> str:
-    """The type and place of an error that another one only passes on; empty for other errors."""
-    if found := _STEP_FAILED.match(line):
-        lines = error.partition(STEP_RAISED)[2].splitlines()
-        place = next(filter(None, map(place_in, lines)), "")
-    elif found := _MEMBER.search(error) if _WRAPPER.match(line) else None:
-        frames = list(_PYTHON_FRAME.finditer(found[2]))
-        place = _place_among(frames) if frames else place
-    else:
-        found = _CHILD_FAILED.match(line)
-    return f"{found[1]} at {place}" if found and place else ""
+def _wrapped_place(error: str, line: str, place: str) -> str:
+    """Returns "TYPE at PLACE" for the error that this error wraps, or an empty string."""
+    match = _STEP_FAILED.match(line)
+    if match:
+        step_error = error.partition(STEP_RAISED)[2]
+        places = map(place_in, step_error.splitlines())
+        place = next(filter(None, places), "")
+    elif _WRAPPER.match(line):
+        match = _MEMBER.search(error)
+        if match:
+            frames = list(_PYTHON_FRAME.finditer(match[2]))
+            if frames:
+                place = _innermost_place(frames)
+    if not match:
+        match = _CHILD_FAILED.match(line)
+    if match and place:
+        return f"{match[1]} at {place}"
+    return ""
 
 
-def _place_among(frames: list[re.Match[str]]) -> str:
-    own = next((one for one in reversed(frames) if not _LIBRARY.search(one[1])), frames[-1])
-    return f"{_file_name(own[1])}, in {own[2][:_NAME_LENGTH_MAX]}"
+def _innermost_place(frames: list[re.Match[str]]) -> str:
+    """Returns the place of the innermost Python frame, preferring frames outside libraries."""
+    app_frames = (frame for frame in reversed(frames) if not _LIBRARY.search(frame[1]))
+    path, function = next(app_frames, frames[-1]).groups()
+    return f"{_file_name(path)}, in {function[:_NAME_LENGTH_MAX]}"
 
 
 def tells_cause(reason: str) -> bool:
-    """Whether `cause_of` needs nothing but this reason."""
+    """Returns whether the reason is enough for `cause_of`, without the full error text."""
     return bool(place_in(reason)) and not (_STEP_FAILED.match(reason) or _WRAPPER.match(reason))
 
 
 def place_in(text: str) -> str:
-    """The place with which a summary ends; empty if there is none."""
-    found = _PLACE.search(text.rstrip()[-REASON_SIZE_MAX:])
-    return "" if found is None else f"{found[1]}, in {found[2]}"
+    """Returns the place at the end of a summary, or an empty string if there is none."""
+    match = _PLACE.search(text.rstrip()[-REASON_SIZE_MAX:])
+    if match is None:
+        return ""
+    file, function = match.groups()
+    return f"{file}, in {function}"
 
 
 def split_error(line: str) -> tuple[str, str]:
-    """The type of the exception in a summary, empty if there is none, and the message without what
-    varies."""
-    found = _TYPE.match(line)
-    kind, message = ("", line) if found is None else (found[1] or found[2], line[found.end() :])
-    return kind, _VARYING.sub("#", message)[:MESSAGE_SIZE_MAX]
+    """Splits a summary into the exception type, which may be empty, and the message.
+
+    Numbers and ids in the message are replaced with `#`.
+    """
+    error_type = ""
+    message = line
+    match = _TYPE.match(line)
+    if match:
+        error_type = match[1] or match[2]
+        message = line[match.end() :]
+    return error_type, _VARYING.sub("#", message)[:MESSAGE_SIZE_MAX]
 
 
 def summary(error: str) -> str:
-    """An error text in one line."""
+    """Returns a one-line summary of an error text."""
     return stack_summary(error) or last_line(error)
 
 
 def last_line(error: str) -> str:
-    """The last line of an error text that says something."""
+    """Returns the last non-blank line of an error text, truncated to the length of a reason."""
     lines = [line.strip() for line in error.splitlines() if line.strip()]
     return lines[-1][:REASON_SIZE_MAX] if lines else ""
 
 
 def stack_summary(error: str) -> str:
-    """The message and place of a stack whose frames follow its message; empty for other texts."""
+    """Summarizes a Node.js or JVM stack trace. Returns an empty string for any other text."""
     lines = list(islice(_STACK_LINE.finditer(error), _FRAME_COUNT_MAX))
-    frames = list(filter(None, [_frame(line[1]) for line in lines]))
-    # The message of a Python exception may quote a stack.
+    parsed_lines = [_parse_frame(line[1]) for line in lines]
+    frames = [frame for frame in parsed_lines if frame is not None]
+    # A Python error is excluded even if its message quotes such a stack trace.
     if not frames or error.startswith(_TRACEBACK) or place_in(error):
         return ""
-    file, number, function = next((one for one in frames if not _LIBRARY.search(one[0])), frames[0])
-    headline = " ".join(error[: lines[0].start()].split())[:_HEADLINE_LENGTH_MAX]
+    app_frames = (frame for frame in frames if not _LIBRARY.search(frame.file))
+    file, number, function = next(app_frames, frames[0])
+    message = error[: lines[0].start()]
+    headline = " ".join(message.split())[:_HEADLINE_LENGTH_MAX]
     return f"{headline} ({_file_name(file)}, line {number}, in {function[-_NAME_LENGTH_MAX:]})"
 
 
-def _frame(text: str) -> tuple[str, str, str] | None:
-    """File, line and function in `async f (file:1:2)`, `file:1:2` or `a.B.f(B.java:1)`."""
+def _parse_frame(text: str) -> _StackFrame | None:
+    """Parses a frame such as `async f (file:1:2)`, `file:1:2` or `a.B.f(B.java:1)`."""
     position = _POSITION.search(text)
     if position is None:
         return None
-    file, function = text[: position.start()].removeprefix("async "), "<anonymous>"
+    file = text[: position.start()].removeprefix("async ")
+    function = "<anonymous>"
     if ")" in position[0]:
         function, _, file = file.partition("(")
-    # Without this, "at 12:30" in a message would be a frame.
-    is_file = any(sign in file for sign in "./\\<[") or file.startswith("node:")
-    return (file, position[1], function.strip()) if is_file else None
+    # This check keeps "at 12:30" in a message from being mistaken for a frame.
+    is_file = any(character in file for character in "./\\<[") or file.startswith("node:")
+    if not is_file:
+        return None
+    return _StackFrame(file, position[1], function.strip())
 
 
 def _file_name(path: str) -> str:
-    return re.split(r"[/\\]", path.partition("?")[0])[-1][-_NAME_LENGTH_MAX:]
+    """Returns the last component of a path or URL, without any query string."""
+    without_query = path.partition("?")[0]
+    name = re.split(r"[/\\]", without_query)[-1]
+    return name[-_NAME_LENGTH_MAX:]

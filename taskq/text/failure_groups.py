@@ -1,4 +1,8 @@
-"""Adds up groups of failures: a node those of single tasks, and its askers those of pages."""
+"""Merges similar task failures into groups.
+
+A node uses this module to group the tasks in one page of results. Its clients use it to merge the
+groups of several pages. A failure's place is the file and function that raised the error.
+"""
 
 from __future__ import annotations
 
@@ -16,52 +20,89 @@ def group_of_one(
     times: tuple[int, int],
     worker: tuple[str, str],
 ) -> FailureGroup:
-    """`times`: when the task first and last failed for this cause. `worker`: the name and release
-    of its last worker."""
-    began, last = times
-    counts = int(state == TaskState.DEAD), int(state == TaskState.RETRYING)
-    workers, releases = ([one] if one else [] for one in worker)
-    first = name, cause.error, cause.message, *counts, last, last, task_id
-    return FailureGroup(*first, cause.place, cause.example, began, workers, releases)
+    """Returns a group that contains one failed task.
+
+    - `times`: when the task first and last failed with this cause, in wall-clock milliseconds.
+    - `worker`: the name and the app release of the task's last worker. Either may be empty.
+    """
+    began_ms, last_ms = times
+    worker_name, release = worker
+    return FailureGroup(
+        name=name,
+        error=cause.error,
+        message=cause.message,
+        dead=1 if state == TaskState.DEAD else 0,
+        retrying=1 if state == TaskState.RETRYING else 0,
+        first_wall_ms=last_ms,
+        last_wall_ms=last_ms,
+        task_id=task_id,
+        place=cause.place,
+        example=cause.example,
+        began_wall_ms=began_ms,
+        workers=[worker_name] if worker_name else [],
+        releases=[release] if release else [],
+    )
 
 
 class FailureGroups:
-    """Groups with the same name, type and place are one. Without a place, the message decides."""
+    """Merges groups that have the same task name, exception type and place.
+
+    If the place is unknown, the messages are compared instead.
+    """
 
     def __init__(self) -> None:
-        self._known: dict[tuple[str, str, str], FailureGroup] = {}
+        self._groups: dict[tuple[str, str, str], FailureGroup] = {}
 
     def add(self, group: FailureGroup) -> None:
-        """Counts in a group."""
+        """Adds a group, and merges it with an existing group if they match."""
         message = any_message(group.place) or group.message
         key = group.name, group.error, message
-        other = self._known.get(key)
+        other = self._groups.get(key)
         if other is not None:
-            last = group if group.last_wall_ms > other.last_wall_ms else other
-            group = last._replace(
+            latest = group if group.last_wall_ms > other.last_wall_ms else other
+            group = latest._replace(
                 message=group.message if group.message == other.message else message,
                 dead=group.dead + other.dead,
                 retrying=group.retrying + other.retrying,
                 first_wall_ms=min(group.first_wall_ms, other.first_wall_ms),
                 began_wall_ms=min(group.began_wall_ms, other.began_wall_ms),
-                workers=_joined(other.workers, group.workers),
-                releases=_releases(other.releases, group.releases),
+                workers=_merge_names(other.workers, group.workers),
+                releases=_merge_releases(other.releases, group.releases),
             )
-        self._known[key] = group
+        self._groups[key] = group
 
     def all(self) -> list[FailureGroup]:
-        """The groups, in the order in which they came up. No two have the same filter."""
-        filters = Counter(one[:3] for one in self._known.values())
-        return [
-            one._replace(message=message) if filters[one[:3]] > 1 else one
-            for (_, _, message), one in self._known.items()
-        ]
+        """Returns the groups in the order in which they first appeared.
+
+        A group's name, error and message also serve as its search filter. If several groups would
+        have the same filter, their messages are replaced with patterns that name their places.
+        """
+        filter_counts = Counter(_filter_of(group) for group in self._groups.values())
+        groups = []
+        for (_, _, unique_message), group in self._groups.items():
+            if filter_counts[_filter_of(group)] > 1:
+                groups.append(group._replace(message=unique_message))
+            else:
+                groups.append(group)
+        return groups
 
 
-def _releases(known: list[str], more: list[str]) -> list[str]:
-    """One release alone would get the blame for the failures of workers that name none."""
-    return _joined(known or ["unknown"], more or ["unknown"]) if known or more else []
+def _filter_of(group: FailureGroup) -> tuple[str, str, str]:
+    return group.name, group.error, group.message
 
 
-def _joined(known: list[str], more: list[str]) -> list[str]:
-    return sorted(list(dict.fromkeys(known + more))[:FAILURE_WORKERS_SHOWN])
+def _merge_releases(first: list[str], second: list[str]) -> list[str]:
+    """Merges two lists of releases.
+
+    If only one list is empty, it is shown as "unknown". Without that entry, the known releases
+    would appear to have caused all the failures.
+    """
+    if not first and not second:
+        return []
+    return _merge_names(first or ["unknown"], second or ["unknown"])
+
+
+def _merge_names(first: list[str], second: list[str]) -> list[str]:
+    """Returns the distinct names in two lists, limited in number and then sorted."""
+    distinct = list(dict.fromkeys(first + second))
+    return sorted(distinct[:FAILURE_WORKERS_SHOWN])

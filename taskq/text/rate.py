@@ -1,7 +1,7 @@
-"""Reads rates such as `500/m`, `10 per second`, `3/10s` or `0.5/s`, and writes them as text.
+"""Parses and formats rates such as `500/m`, `10 per second`, `3/10s` or `0.5/s`.
 
-The state machine reads the term `lane_rate` with this module, so a new spelling needs a new feature
-level.
+Nodes parse the task option `lane_rate` with this module, and must all get the same result. So
+accepting a new spelling needs a new feature level (`taskq/levels.py`).
 """
 
 from __future__ import annotations
@@ -15,24 +15,32 @@ from taskq.limits import DURATION_MS_MAX, RATE_MAX
 from taskq.text.duration import parse_duration_ms
 
 _RATE = re.compile(r"([0-9]{1,12}(?:\.[0-9]{1,18})?)\s*(?:(?:/|per\b)\s*(.+))?")
+# The units for formatting, as (milliseconds, symbol), from largest to smallest.
 _UNITS = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s"), (1, "ms"))
 
 
-@lru_cache  # each submit with a `lane_rate` reads it, and so does each new lane
+@lru_cache  # the same rate is parsed for every task that is submitted with it
 def parse_rate(text: str, name: str = "rate") -> tuple[int, int]:
-    """(starts, period in ms). A number alone is per second. A number with a fraction means one
-    start at a time: `0.5/s` is one in 2 s. Raises ValueError that begins with `name`."""
+    """Returns a rate as (number of task starts, period in milliseconds).
+
+    The default period is one second. A fractional count is converted to a single start, so `0.5/s`
+    means one start in 2 seconds. Raises ValueError with a message that begins with `name`.
+    """
     invalid = ValueError(f"{name}: {text!r} is not a rate; write for example 10/s, 500/m or 3/10s")
-    found = _RATE.fullmatch(text.strip().lower())
-    if found is None:
+    match = _RATE.fullmatch(text.strip().lower())
+    if match is None:
         raise invalid
-    count, unit = Fraction(found[1]), found[2] or "s"
+    count = Fraction(match[1])
+    period_text = match[2] or "s"
+    if not period_text[0].isdigit():
+        period_text = f"1{period_text}"
     try:
-        period = parse_duration_ms(unit if unit[0].isdigit() else f"1{unit}")
+        period = parse_duration_ms(period_text)
     except ValueError:
         raise invalid from None
     if count.denominator != 1:
-        count, period = Fraction(1), period / count
+        period /= count
+        count = Fraction(1)
     if not (0 < count <= RATE_MAX and 0 < period <= DURATION_MS_MAX):
         raise ValueError(
             f"{name}: must be 1 to {RATE_MAX:,} starts in 1 ms to ten years, not {text!r}"
@@ -41,16 +49,18 @@ def parse_rate(text: str, name: str = "rate") -> tuple[int, int]:
 
 
 def rate_text(count: int, period_ms: int) -> str:
-    """What `parse_rate` reads as these numbers."""
-    size, unit = next(one for one in _UNITS if period_ms % one[0] == 0)
-    return f"{count}/{unit}" if period_ms == size else f"{count}/{period_ms // size}{unit}"
+    """Formats a rate with the largest unit that divides its period. `parse_rate` reverses this."""
+    unit_ms, symbol = next((ms, symbol) for ms, symbol in _UNITS if period_ms % ms == 0)
+    if period_ms == unit_ms:
+        return f"{count}/{symbol}"
+    return f"{count}/{period_ms // unit_ms}{symbol}"
 
 
 def plain_rate(text: str, name: str) -> str:
-    """The one spelling of a rate: `10/s` for `10 per second`. Raises as `parse_rate` does."""
+    """Normalizes a rate, so that `10 per second` becomes `10/s`. Raises ValueError."""
     return rate_text(*parse_rate(text, name))
 
 
 def rate_order(count: int, period_ms: int) -> tuple[Fraction, int]:
-    """Sorts the slowest rate first, and among equally fast ones that with the smallest burst."""
+    """Returns a sort key that puts slower rates first, and breaks ties by the smaller burst."""
     return Fraction(count, period_ms), count

@@ -1,4 +1,7 @@
-"""The parts of a tag. In `order_id:4711`, `order_id` is the label and `4711` the value."""
+"""Splits, matches and shortens tags, which are the short texts by which users search for tasks.
+
+In the tag `order_id:4711`, `order_id` is the label and `4711` is the value. The label is optional.
+"""
 
 from __future__ import annotations
 
@@ -6,46 +9,54 @@ from hashlib import sha256
 
 from taskq.limits import TAG_SIZE_MAX
 
-# In a filter, this label stands for every label, and for none.
+# In a search filter, this label matches tags with any label, and tags without a label.
 ANY_LABEL = "*:"
 
+# The maximum length of the label, and of the value, in a shortened tag.
 _PART_SIZE = TAG_SIZE_MAX // 2
 _DIGEST_SIZE = 16
 
 
 def split_tag(tag: str) -> tuple[str, str]:
-    """The label with its colon, empty if the tag has none, and the value."""
-    at = tag.find(":") + 1
-    return tag[:at], tag[at:]
+    """Returns the label, including its colon, and the value. A missing label is empty."""
+    value_start = tag.find(":") + 1
+    return tag[:value_start], tag[value_start:]
 
 
 def has_tag(tags: list[str], wanted: str) -> bool:
-    """Whether one of the tags is the wanted one, which may have `ANY_LABEL`."""
+    """Returns whether any tag matches `wanted`, whose label may be `ANY_LABEL`."""
     label, value = split_tag(wanted)
-    return any(has_value(tag, value) for tag in tags) if label == ANY_LABEL else wanted in tags
+    if label == ANY_LABEL:
+        return any(has_value(tag, value) for tag in tags)
+    return wanted in tags
 
 
 def has_value(tag: str, value: str) -> bool:
-    """Whether a tag has this value. Either of them may have been shortened."""
-    return short_value(split_tag(tag)[1]) == short_value(value)
+    """Returns whether a tag has this value. Either argument may have been shortened."""
+    _, tag_value = split_tag(tag)
+    return short_value(tag_value) == short_value(value)
 
 
 def short_tag(tag: str) -> str:
-    """The tag, shortened if it is too long. Label and value are shortened separately, so that the
-    value is found under any label. Stored tags have this form, so it must never change."""
+    """Shortens a tag if it is too long. The result is stored, so this format must never change.
+
+    The label and value are shortened separately, so that a search finds the value under any label.
+    """
     if len(tag) <= TAG_SIZE_MAX:
         return tag
     label, value = split_tag(tag)
-    return (label and f"{_shortened(label[:-1], _PART_SIZE - 1)}:") + short_value(value)
+    if label:
+        label = _shortened(label.removesuffix(":"), _PART_SIZE - 1) + ":"
+    return label + short_value(value)
 
 
 def short_value(value: str) -> str:
-    """A value as a shortened tag has it. The index has all values in this form."""
+    """Shortens a tag's value if it is too long. The search index stores values in this form."""
     return _shortened(value, _PART_SIZE)
 
 
 def _shortened(text: str, size: int) -> str:
-    """The text; if it is too long, its beginning and a digest of all of it."""
+    """Limits a text to `size` characters, by replacing its end with a hash of the whole text."""
     if len(text) <= size:
         return text
     digest = sha256(text.encode(errors="backslashreplace")).hexdigest()[:_DIGEST_SIZE]

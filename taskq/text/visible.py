@@ -1,59 +1,64 @@
-"""Text of others on a terminal: it must neither control the terminal nor move the text around it.
+"""Makes untrusted text, such as task names and errors, safe to print on a terminal.
 
-A name, a header or an error may hold any character.
+Three kinds of characters need treatment:
 
-- A terminal obeys control characters: C0 and DEL (ECMA-48, 5.2), and C1, which are escape sequences
-  of one character (5.3). They are shown as escapes. Line ends and tabs stay as they are.
-- Directional controls (Unicode Standard Annex 9) reverse the rest of a line. They are shown as
-  escapes, too.
-- Right-to-left letters take the numbers and punctuation beside them along, so that two columns
-  change places. Each phrase of them is put between left-to-right marks, which have no width. Unlike
-  isolates, marks need no counterpart, so a line can be cut or folded anywhere.
+- Control characters (C0, DEL and C1 in ECMA-48, 5.2 and 5.3) are commands to the terminal. They are
+  escaped, except for line feeds and tabs.
+- Directional controls (Unicode Standard Annex 9) can reverse the rest of a line. They are escaped
+  too.
+- Right-to-left letters reorder adjacent numbers and punctuation, which can swap table columns. Each
+  right-to-left phrase is enclosed in invisible left-to-right marks. Unlike Unicode isolates, these
+  marks need not be paired, so a line can still be truncated or wrapped anywhere.
 """
 
 from __future__ import annotations
 
 import re
 
-_MARK = "\u200e"
-_STEERING = [code for code in (*range(0x20), *range(0x7F, 0xA0)) if chr(code) not in "\n\t"]
+_LTR_MARK = "\u200e"
+_CONTROLS = [code for code in (*range(0x20), *range(0x7F, 0xA0)) if chr(code) not in "\n\t"]
 # The right-to-left marks, separators of lines and paragraphs, embeddings, overrides and isolates.
-_TURNING = [0x061C, 0x200F, *range(0x2028, 0x202F), *range(0x2066, 0x2070)]
-_SHOWN = {code: f"\\x{code:02x}" for code in _STEERING} | {
-    code: f"\\u{code:04x}" for code in _TURNING
-}
-_IN_JSON = {code: f"\\u{code:04x}" for code in (*_STEERING, *_TURNING)}
-_BREAKS = {ord("\n"): "\\n", ord("\t"): "\\t"}
+_DIRECTIONAL_CONTROLS = [0x061C, 0x200F, *range(0x2028, 0x202F), *range(0x2066, 0x2070)]
+_ESCAPES = {code: f"\\x{code:02x}" for code in _CONTROLS}
+_ESCAPES |= {code: f"\\u{code:04x}" for code in _DIRECTIONAL_CONTROLS}
+_JSON_ESCAPES = {code: f"\\u{code:04x}" for code in (*_CONTROLS, *_DIRECTIONAL_CONTROLS)}
+_WHITESPACE_ESCAPES = {ord("\n"): "\\n", ord("\t"): "\\t"}
 
 # The blocks that Unicode reserves for right-to-left scripts.
-_LETTERS = "\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufefc\U00010800-\U00010fff\U0001e800-\U0001efff"
-_WORD = f"[{_LETTERS}][{_LETTERS}\u0300-\u036f\u200c\u200d]*+"
-# Between the words of a phrase: never two spaces, which separate columns.
+_RTL_LETTERS = "\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufefc\U00010800-\U00010fff\U0001e800-\U0001efff"
+# A right-to-left word, which may contain combining accents and zero-width joiners.
+_WORD = f"[{_RTL_LETTERS}][{_RTL_LETTERS}\u0300-\u036f\u200c\u200d]*+"
+# The gap between two words of a phrase. Two consecutive spaces end the phrase, as they separate
+# table columns.
 _GAP = "(?:[0-9,._-]| (?! )){1,24}+"
-_PHRASE = re.compile(f"{_MARK}?({_WORD}(?:{_GAP}{_WORD})*){_MARK}?")
+_PHRASE = re.compile(f"{_LTR_MARK}?({_WORD}(?:{_GAP}{_WORD})*){_LTR_MARK}?")
 
 
 def visible(text: str) -> str:
-    """The text for a terminal: `escaped` and `contained`. A second call changes nothing."""
+    """Makes text safe for a terminal. Applying it a second time changes nothing."""
     return contained(escaped(text))
 
 
 def visible_line(text: str) -> str:
-    """As `visible`, for a cell of a table: line ends and tabs are escaped, too."""
-    return visible(text.translate(_BREAKS))
+    """Makes text safe for a table cell. Unlike `visible`, it also escapes line feeds and tabs."""
+    return visible(text.translate(_WHITESPACE_ESCAPES))
 
 
 def escaped(text: str) -> str:
-    """The text, with each control character as `\\x1b`, `\\u202e` and so on."""
-    return text.translate(_SHOWN)
+    """Replaces each control character with an escape, such as `\\x1b` or `\\u202e`."""
+    return text.translate(_ESCAPES)
 
 
 def contained(text: str) -> str:
-    """The text, with each right-to-left phrase between marks that keep it in its place."""
-    return text if text.isascii() else _PHRASE.sub(f"{_MARK}\\1{_MARK}", text)
+    """Encloses each right-to-left phrase in marks, so that it cannot reorder adjacent text."""
+    if text.isascii():
+        return text
+    return _PHRASE.sub(f"{_LTR_MARK}\\1{_LTR_MARK}", text)
 
 
 def visible_json(document: str) -> str:
-    """The JSON document, with control characters escaped. Its meaning stays the same, because they
-    can stand only in its strings."""
-    return document.translate(_IN_JSON)
+    """Escapes the control characters in a JSON document.
+
+    They can occur only inside strings, so the document's meaning does not change.
+    """
+    return document.translate(_JSON_ESCAPES)

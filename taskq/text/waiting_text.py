@@ -1,7 +1,10 @@
-"""Why a task waits, as an English sentence: made where it is shown, from the code and its data.
+"""Explains in English why a task is waiting.
 
-waiting_text     a sentence about one task
-waiting_words    a few words about the tasks of a queue, for tables
+The cluster reports a `Cause`, which is a code with some details. `waiting_text` turns it into
+sentences about one task, and `waiting_words` into a short phrase for a table of queues.
+
+Some causes come from flow control. A lane is one tenant's share of a queue. A limit is a named rate
+or concurrency limit. A block is a rule that keeps certain tasks from starting.
 """
 
 from __future__ import annotations
@@ -15,11 +18,11 @@ _DISK_FULL = (
     " The disk is nearly full: results over 4 KiB are refused, and their workers stay busy."
 )
 _DEADLOCK = " This is a deadlock: the runs that block it are waiting for each other's tasks."
-_UNHEARD = " Some workers have not yet reported which queues they serve."
+_UNREPORTED_QUEUES = " Some workers have not yet reported which queues they serve."
 
 
 def waiting_text(cause: Cause, now_wall_ms: int) -> str:
-    """A few sentences; empty for a task that has ended."""
+    """Returns sentences that explain why a task is waiting. The text is empty for an ended task."""
     text = _sentence(cause, now_wall_ms)
     if cause.deadlock:
         text += _DEADLOCK
@@ -31,13 +34,13 @@ def waiting_text(cause: Cause, now_wall_ms: int) -> str:
 
 
 def cycle_words(task_ids: list[str]) -> str:
-    """Names the tasks that wait for each other."""
+    """Returns a phrase that names the tasks in a deadlock. The list of ids may be incomplete."""
     others = " and perhaps others" if len(task_ids) in (1, CYCLE_COUNT_MAX) else ""
     return f"the tasks {', '.join(task_ids)}{others} wait for each other"
 
 
 def _sentence(cause: Cause, now_wall_ms: int) -> str:
-    until = _moment(cause.until_wall_ms, now_wall_ms)
+    until = _relative_time(cause.until_wall_ms, now_wall_ms)
     match cause.code:
         case WaitCode.NONE:
             return ""
@@ -56,76 +59,93 @@ def _sentence(cause: Cause, now_wall_ms: int) -> str:
         case WaitCode.PAUSED:
             return f"Queue {cause.queue} is paused."
         case WaitCode.NO_WORKER:
-            return f"No worker serves queue {cause.queue}.{_UNHEARD * cause.unheard}"
+            caveat = _UNREPORTED_QUEUES if cause.unheard else ""
+            return f"No worker serves queue {cause.queue}.{caveat}"
         case WaitCode.QUEUED:
             return _queued(cause)
         case WaitCode.DISK_FULL:
             return _queued(cause) + _DISK_FULL
         case WaitCode.RUNNING:
-            ran = duration_text(max(0, now_wall_ms - cause.since_wall_ms) // 1000)
-            return f"It has been running for {ran} on worker {cause.worker_name or cause.worker}."
+            elapsed = duration_text(max(0, now_wall_ms - cause.since_wall_ms) // 1000)
+            return (
+                f"It has been running for {elapsed} on worker {cause.worker_name or cause.worker}."
+            )
         case WaitCode.SUSPENDED:
             end = f"; it goes on {until} at the latest" if cause.until_wall_ms else ""
-            # The note is as old as the wait, and some of several children may have ended since.
-            is_of_many = cause.used and awaits_several_tasks(cause.note)
-            left = f" ({cause.used:,} not ended yet)" if is_of_many else ""
-            return f"It is waiting for {cause.note or 'the result of a step'}{left}{end}."
+            # The note was written when the wait began, so add the current number of child tasks.
+            remaining = ""
+            if cause.used and awaits_several_tasks(cause.note):
+                remaining = f" ({cause.used:,} not ended yet)"
+            awaited = cause.note or "the result of a step"
+            return f"It is waiting for {awaited}{remaining}{end}."
         case WaitCode.NO_LEADER:
             return "This node knows no leader, so it hands out no task."
-    return _held_text(cause, until)
+    return _flow_control_text(cause, until)
 
 
-def _held_text(cause: Cause, until: str) -> str:
-    """The sentence about a task that flow control holds back."""
-    by, note = cause.held_by, f" ({cause.note})" if cause.note else ""
+def _flow_control_text(cause: Cause, until: str) -> str:
+    """Returns the sentence for a task that is delayed by flow control."""
+    blocker = cause.held_by
+    note = f" ({cause.note})" if cause.note else ""
     used = f"{cause.used:,} of {cause.allowed:,}"
     match cause.code:
         case WaitCode.BLOCKED:
             end = f"; that ends {until}" if cause.until_wall_ms else ""
-            return f"Tasks of {by} are blocked{note}{end}."
+            return f"Tasks of {blocker} are blocked{note}{end}."
         case WaitCode.LANE_FULL:
-            return f"It is waiting for its lane {by} {_taken(cause, used)}."
+            return f"It is waiting for its lane {blocker} {_usage_text(cause, used)}."
         case WaitCode.LIMIT_FULL:
-            return f"It is waiting for its limit {by} {_taken(cause, used)}."
+            return f"It is waiting for its limit {blocker} {_usage_text(cause, used)}."
         case WaitCode.LANE_ORDER:
-            return f"It is waiting for its turn in lane {by}{_behind(cause)}."
+            return f"It is waiting for its turn in lane {blocker}{_behind(cause)}."
         case WaitCode.RATE_USED | WaitCode.LANE_RATE_USED:
-            its = f"limit {by}" if cause.code == WaitCode.RATE_USED else f"lane {by}"
+            kind = "limit" if cause.code == WaitCode.RATE_USED else "lane"
+            source = f"{kind} {blocker}"
             started = f"{used} started within {duration_text(cause.period_ms / 1000)}"
-            return f"It is waiting for its {its} ({started}); the next task can start {until}."
+            return f"It is waiting for its {source} ({started}); the next task can start {until}."
         case WaitCode.LIMIT_CLOSED:
-            return f"Its limit {by} is closed{note}, and opens {until}."
+            return f"Its limit {blocker} is closed{note}, and opens {until}."
         case WaitCode.KEY_HELD:
-            return f"It is waiting for task {by}, which has the same unique key, to finish."
+            return f"It is waiting for task {blocker}, which has the same unique key, to finish."
         case WaitCode.STEPS_FULL:
             return "It is waiting until open workflows take less than broker.steps_max_bytes."
         case WaitCode.RESERVED:
             return (
-                f"The last slot in its {by} is reserved for a task that has waited longer; the"
+                f"The last slot in its {blocker} is reserved for a task that has waited longer; the"
                 f" reservation ends {until} at the latest."
             )
     return f"It is waiting: {cause.code}."
 
 
-def _taken(cause: Cause, used: str) -> str:
-    return f"({used} begun){_behind(cause)}" if cause.tasks_ahead else f"({used} running)"
+def _usage_text(cause: Cause, used: str) -> str:
+    """Describes how much of a lane's or limit's concurrency is in use."""
+    if cause.tasks_ahead:
+        return f"({used} begun){_behind(cause)}"
+    return f"({used} running)"
 
 
 def _behind(cause: Cause) -> str:
+    """Returns a phrase such as ", behind task ID", or an empty string if no tasks are ahead."""
     ids = cause.tasks_ahead
     if not ids:
         return ""
     more = f" and {cause.used - len(ids):,} more" if cause.used > len(ids) else ""
-    return f", behind task{'s' * (len(ids) > 1)} {', '.join(ids)}{more}"
+    noun = "tasks" if len(ids) > 1 else "task"
+    return f", behind {noun} {', '.join(ids)}{more}"
 
 
 def block_words(name: str, lane: str) -> str:
-    """What a block is about: "shop.charge", "lane acme", "shop.charge in lane acme"."""
-    return " in ".join(filter(None, (name, lane and f"lane {lane}")))
+    """Describes a block's target: "shop.charge", "lane acme" or "shop.charge in lane acme"."""
+    parts = []
+    if name:
+        parts.append(name)
+    if lane:
+        parts.append(f"lane {lane}")
+    return " in ".join(parts)
 
 
 def waiting_words(cause: Cause) -> str:
-    """Why the next task of a queue is not running; empty if none waits."""
+    """Returns a phrase for why a queue's next task is not running. It is empty if none waits."""
     match cause.code:
         case WaitCode.NONE:
             return ""
@@ -137,34 +157,37 @@ def waiting_words(cause: Cause) -> str:
             return _busy(cause)
         case WaitCode.DISK_FULL:
             return "disk full, workers busy"
-    words = cause.code.replace("_", " ")
-    return f"{words}: {cause.held_by}" if cause.held_by else words
+    phrase = cause.code.replace("_", " ")
+    return f"{phrase}: {cause.held_by}" if cause.held_by else phrase
 
 
 def _queued(cause: Cause) -> str:
+    """Returns the sentence for a task that is ready, and is waiting for a free worker."""
     if cause.ahead is None:
-        place = "It is waiting for a worker"
+        position = "It is waiting for a worker"
     elif cause.ahead == 0:
-        place = "It is next"
+        position = "It is next"
     else:
-        least = "More than " if cause.more_ahead else ""
+        prefix = "More than " if cause.more_ahead else ""
         tasks = "1 task is" if cause.ahead == 1 else f"{cause.ahead:,} tasks are"
-        place = f"{least}{tasks} ahead of it"
+        position = f"{prefix}{tasks} ahead of it"
     if cause.held_by:
-        place += f" in its lane {cause.held_by}"
+        position += f" in its lane {cause.held_by}"
     busy = _busy(cause)
-    return f"{place}; {busy}." if busy else f"{place}."
+    return f"{position}; {busy}." if busy else f"{position}."
 
 
 def _busy(cause: Cause) -> str:
-    """ "all 3 workers are busy"."""
-    count, busy = cause.workers, cause.busy
+    """Describes a queue's workers, as in "all 3 workers are busy"."""
+    count = cause.workers
+    busy = cause.busy
     if not count:
         return ""
     if busy is None:
         return f"{count:,} workers serve the queue"
     if busy < count:
-        return f"{busy:,} of {count:,} worker{'s' * (count > 1)} busy"
+        noun = "workers" if count > 1 else "worker"
+        return f"{busy:,} of {count:,} {noun} busy"
     return "its worker is busy" if count == 1 else f"all {count:,} workers are busy"
 
 
@@ -172,8 +195,8 @@ def _times(count: int) -> str:
     return "once" if count == 1 else f"{count} times"
 
 
-def _moment(wall_ms: int, now_wall_ms: int) -> str:
-    """ "in 5 s", "now"."""
+def _relative_time(wall_ms: int, now_wall_ms: int) -> str:
+    """Formats a time relative to the present, such as "in 5 s" or "now"."""
     if wall_ms - now_wall_ms < 1000:
         return "now"
     return f"in {duration_text((wall_ms - now_wall_ms) // 1000)}"
