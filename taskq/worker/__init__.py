@@ -1,4 +1,4 @@
-"""A worker: runs a Python function per task, keeps its leases, hands in the outcomes."""
+"""The worker, which claims tasks, runs their Python functions and reports the outcomes."""
 
 from taskq.client.leases.heartbeats import WorkerLost
 from taskq.functions.context import TaskContext, current_task

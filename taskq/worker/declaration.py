@@ -1,6 +1,9 @@
-"""Sends the schedules and the functions of a worker's app, and logs what became of them.
+"""Sends an app's schedules and function descriptions to the cluster, and logs the results.
 
-`deploys.py` decides when. The worker runs tasks whatever the cluster answers.
+Sending the schedules is called declaring, and sending the descriptions is called publishing.
+`deploys.py` decides when a worker does either. The worker keeps running tasks even if both fail.
+
+The form of each request depends on the cluster's feature level, a number that rises with upgrades.
 """
 
 from __future__ import annotations
@@ -25,17 +28,18 @@ from taskq.results import ClaimedTask
 
 _log = logging.getLogger("taskq.worker")
 
-# Between two tries: the cluster may be away, or wait for its upgrade.
+# The initial delay between attempts. The cluster may be unreachable, or not yet upgraded.
 RETRY_SECS = 5.0
-# The pause doubles up to this while the worker waits for a feature level, or for the end of the
-# workers of a later release.
+# The delay doubles up to this maximum while the worker waits for a cluster upgrade, or for the
+# workers of a newer deploy to stop.
 RETRY_SECS_MAX = 60.0
-_PASSING = RETRYABLE | {ErrorCode.UNKNOWN_MESSAGE, ErrorCode.DEADLINE_EXCEEDED}
+_TEMPORARY_CODES = RETRYABLE | {ErrorCode.UNKNOWN_MESSAGE, ErrorCode.DEADLINE_EXCEEDED}
+# For each decorator option, a test of whether a task was submitted without that option.
 _LACKS: dict[str, Callable[[ClaimedTask], bool]] = {
     "hide_args": lambda task: HIDE_ARGS_HEADER not in task.headers,
     "limits": lambda task: LIMITS_HEADER not in task.headers,
     "unique": lambda task: task.has_unique is False,
-    # Any other number was chosen by the submit.
+    # Any number other than the default was chosen by the submitter.
     "max_retries": lambda task: task.attempt == 1 and task.retries_left == MAX_RETRIES_DEFAULT,
 }
 _BELOW_LEVEL_5 = (
@@ -43,12 +47,16 @@ _BELOW_LEVEL_5 = (
     " follow the code that is running: run `taskq cluster upgrade`."
 )
 
+# Sends a request and returns the reply, whose type depends on the request.
 Send = Callable[[Any], Awaitable[Any]]
 
 
 async def declare(send: Send, command: DeclareRelease, began: float) -> None:
-    """Declares to a cluster below feature level 5, until it has decided. A cluster below level 3
-    gets the older form once. `began`: when the worker started, by `time.monotonic`."""
+    """Declares the schedules to a cluster below feature level 5, retrying until it has decided.
+
+    A cluster below level 3 receives the older form of the request once. `began` is the worker's
+    start time, from `time.monotonic`.
+    """
     declaration = _Declaration(send, command)
     await _repeat(declaration, began, asyncio.Event())
 
@@ -60,11 +68,13 @@ async def publish(
     served: Iterable[str],
     workers_changed: asyncio.Event,
 ) -> None:
-    """Publishes the functions. A cluster below feature level 4 gets them after its upgrade.
+    """Publishes the functions. A cluster below feature level 4 receives them after its upgrade.
 
-    If a later deploy is cancelled, they count again, provided that all their queues are `served`:
-    the workers of other queues may only have been scaled to zero. `workers_changed` ends each
-    pause early.
+    The worker then polls, and publishes again if a newer deploy has been cancelled. It does so only
+    if `served` contains all the queues of its functions. Otherwise, the newer workers of another
+    queue may merely have been scaled to zero.
+
+    `began` is the worker's start time. Setting `workers_changed` triggers the next poll early.
     """
     publication = _Publication(send, command)
     await _repeat(publication, began, workers_changed)
@@ -73,8 +83,9 @@ async def publish(
     while True:
         await _pause(RETRY_SECS_MAX, workers_changed)
         with suppress(TaskqError):
-            if (await send(digest_only(command)._replace(again=True))).wanted:
-                await publication.attempt(0)
+            answer: Published = await send(digest_only(command)._replace(again=True))
+            if answer.wanted:
+                await publication.attempt(age_ms=0)
 
 
 def age_ms(began: float) -> int:
@@ -84,30 +95,34 @@ def age_ms(began: float) -> int:
 
 
 def is_final(error: TaskqError) -> bool:
-    """Whether the same request would fail again."""
-    return _code_of(error) not in _PASSING
+    """Returns whether a retry of the request would fail in the same way."""
+    return _code_of(error) not in _TEMPORARY_CODES
 
 
 async def _repeat(
-    declaration: _Declaration | _Publication, began: float, sooner: asyncio.Event
+    declaration: _Declaration | _Publication, began: float, wakeup: asyncio.Event
 ) -> None:
     pause = RETRY_SECS
     while not await declaration.attempt(age_ms(began)):
-        await _pause(pause, sooner)
+        await _pause(pause, wakeup)
         if declaration.was_answered:
             pause = min(2 * pause, RETRY_SECS_MAX)
 
 
-async def _pause(secs: float, sooner: asyncio.Event) -> None:
+async def _pause(secs: float, wakeup: asyncio.Event) -> None:
+    """Sleeps for `secs`, or until `wakeup` is set."""
     with suppress(TimeoutError):
         async with asyncio.timeout(secs):
-            await sooner.wait()
-    sooner.clear()
+            await wakeup.wait()
+    wakeup.clear()
 
 
 class DeclarationLog:
-    """Logs the answers to one worker's declarations, without repeating itself. An app without
-    schedules declares too, because it may have had some, but is silent about refusals."""
+    """Logs the answers to one worker's declarations, omitting repeated messages.
+
+    An app without schedules also declares, because its earlier schedules may need to be deleted.
+    Refusals for such an app are logged only at the debug level.
+    """
 
     def __init__(self, command: DeclareRelease) -> None:
         self._command = command
@@ -115,7 +130,7 @@ class DeclarationLog:
         self._may_warn_of_delay = True
 
     def answered(self, answer: Declared) -> None:
-        """Logs the sentences of an answer that are new."""
+        """Logs the messages for an answer, except those that were logged before."""
         self._may_warn_of_delay = False
         warnings = [(logging.WARNING, text) for text in answer.warnings]
         for level, sentence in (*warnings, *sentences(self._command, answer)):
@@ -150,7 +165,7 @@ class _Declaration:
         self.was_answered = False
 
     async def attempt(self, age_ms: int) -> bool:
-        """Returns whether it was the last."""
+        """Sends the declaration once. Returns True if no further attempt is needed."""
         try:
             await self._send(probe_of(self._command))
             answer = await self._send(self._command._replace(age_ms=age_ms))
@@ -171,8 +186,9 @@ class _Declaration:
             answer = await self._send(older_form(self._command))
         except TaskqError as error:
             self._log.failed(error)
-            unwanted = _code_of(error) == ErrorCode.UNKNOWN_MESSAGE and not self._command.schedules
-            self.was_answered = is_final(error) or unwanted
+            is_unsupported = _code_of(error) == ErrorCode.UNKNOWN_MESSAGE
+            is_unnecessary = is_unsupported and not self._command.schedules
+            self.was_answered = is_final(error) or is_unnecessary
             return
         self._answered(answer._replace(warnings=[*answer.warnings, *_below_level_3(answer)]))
 
@@ -185,19 +201,24 @@ class _Publication:
     """The attempts of one worker to publish its functions."""
 
     def __init__(self, send: Send, command: PublishFunctions) -> None:
-        self._send, self._command = send, command
+        self._send = send
+        self._command = command
         self._was_outdated = False
         self.was_answered = False
 
     async def attempt(self, age_ms: int) -> bool:
-        """Returns whether it was the last."""
+        """Sends a digest of the functions, and then the full descriptions if they are wanted.
+
+        Returns True if no further attempt is needed.
+        """
         command = self._command._replace(age_ms=age_ms)
         try:
             answer: Published = await self._send(digest_only(command))
             if answer.wanted:
                 answer = await self._send(command)
         except TaskqError as error:
-            self.was_answered |= _code_of(error) == ErrorCode.UNKNOWN_MESSAGE
+            if _code_of(error) == ErrorCode.UNKNOWN_MESSAGE:
+                self.was_answered = True
             if is_final(error):
                 _log.error("The cluster refused the functions of %s: %s", command.app, error)
             return is_final(error)
@@ -207,12 +228,13 @@ class _Publication:
             text = f"The cluster keeps the functions of {command.app} from a later deploy"
             until = " until its workers have stopped" if answer.repeat else ""
             _log.info("%s%s. To go back to these now: taskq schedules sync --force.", text, until)
-        self.was_answered, self._was_outdated = True, answer.outdated
+        self.was_answered = True
+        self._was_outdated = answer.outdated
         return not answer.repeat
 
 
 def warn_of_lacking(task: ClaimedTask, safeguards: frozenset[str]) -> bool:
-    """Warns if a task has come without these options of its decorator. Returns whether it has."""
+    """Warns if a task lacks any decorator option in `safeguards`. Returns whether it warned."""
     lacking = ", ".join(sorted([name for name in safeguards if _LACKS[name](task)]))
     if lacking:
         _log.warning(
@@ -224,6 +246,7 @@ def warn_of_lacking(task: ClaimedTask, safeguards: frozenset[str]) -> bool:
 
 
 def _below_level_3(answer: Declared) -> Iterator[str]:
+    """Yields a warning if a cluster below feature level 3 has deleted schedules."""
     if answer.dropped:
         yield (
             "Below feature level 3 the cluster deletes each schedule that this worker lacks, also"
@@ -236,14 +259,15 @@ def _code_of(error: TaskqError) -> str:
 
 
 def sentences(command: DeclareRelease, answer: Declared) -> Iterator[tuple[int, str]]:
-    """What a declaration did, each sentence with its log level."""
+    """Yields (log level, message) pairs that describe the result of a declaration."""
     if answer.outdated:
         has_version = answer.version not in ("", command.version)
         newer = f"version {answer.version}" if has_version else "a later deploy"
         text = f"The cluster keeps the schedules of {command.app} from {newer}."
         yield logging.WARNING, f"{text} To go back to these: taskq schedules sync --force."
         return
-    if names := [one.name for one in command.schedules if one.name not in answer.taken]:
+    names = [schedule.name for schedule in command.schedules if schedule.name not in answer.taken]
+    if names:
         yield logging.INFO, f"Schedules: {', '.join(names)}."
     if answer.dropped:
         yield (

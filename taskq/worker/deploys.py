@@ -1,8 +1,12 @@
-"""Keeps the cluster informed of the code that a worker runs, for as long as it runs.
+"""Keeps the cluster informed about the code that a worker runs.
 
-The worker declares its schedules and publishes its functions when it starts. From feature level 5
-on, it declares again whenever the cluster asks, which happens when other workers of its app have
-come or gone. It also says when it begins to stop, because its last task may take an hour.
+At its start, the worker declares (sends) its app's schedules, and publishes descriptions of the
+app's functions. Clusters that have been upgraded to feature level 5 support two more steps:
+
+- The worker polls the cluster with a review request. If other workers of the app have started or
+  stopped, the cluster asks for a new declaration.
+- The worker withdraws its declaration as soon as it begins to stop, because its last task may run
+  for a long time.
 """
 
 from __future__ import annotations
@@ -31,15 +35,16 @@ from taskq.worker.executors import signals
 
 _log = logging.getLogger("taskq.worker")
 
-# Between two reviews. A rollback on several machines takes effect this soon after its end.
+# The interval between reviews. A completed rollback of a deploy takes effect within this time.
 REVIEW_SECS = 5.0
 
 
 class Deploy:
-    """What one worker tells the cluster about its app.
+    """Declares the schedules and publishes the functions of one worker's app.
 
     - `send`: sends a request and returns its answer.
-    - `schedules`, `functions`: what the app has. `functions` is None if it publishes none.
+    - `schedules`: the request that declares the schedules.
+    - `functions`: the request that publishes the functions, or None if there is nothing to publish.
     - `worker_id`, `queues`: the worker's id, and the queues that it serves.
     - `began`: when the worker started, by `time.monotonic`.
     """
@@ -59,8 +64,8 @@ class Deploy:
         self._command = DeclareWorker(*self._release, served=list(queues), is_local=_is_local())
         self._began = began
         self._log = DeclarationLog(self._release)
-        self._rivals: set[Rival] = set()  # those that were warned of
-        self._is_supported = False  # the cluster knows `DeclareWorker`
+        self._rivals: set[Rival] = set()  # the conflicting apps that have been logged
+        self._is_supported = False  # whether the cluster supports `DeclareWorker`
         self._has_declared = False
         self._may_publish = asyncio.Event()
         self._workers_changed = asyncio.Event()
@@ -74,7 +79,7 @@ class Deploy:
                 task.cancel()
         if self._is_supported:
             withdrawal = self._short_form()._replace(stopping=True)
-            with suppress(TaskqError):  # the end of the worker has the same effect
+            with suppress(TaskqError):  # the worker's exit also withdraws the declaration
                 await self._send(withdrawal)
 
     async def _publish(self) -> None:
@@ -90,13 +95,13 @@ class Deploy:
             self._may_publish.set()
             await self._declare_until_upgrade()
         while await self._attempt():
-            # Not earlier: the declaration tells the cluster which worker this one replaces.
+            # Publish only after the declaration, which tells the cluster who is being replaced.
             self._may_publish.set()
             await real_sleep_async(REVIEW_SECS)
         self._may_publish.set()
 
     async def _probe(self) -> bool:
-        """Returns whether the cluster knows `DeclareWorker`. See `probe_of`."""
+        """Returns whether the cluster supports `DeclareWorker`. The request changes nothing."""
         try:
             await self._send(self._short_form()._replace(probe=True))
             self._is_supported = True
@@ -105,10 +110,11 @@ class Deploy:
         return self._is_supported
 
     def _short_form(self) -> DeclareWorker:
+        """Returns a declaration that only identifies the app and the worker."""
         return DeclareWorker(self._command.app, [], worker_id=self._command.worker_id)
 
     async def _declare_until_upgrade(self) -> None:
-        """Declares in the older ways until the cluster has feature level 5."""
+        """Declares with the older request types until the cluster reaches feature level 5."""
         async with asyncio.TaskGroup() as group:
             older = group.create_task(declaration.declare(self._send, self._release, self._began))
             pause = declaration.RETRY_SECS
@@ -119,7 +125,7 @@ class Deploy:
             older.cancel()
 
     async def _attempt(self) -> bool:
-        """Declares if that is needed. Returns False if the cluster has refused for good."""
+        """Declares the schedules if necessary. Returns False after a permanent refusal."""
         try:
             if not self._has_declared:
                 self._log.answered(await self._send_declaration())
@@ -137,7 +143,7 @@ class Deploy:
         return answer
 
     async def _review(self) -> Review:
-        """Asks about the other workers, and warns once of each rival app."""
+        """Polls the cluster, and warns once about each other app that serves the same tasks."""
         review: Review = await self._send(ReviewWorker(self._command.app, self._command.worker_id))
         for rival in review.rivals:
             if rival not in self._rivals:
@@ -154,5 +160,5 @@ class Deploy:
 
 
 def _is_local() -> bool:
-    """Whether `taskq up` or `taskq dev` has started this process for a broker of its own."""
+    """Returns whether `taskq up` or `taskq dev` has started both this worker and its broker."""
     return signals.is_supervised and APP_URL_VARIABLE in os.environ

@@ -1,12 +1,15 @@
-"""Runs the tasks that a worker's runs wait for, if those runs have taken all slots.
+"""Prevents a deadlock when all of a worker's running tasks are waiting for other tasks.
 
-    all runs wait --> find a task that they need --> make a slot --> claim it by id --> run it
-          ^                                                                              |
-          +------------------------- it has ended, or waits too -------------------------+
+A run is one execution of a task, and occupies one of the worker's slots. If every run is waiting,
+the worker is at a standstill: no slot is free for the awaited tasks. The worker then:
 
-Nothing else gets an extra slot, and a further one is made only when all runs wait again. A worker
-that is merely busy makes none: the needed task must have stayed unclaimed for a moment. Once that
-has happened, the backlog probably has more tasks that will wait, so the worker then acts at once.
+1. asks the cluster for a task that the runs need,
+2. creates an extra slot, and
+3. claims that task by its id and runs it there.
+
+Each further extra slot requires another standstill. The needed task must also have stayed unclaimed
+for a moment, so that a merely busy worker creates no slots. After an extra run, more standstills
+are likely. The worker is then in urgent mode for a while, and skips that delay.
 """
 
 from __future__ import annotations
@@ -31,16 +34,17 @@ from taskq.worker.executors.pace import Pace
 
 _log = logging.getLogger("taskq.worker")
 
-# The time between two polls. It takes three of them to start the first extra run.
+# The interval between polls. The first extra run starts at the third poll.
 POLL_SECS = 0.5
-# The worker acts at once for so long after an extra run. Its first pause then is this short.
+# How long urgent mode lasts after an extra run.
 URGENT_SECS = 5.0
+# The initial interval between polls in urgent mode.
 URGENT_POLL_SECS = 0.01
-# After the cluster has refused, or a slot could not be made, the next attempt is this much later.
+# The delay after the cluster has refused a request, or a slot could not be created.
 RETRY_SECS = 60.0
-# The worker warns if all runs still wait so long after the last extra run for them.
+# The worker warns if a standstill continues for this long after the last extra run.
 UNRESOLVED_SECS = 30.0
-# The least time between two equal warnings.
+# The minimum interval between identical warnings.
 WARNING_SECS = 60.0
 
 _ADVICE = (
@@ -59,11 +63,11 @@ _USED_UP = f"All {EXTRA_SLOTS_MAX} extra slots are taken by tasks that wait, too
 
 
 class ExtraSlots:
-    """The extra slots of one worker. It lives on the worker's loop.
+    """Manages the extra slots of one worker. Use it only on the worker's event loop.
 
     - `queues`: the queues that the worker serves.
     - `take`: starts claimed tasks in extra slots.
-    - `give_back`: releases the tasks that the worker has claimed ahead.
+    - `give_back`: releases the worker's prefetched tasks.
     """
 
     def __init__(
@@ -89,27 +93,29 @@ class ExtraSlots:
         self._standstill = asyncio.Event()
         self._urgent_until = -math.inf
         self._is_draining = False
-        # What the previous poll has seen: the awaited tasks, and the task that they needed.
+        # The awaited tasks and the needed task, as of the previous poll.
         self._awaited_before: set[bytes] = set()
         self._needed_before: bytes | None = None
         # The tasks that were awaited when the last extra run started.
         self._awaited_at_start: set[bytes] = set()
-        # Lets the worker claim ahead again.
+        # The timer that enables prefetching again.
         self._resumption: asyncio.TimerHandle | None = None
         self._warned_at: dict[str, float] = {}
         self._blocked.on_standstill = self._wake
         self._blocked.offer_extra_slots(are_available=True)
 
     def left(self, token: int) -> None:
-        """A task has left the executor."""
+        """Records that a task has left the executor, and frees its extra slot if it had one."""
         if self._blocked.remove_extra(token):
             self._urgent_until = self._loop.time() + URGENT_SECS
         if self._is_draining:
             self._standstill.set()  # the remaining runs may all be waiting
 
     def drain(self) -> bool:
-        """The worker stops. Returns whether it should keep its extra slots for its last runs, which
-        could not end without them if they have needed them so far."""
+        """Prepares for the worker's shutdown. Returns whether extra slots are still needed.
+
+        If the remaining runs have relied on extra slots, they could not finish without them.
+        """
         self._is_draining = self._is_urgent or self._blocked.depends_on_extra_slots
         if self._is_draining:
             self._blocked.run_count = self._keeper.held.unfinished_count
@@ -124,20 +130,20 @@ class ExtraSlots:
                 await self._resolve_standstill()
             except WorkerError as error:
                 _log.error("An extra slot could not be made: %s", error)
-                await self._rest()
+                await self._back_off()
             except FAILURES as error:
                 if is_temporary(error):
                     await real_sleep_async(POLL_SECS)
                     self._standstill.set()
-                else:  # as below feature level 5
-                    await self._rest()
+                else:  # for example, the cluster is too old to support the request
+                    await self._back_off()
 
     def _wake(self) -> None:
-        with suppress(RuntimeError):  # the loop was closed, and the worker has given its runs up
+        with suppress(RuntimeError):  # the loop is closed if the worker has already exited
             self._loop.call_soon_threadsafe(self._standstill.set)
 
-    async def _rest(self) -> None:
-        """Offers no extra slots for a while, so that hopeless waits raise their error."""
+    async def _back_off(self) -> None:
+        """Disables extra slots for a while, so that deadlocked waits raise an error."""
         self._blocked.offer_extra_slots(are_available=False)
         await real_sleep_async(RETRY_SECS)
         self._blocked.offer_extra_slots(are_available=True)
@@ -170,35 +176,35 @@ class ExtraSlots:
                 await real_sleep_async(POLL_SECS)
 
     async def _confirmed_need(self, awaited: list[bytes]) -> bytes | None:
-        """The task that should get an extra slot now, if any."""
+        """Returns the id of the task that should get an extra slot now, or None."""
         is_lasting = not self._awaited_before.isdisjoint(awaited)
         self._awaited_before = set(awaited)
         if not (is_lasting or self._is_urgent):
             return None
         needed = await self._find_needed(awaited)
-        self._stop_claiming_ahead()
+        self._pause_prefetching()
         is_unclaimed = needed == self._needed_before
         self._needed_before = needed
         return needed if is_unclaimed or self._is_urgent else None
 
     async def _find_needed(self, awaited: list[bytes]) -> bytes | None:
         for start in range(0, len(awaited), AWAITED_COUNT_MAX):
-            question = FindNeededTask(awaited[start : start + AWAITED_COUNT_MAX], self._queues)
-            task_id: bytes | None = (await self._link.request(question)).task_id
+            query = FindNeededTask(awaited[start : start + AWAITED_COUNT_MAX], self._queues)
+            task_id: bytes | None = (await self._link.request(query)).task_id
             if task_id is not None:
                 return task_id
         return None
 
-    def _stop_claiming_ahead(self) -> None:
-        """A task that is claimed ahead cannot start now, and may be the one that is needed."""
+    def _pause_prefetching(self) -> None:
+        """Pauses prefetching, and gives back prefetched tasks. One may be the needed task."""
         if self._resumption is not None:
             self._resumption.cancel()
-        self._resumption = self._loop.call_later(URGENT_SECS, self._resume_claiming_ahead)
+        self._resumption = self._loop.call_later(URGENT_SECS, self._resume_prefetching)
         self._pace.may_claim_ahead = False
         if self._blocked.awaited_tasks():
             self._give_back()
 
-    def _resume_claiming_ahead(self) -> None:
+    def _resume_prefetching(self) -> None:
         self._pace.may_claim_ahead = True
         self._keeper.changed.set()
 
@@ -222,7 +228,7 @@ class ExtraSlots:
         return True
 
     def _warn_if_unresolved(self, awaited: list[bytes]) -> None:
-        """Warns once if extra runs have not ended the waits. Those may need an unknown task."""
+        """Warns once if extra runs have not helped. The waiting runs may need an unknown task."""
         last_extra_at = self._urgent_until - URGENT_SECS
         is_overdue = self._loop.time() - last_extra_at >= UNRESOLVED_SECS
         if is_overdue and not self._awaited_at_start.isdisjoint(awaited):

@@ -1,5 +1,8 @@
-"""Calls `on_failure` in the worker's main process, for a failure that its run cannot see: the run's
-process has died, or the cluster has refused its result."""
+"""Calls an app's `on_failure` hooks in the worker's main process.
+
+These hooks normally run in the process that ran the task. That is not possible if the process has
+died, or if the cluster refuses the task's result afterwards. `Worker` uses this module then.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ _log = logging.getLogger("taskq.worker")
 
 
 class FailureHooks:
-    """The hooks get what they would get in the run: its arguments and its carried variables."""
+    """Calls the hooks with the task's arguments and context variables, as a normal failure does."""
 
     def __init__(self, workload: Workload) -> None:
         self._workload = workload
@@ -44,23 +47,24 @@ class FailureHooks:
         thread.start()
 
     async def close(self) -> None:
-        """Waits a moment for the hooks that still run."""
+        """Waits up to `BACKGROUND_SECS` for the hooks that are still running."""
         deadline = time.monotonic() + BACKGROUND_SECS
         for thread in self._threads:
             await asyncio.to_thread(thread.join, max(deadline - time.monotonic(), 0.0))
 
 
 def _call_hooks(runnable: Runnable, task: ClaimedTask, error: Exception) -> None:
-    run = TaskRun(task, 0.0, None).context(None)
+    """Rebuilds the context in which the task ran, and calls the hooks in that context."""
+    run = TaskRun(task, arrived=0.0, deadline_wall=None).context(extend=None)
     current_run.set(run)
     is_secret.set(runnable.rules.encryption is not None)  # keeps values out of error texts
     # The hooks are called for each task of a batch, with the argument of that task.
-    kind = FunctionCall if runnable.kind is BatchCall else runnable.kind
-    rules = runnable.rules._replace(log_level=0)  # the run has ended, and keeps no more lines
+    call_class = FunctionCall if runnable.kind is BatchCall else runnable.kind
+    rules = runnable.rules._replace(log_level=0)  # an ended run cannot store log lines
     try:
         rules.hooks.carry.restore(task.headers)
-        call = kind(runnable.function, task.payload, task.headers, rules, run)
-        call.arguments()
+        call = call_class(runnable.function, task.payload, task.headers, rules, run)
+        call.arguments()  # decodes the arguments, and stores them in `run`
     except Exception as problem:  # noqa: BLE001 - the hooks are called without the arguments
         reason = first_line(describe(problem))
         _log.warning("Cannot read the arguments of task %s for its hooks: %s", run.id, reason)

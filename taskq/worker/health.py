@@ -1,7 +1,7 @@
-"""The health probes of a worker, with the paths that a node has.
+"""Serves a worker's HTTP health probes, `/livez` and `/readyz`.
 
-They are answered by the event loop that keeps the leases. So a worker whose loop hangs fails them,
-and one whose tasks are merely busy does not.
+The probes run on the event loop that sends the worker's heartbeats. So they fail if that loop
+hangs, but not if the tasks are merely busy.
 """
 
 from __future__ import annotations
@@ -19,29 +19,36 @@ from taskq.worker.executors import signals
 
 _log = logging.getLogger("taskq.worker")
 
-# A client must have sent its request after so long.
+# The timeout for receiving a request.
 REQUEST_SECS = 5.0
+_PORT_MAX = 65_535
 
 
 class HealthPort:
-    """`why_not_ready` returns an empty text if the worker is ready. Raises WorkerError."""
+    """A minimal HTTP server for the probes.
+
+    - `address`: a port, or "host:port". An invalid address raises WorkerError.
+    - `why_not_ready`: returns why the worker is not ready, or an empty string if it is ready.
+    """
 
     def __init__(self, address: str | int, why_not_ready: Callable[[], str]) -> None:
         host, _, port = str(address).strip().rpartition(":")
-        if not port.isdecimal() or int(port) > 65_535:
+        if not port.isdecimal() or int(port) > _PORT_MAX:
             raise WorkerError(f"health must be a PORT or HOST:PORT, not {address!r}.")
-        self._host, self._port = host or "127.0.0.1", int(port)
+        self._host = host or "127.0.0.1"
+        self._port = int(port)
         self._why_not_ready = why_not_ready
 
     @asynccontextmanager
     async def serving(self) -> AsyncIterator[None]:
-        """Answers while the block runs. Raises WorkerError if it cannot listen.
+        """Serves the probes during the `with` block. Raises WorkerError if it cannot listen.
 
-        During a reload two workers share the port, and only the one that serves may answer. So a
-        replacement waits for `take_over`, and a worker that retires closes the port.
+        During a reload, the old and the new worker share the port, but only the active worker may
+        answer. So the new worker waits for `take_over`, and the old worker closes its socket when
+        it is told to retire.
         """
         try:
-            self._server = server = await asyncio.start_server(
+            server = await asyncio.start_server(
                 self._serve,
                 self._host.strip("[]"),
                 self._port,
@@ -51,6 +58,7 @@ class HealthPort:
         except (OSError, UnicodeError) as error:
             text = f"health: cannot listen on {self._host}:{self._port}: {error}."
             raise WorkerError(text) from None
+        self._server = server
         with closing(server):
             port = server.sockets[0].getsockname()[1]
             supervision.note_shared_port(port)
@@ -59,26 +67,32 @@ class HealthPort:
             yield
 
     async def take_over(self) -> None:
-        """Begins to answer, unless the port does so already or is closed."""
+        """Starts accepting connections, unless the server has already started or closed."""
         if self._server.sockets:
             await self._server.start_serving()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         # Python 3.11 logs an error for a handler that is cancelled when the worker ends.
-        ends = OSError, EOFError, asyncio.LimitOverrunError, asyncio.CancelledError
-        with closing(writer), suppress(*ends):
+        ignored_errors = OSError, EOFError, asyncio.LimitOverrunError, asyncio.CancelledError
+        with closing(writer), suppress(*ignored_errors):
             async with asyncio.timeout(REQUEST_SECS):
-                method, _, rest = (await reader.readuntil(b"\r\n\r\n")).partition(b" ")
-            status, text = self._answer(rest.partition(b" ")[0].partition(b"?")[0])
+                request = await reader.readuntil(b"\r\n\r\n")
+            method, _, rest = request.partition(b" ")
+            target = rest.partition(b" ")[0]
+            path = target.partition(b"?")[0]
+            status, text = self._answer(path)
             head = (
                 f"HTTP/1.1 {status.value} {status.phrase}\r\nContent-Type: text/plain\r\n"
                 f"Content-Length: {len(text) + 1}\r\nConnection: close\r\n\r\n"
             )
-            writer.write((head if method == b"HEAD" else f"{head}{text}\n").encode())
+            body = "" if method == b"HEAD" else f"{text}\n"
+            writer.write((head + body).encode())
 
     def _answer(self, path: bytes) -> tuple[HTTPStatus, str]:
         if path not in (b"/livez", b"/readyz"):
             return HTTPStatus.NOT_FOUND, "the probes are /livez and /readyz"
-        if path == b"/readyz" and (why := self._why_not_ready()):
-            return HTTPStatus.SERVICE_UNAVAILABLE, why
+        if path == b"/readyz":
+            reason = self._why_not_ready()
+            if reason:
+                return HTTPStatus.SERVICE_UNAVAILABLE, reason
         return HTTPStatus.OK, "ok"

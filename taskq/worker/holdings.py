@@ -1,7 +1,7 @@
-"""The ports and file locks that a worker's processes hold, as Linux shows them in /proc.
+"""Finds the ports and file locks that a worker's processes hold.
 
-A second worker of the same app cannot start while the first holds them. On other systems nothing
-is found.
+`taskq up` needs them for a reload, because they can prevent a second worker of the same app from
+starting. They are read from Linux's /proc, so nothing is found on other systems.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ _TCP_LISTENING = "0A"
 
 
 class Holdings(NamedTuple):
-    """What some processes hold exclusively."""
+    """The resources that a group of processes holds exclusively."""
 
-    # Whether they have a socket that is not a connection, and so has an address of its own.
+    # Whether the processes have a socket that is bound to an address, such as a listening port.
     has_port: bool
     # The paths of the files on which they hold an exclusive lock.
     locked_files: set[str]
@@ -44,7 +44,7 @@ def of_family(pid: int, shared_ports: Collection[int]) -> Holdings:
     locked_files: set[str] = set()
     for member in _family(pid):
         for descriptor in _entries(_PROC / str(member) / "fd"):
-            with contextlib.suppress(OSError):  # closed meanwhile
+            with contextlib.suppress(OSError):  # the file may have been closed
                 target = os.readlink(descriptor)
                 details = descriptor.parent.with_name("fdinfo") / descriptor.name
                 socket_link = _SOCKET_LINK.fullmatch(target)
@@ -57,36 +57,38 @@ def of_family(pid: int, shared_ports: Collection[int]) -> Holdings:
 
 
 def _family(pid: int) -> list[int]:
-    """A process and its descendants."""
+    """Returns the ids of a process and all its descendants."""
     children: defaultdict[int, list[int]] = defaultdict(list)
     for process in _entries(_PROC):
         if process.name.isdecimal():
-            with contextlib.suppress(OSError, IndexError):  # ended meanwhile
+            with contextlib.suppress(OSError, IndexError):  # the process may have exited
                 after_name = (process / "stat").read_bytes().rpartition(b")")[2]
                 parent = int(after_name.split()[1])
                 children[parent].append(int(process.name))
     family = [pid]
-    for member in family:
+    for member in family:  # the list grows during the loop
         family += children[member]
     return family
 
 
 def _harmless_sockets(shared_ports: Collection[int]) -> Iterator[int]:
-    """The inodes of TCP connections, of shared ports, and of Unix sockets without a name.
+    """Yields the inodes of the sockets that cannot conflict with a second worker.
 
-    Bound sockets are found by exclusion, because no table has those that do not listen.
+    These are TCP connections, shared ports and unnamed Unix sockets. The caller treats all other
+    sockets as bound, because /proc does not list bound sockets that are not listening.
     """
     for row in (*_table("tcp"), *_table("tcp6")):
         port = _port_of(row[_TCP_ADDRESS_COLUMN])
         if row[_TCP_STATE_COLUMN] != _TCP_LISTENING or port in shared_ports:
             yield int(row[_TCP_INODE_COLUMN])
     for row in _table("unix"):
-        if len(row) == _UNIX_INODE_COLUMN + 1:
+        is_unnamed = len(row) == _UNIX_INODE_COLUMN + 1  # a name would follow the inode
+        if is_unnamed:
             yield int(row[_UNIX_INODE_COLUMN])
 
 
 def _server_ports(sockets: Collection[int]) -> set[int]:
-    """The remote ports of the TCP connections with these inodes."""
+    """Returns the remote ports of the TCP connections with these inodes."""
     return {
         _port_of(row[_TCP_REMOTE_COLUMN])
         for row in (*_table("tcp"), *_table("tcp6"))
@@ -99,7 +101,7 @@ def _port_of(address: str) -> int:
 
 
 def _table(name: str) -> list[list[str]]:
-    """The rows of a table in /proc/net, without the headings."""
+    """Returns the rows of a table in /proc/net, without the headings."""
     try:
         lines = (_PROC / "net" / name).read_text(errors="replace").splitlines()
     except OSError:

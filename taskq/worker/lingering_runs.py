@@ -1,18 +1,21 @@
-"""The runs of workflows that wait in their slots for a signal (`taskq/workflows/runs/linger.py`).
+"""Lets running workflows wait briefly for a signal without being suspended.
 
-The worker ends such a wait if it has claimed a task that needs the slot, or if it drains. A worker
-without a free slot may claim nothing, so it asks the node to watch its queues.
+This is called lingering (see `taskq/workflows/runs/linger.py`). The workflow sends a long-polling
+read, and keeps occupying one of the worker's slots. The worker interrupts the read if a claimed
+task needs the slot, or if a shutdown begins.
+
+A worker without a free slot may not be claiming, and so would not notice new tasks. It therefore
+asks the node to end the read when a task becomes ready in one of the worker's queues.
 """
 
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 
 from taskq.client.leases.held import Held
 from taskq.client.leases.link import WorkerLink
 from taskq.errors import TaskqError
-from taskq.messages.steps import YIELD_QUEUE_COUNT_MAX, LoadSteps
+from taskq.messages.steps import YIELD_QUEUE_COUNT_MAX, LoadSteps, StepPage
 from taskq.workflows.runs.host import Done
 
 
@@ -24,14 +27,14 @@ class LingeringRuns:
         self._held = held
         self._concurrency = concurrency
         self._queues = queues
-        # The reads that are under way, each with the callback of its run.
-        self._reads: dict[asyncio.Future[Any], Done] = {}
+        # The reads in progress, each with the callback for its reply.
+        self._reads: dict[asyncio.Future[StepPage], Done] = {}
         self._is_draining = False
 
     def read(self, command: LoadSteps, done: Done) -> None:
-        """Sends a read that waits, and calls `done` with the reply or an exception.
+        """Sends a long-polling read, and calls `done` with the reply or an exception.
 
-        A failed read is not repeated, because the run can be suspended instead.
+        A failed read is not retried, because the workflow can be suspended instead.
         """
         if self._is_draining or self._free_slot_count() < 0:
             _decline(done)
@@ -43,7 +46,7 @@ class LingeringRuns:
             command = command._replace(yields_to=self._queues)
         try:
             future = self._link.request(command)
-        except Exception as error:  # noqa: BLE001 - the run must not wait for ever
+        except Exception as error:  # noqa: BLE001 - the caller must always get an answer
             done(error)
             return
         self._reads[future] = done
@@ -60,7 +63,7 @@ class LingeringRuns:
         self._decline_all()
 
     def _free_slot_count(self) -> int:
-        """Negative if claimed tasks wait for a slot."""
+        """Returns the number of free slots. It is negative if claimed tasks are waiting for one."""
         return self._concurrency - self._held.unfinished_count()
 
     def _decline_all(self) -> None:
@@ -68,7 +71,7 @@ class LingeringRuns:
             _, done = self._reads.popitem()
             _decline(done)
 
-    def _answered(self, future: asyncio.Future[Any]) -> None:
+    def _answered(self, future: asyncio.Future[StepPage]) -> None:
         has_failed = future.cancelled() or future.exception() is not None
         done = self._reads.pop(future, None)
         if done is None:

@@ -1,6 +1,8 @@
-"""Turns the end of a run into a report, and logs and counts what the cluster answers to it.
+"""Builds the report for a finished run of a task, and handles the cluster's answer.
 
-The worker and the test broker's runner share this module, so both log the same.
+A report is the request that ends the worker's lease on the task. It completes or fails the task,
+suspends a workflow, or releases the task back to its queue (`Nack`). The worker and the test broker
+share this module, so that they log the same messages.
 """
 
 from __future__ import annotations
@@ -31,8 +33,10 @@ from taskq.telemetry import points as telemetry
 
 _log = logging.getLogger("taskq.worker")
 
-# The delay after the first release of an unknown task, which doubles with each further one.
+# The delay after the first release of an unknown task. It doubles with each further release.
 UNKNOWN_DELAY_MS = UNKNOWN_DELAY_MS_DEFAULT
+# The maximum number of task names in the warning about an unknown task.
+_NAMES_SHOWN = 20
 _RESTART_TOO_LARGE = (
     "The arguments of taskq.restart() are too large: {}. The workflow keeps its steps, signals and "
     "output. Pass less, such as an id in place of the data, or raise broker.payload_size_max; then "
@@ -41,7 +45,7 @@ _RESTART_TOO_LARGE = (
 
 
 def report_of(task: ClaimedTask, ended: Ended, secs: float) -> Report:
-    """What the cluster is told of a run that took `secs`."""
+    """Returns the report for a run that took `secs` seconds, and records its telemetry."""
     if ended.report is not None:
         if not ended.ok:
             telemetry.run_ended(task, ended, secs)
@@ -57,7 +61,7 @@ def report_of(task: ClaimedTask, ended: Ended, secs: float) -> Report:
 
 
 def _postponed(task: ClaimedTask, ended: Ended, delay_ms: int) -> Nack | PauseRun:
-    """The function has raised Retry or Pause."""
+    """Returns the report for a function that has raised Retry or Pause."""
     title = _title(task)
     _log.info("Task %s starts again in %g s: %s", title, delay_ms / 1000, first_line(ended.error))
     if not ended.limit:
@@ -69,29 +73,36 @@ def _postponed(task: ClaimedTask, ended: Ended, delay_ms: int) -> Nack | PauseRu
 
 
 def unknown_release(task: ClaimedTask, names: list[str], keys: Encrypted | None = None) -> Nack:
-    """Warns of a task that is not among `names`, or whose key is not among `keys`, and returns its
-    release.
+    """Warns about a task that the worker cannot run, and returns the report that releases it.
 
-    While a new version is rolled out, its tasks meet workers of the old one. The cluster lets each
-    such release wait longer than the one before, so that a newer worker gets the task. One that
-    nobody knows ends as a dead letter (`taskq/machine/rules/release.py`).
+    Either the task's name is not in `names`, or its encryption key is not in `keys`. This is normal
+    during a rollout, when old workers claim new tasks. The cluster delays the task longer after
+    each release, so that a new worker can claim it. If no worker can run the task, it eventually
+    fails permanently (see `taskq/machine/rules/release.py`).
     """
     name = task.name.removesuffix(sealed.NAME_SUFFIX)
-    known = ", ".join(names[:20]) + (", ..." if len(names) > 20 else "")
+    known = ", ".join(names[:_NAMES_SHOWN])
+    if len(names) > _NAMES_SHOWN:
+        known += ", ..."
     problem = f"is a {name!r}, which this worker does not know (it knows {known})"
     if key_id := lacked_key(keys, task.payload):
         problem = lacks(keys, key_id)
     _log.warning(
         "Task %s %s. It is released; after %d such releases it becomes a dead letter.",
-        *(UUID(bytes=task.task_id), problem, UNKNOWN_RELEASES_MAX),
+        UUID(bytes=task.task_id),
+        problem,
+        UNKNOWN_RELEASES_MAX,
     )
-    return Nack(task.task_id, task.token, UNKNOWN_DELAY_MS, True)
+    return Nack(task.task_id, task.token, UNKNOWN_DELAY_MS, unknown_task=True)
 
 
 def answered(
     counts: Counter[str], holding: Holding, report: Report, answer: Answer
 ) -> Report | None:
-    """See `Holder.answered`. `counts` gets "completed", "failed" and "dropped"."""
+    """Logs the cluster's answer to a report. Returns a fallback report to send, or None.
+
+    The outcome is counted in `counts` as "completed", "failed" or "dropped".
+    """
     if isinstance(answer, TaskqError):
         return _refused(counts, _title(holding.task), report, answer)
     if isinstance(report, TaskResult) and report.ok:
@@ -100,14 +111,14 @@ def answered(
             _log.info("Task %s succeeded in %.3f s.", _title(holding.task), holding.run_secs)
     elif isinstance(report, TaskResult | RetryAfter):
         counts["failed"] += 1
-        about = _title(holding.task), holding.run_secs, first_line(report.error)
+        details = _title(holding.task), holding.run_secs, first_line(report.error)
         if answer is TaskState.CANCELLED:
-            _log.warning("Task %s was cancelled after %.3f s: %s", *about)
+            _log.warning("Task %s was cancelled after %.3f s: %s", *details)
         elif answer is TaskState.DEAD:
-            # An error, so that error trackers hear of it.
-            _log.error("Task %s failed permanently after %.3f s: %s", *about)
+            # The error level makes error trackers record the failure.
+            _log.error("Task %s failed permanently after %.3f s: %s", *details)
         else:
-            _log.warning("Task %s failed after %.3f s and will be retried: %s", *about)
+            _log.warning("Task %s failed after %.3f s and will be retried: %s", *details)
     elif isinstance(report, Restart):
         _log.info("Task %s starts anew.", _title(holding.task))
     elif isinstance(report, Wait) and report.cancelled:
@@ -118,10 +129,14 @@ def answered(
 
 
 def _refused(counts: Counter[str], title: str, report: Report, error: TaskqError) -> Report | None:
-    """A plainer report, if one can succeed. Version 0.1.0 knows neither PauseRun nor RetryAfter."""
-    task_id, token = report.task_id, report.token
+    """Returns a simpler report to replace a refused one, or None if none could succeed.
+
+    For example, a cluster of version 0.1.0 supports neither PauseRun nor RetryAfter.
+    """
+    task_id = report.task_id
+    token = report.token
     if isinstance(report, Nack):
-        return None  # without heartbeats the task goes back by itself
+        return None  # the task returns to its queue when the lease expires
     if isinstance(report, Unstarted):
         return Nack(task_id, token)
     if isinstance(report, PauseRun):
@@ -132,7 +147,7 @@ def _refused(counts: Counter[str], title: str, report: Report, error: TaskqError
         return TaskResult(task_id, token, ok=False, error=report.error)
     if isinstance(report, Wait | Restart):
         if isinstance(error, StaleToken | NotFound):
-            return None  # a repeat finds the task in its next run
+            return None  # a retried report can arrive after the task's next run has begun
         text = f"The steps of the workflow were refused: {error}"
         if (
             isinstance(report, Restart)
@@ -141,7 +156,7 @@ def _refused(counts: Counter[str], title: str, report: Report, error: TaskqError
             text = _RESTART_TOO_LARGE.format(error)
         return TaskResult(task_id, token, ok=False, error=text, retry=False)
     if report.ok and not isinstance(error, StaleToken | NotFound | PermissionDenied):
-        # Too large, most likely. Left alone, the lease would expire and the same happen again.
+        # The result is probably too large. Fail the task, because a rerun would be refused too.
         _log.warning("Task %s: its result was refused: %s", title, error)
         text = f"The result was refused: {error}"
         return TaskResult(task_id, token, ok=False, error=text, retry=False)
@@ -158,25 +173,26 @@ def _title(task: ClaimedTask) -> str:
 
 
 class WarningClient:
-    """A `SessionClient` that warns of the unread signals in the replies of another one.
+    """Wraps a `SessionClient`, and warns when a workflow ends with unread signals.
 
-    Only the reply to an outcome can tell of them: a signal may arrive after the run's last read. A
-    `WorkerLink` passes on nothing but states, so this stands between it and its client.
+    A signal can arrive after the workflow's last read, so only the reply to its report has the
+    count. `WorkerLink` discards that field, so this wrapper inspects the replies first.
     """
 
     def __init__(self, client: SessionClient) -> None:
         self._client = client
-        self.worker, self.close = client.worker, client.close
+        self.worker = client.worker
+        self.close = client.close
 
     def send(self, command: Any) -> asyncio.Future[Any]:
-        """See `SessionClient`."""
+        """Sends a request, and returns the future for its reply."""
         future = self._client.send(command)
-        if type(command) not in (PutSteps, LoadSteps):  # most requests of workflows
-            future.add_done_callback(partial(_look_at_reply, command))
+        if type(command) not in (PutSteps, LoadSteps):  # these are frequent, and never end a task
+            future.add_done_callback(partial(_check_reply, command))
         return future
 
 
-def _look_at_reply(command: Any, future: asyncio.Future[Any]) -> None:
+def _check_reply(command: Any, future: asyncio.Future[Any]) -> None:
     if future.cancelled() or future.exception() is not None:
         return
     reply = future.result()
@@ -184,12 +200,13 @@ def _look_at_reply(command: Any, future: asyncio.Future[Any]) -> None:
         warn_of_unread(command.task_id, reply.unread_signals)
     elif type(command) is TaskResults:
         for outcome, (is_accepted, fields) in zip(command.outcomes, reply.answers, strict=False):
-            if is_accepted and len(fields) > 1 and fields[1]:  # older nodes send only the state
+            # The fields are the state and the unread count. Older nodes send only the state.
+            if is_accepted and len(fields) > 1 and fields[1]:
                 warn_of_unread(outcome.task_id, fields[1])
 
 
 def warn_of_unread(task_id: bytes, count: int) -> None:
-    """Logs that a task has ended with so many unread signals, if there are any."""
+    """Warns that a task has ended with `count` unread signals, unless `count` is 0."""
     if count:
         text = "Task %s has ended with %d unread signal(s). Its steps show them."
         _log.warning(text, UUID(bytes=task_id), count)

@@ -1,10 +1,13 @@
-"""Sends the requests of workflows' runs, and repeats them for as long as their leases last."""
+"""Sends the requests that store and load a workflow's steps, which are its recorded results.
+
+After a temporary error, a request is retried for as long as the worker holds the task's lease. Both
+request types are safe to repeat. In each function, `held` contains the worker's leases.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import Any
 
 from taskq.client.leases.contact import PAUSE_SECS, is_temporary
 from taskq.client.leases.held import Held, Holding, LeasePhase
@@ -12,73 +15,88 @@ from taskq.client.leases.link import WorkerLink
 from taskq.client.network.channel import Channel
 from taskq.client.network.direct import Miss
 from taskq.errors import ErrorCode, QueueFull, Refusal, StaleToken
-from taskq.messages.steps import LoadSteps, PutSteps
+from taskq.messages.steps import LoadSteps, PutSteps, StepPage, StepsStored
 from taskq.workflows.runs.host import Done
 
 
 def ask(link: WorkerLink, held: Held, command: PutSteps | LoadSteps, done: Done) -> None:
-    """On the worker's loop. Calls `done` with the reply or an exception."""
+    """Sends a request from the worker's loop, and calls `done` with the reply or an exception."""
     holding = held.get(command.token)
     if holding is None or holding.phase is not LeasePhase.OPEN:
         done(lease_lost())
         return
-    command = _next_of(holding, command)
+    command = _prepare(holding, command)
     try:
         future = link.request(command)
-    except Exception as error:  # noqa: BLE001 - the run must not wait for ever
+    except Exception as error:  # noqa: BLE001 - the caller must always get an answer
         done(error)
     else:
         future.add_done_callback(partial(_answered, link, held, command, done))
 
 
-def ask_directly(channel: Channel, held: Held, command: PutSteps | LoadSteps) -> Any:
-    """In the thread of the worker's only run, which saves two changes of thread. Returns the reply,
-    or None if the request is left to `ask`. Both requests may be repeated."""
-    holding, direct = held.get(command.token), channel.direct
+def ask_directly(
+    channel: Channel, held: Held, command: PutSteps | LoadSteps
+) -> StepsStored | StepPage | None:
+    """Sends a request from the workflow's own thread, which saves two thread switches.
+
+    Returns the reply, or None if the caller must use `ask` instead.
+    """
+    holding = held.get(command.token)
+    direct = channel.direct
     if holding is None or holding.phase is not LeasePhase.OPEN or direct is None:
         return None
-    if held.unfinished_count() > 1:  # on the loop, the requests of several runs share a write
+    if held.unfinished_count() > 1:  # the loop can combine several tasks' requests in one write
         return None
     had_asked = holding.has_asked
-    reply = direct.ask(_next_of(holding, command), channel.timeout)
+    reply = direct.ask(_prepare(holding, command), channel.timeout)
     if reply is Miss.NOT_SENT:
         holding.has_asked = had_asked
     return None if isinstance(reply, Miss | Refusal) else reply
 
 
-def _next_of(holding: Holding, command: PutSteps | LoadSteps) -> PutSteps | LoadSteps:
-    """The request as it is sent now."""
+def _prepare(holding: Holding, command: PutSteps | LoadSteps) -> PutSteps | LoadSteps:
+    """Returns the request to send, and records that this lease has sent a request."""
     if type(command) is LoadSteps:
-        # A node that knows the token has applied the claim, and so all that earlier runs have
-        # stored. It needs no barrier until this run has stored something, or has read more.
+        # The first read of a lease may use a node's possibly stale state. A node that knows the
+        # lease's token has applied the claim, and so has all the steps that were stored before.
         command = command._replace(stale=not holding.has_asked)
     holding.has_asked = True
     return command
 
 
 def _answered(
-    link: WorkerLink, held: Held, command: Any, done: Done, future: asyncio.Future[Any]
+    link: WorkerLink,
+    held: Held,
+    command: PutSteps | LoadSteps,
+    done: Done,
+    future: asyncio.Future[StepsStored | StepPage],
 ) -> None:
+    """Passes a reply or a final error to `done`. Retries the request after any other error."""
     error = lease_lost() if future.cancelled() else future.exception()
     if error is None:
-        if holding := held.get(command.token):  # for the hooks, if the run's process dies
+        if holding := held.get(command.token):
+            # The failure hooks need the current count if the workflow's process dies.
             holding.task = holding.task._replace(retries_left=future.result().retries_left)
         done(future.result())
-    elif type(command) is LoadSteps and command.stale:  # the node may be behind
+    elif type(command) is LoadSteps and command.stale:  # the node may be behind the leader
         ask(link, held, command, done)
-    elif _has_children(command) if isinstance(error, QueueFull) else not is_temporary(error):
+    elif _is_final(command, error):
         done(error)
     else:
         secs = max(PAUSE_SECS, getattr(error, "retry_after", 0.0))
         future.get_loop().call_later(secs, ask, link, held, command, done)
 
 
-def _has_children(command: Any) -> bool:
-    """Then the run gives up its slot, which those tasks may need that fill the cluster."""
-    return isinstance(command, PutSteps) and bool(command.children)
+def _is_final(command: PutSteps | LoadSteps, error: BaseException) -> bool:
+    """Returns whether an error should be passed to the workflow instead of causing a retry."""
+    if isinstance(error, QueueFull):
+        # A workflow that cannot submit its child tasks must free its slot in the worker. The tasks
+        # that fill the cluster may need that slot.
+        return isinstance(command, PutSteps) and bool(command.children)
+    return not is_temporary(error)
 
 
 def lease_lost() -> StaleToken:
-    """The error for a request of a run whose lease has ended."""
+    """Returns the error for a request that is made after the task's lease has ended."""
     text = "the lease is lost: the task may have another owner"
     return StaleToken(ErrorCode.STALE_TOKEN.value, text)

@@ -1,4 +1,4 @@
-"""A worker's side of a reload by `taskq up`.
+"""Implements the worker's side of a reload, in which `taskq up` replaces it with a new worker.
 
     taskq up                              worker
     creates an empty report file    -->   imports the app, runs the start hooks, registers
@@ -22,16 +22,17 @@ from typing import Any, NamedTuple
 
 from taskq.worker import holdings
 
-# The path of the report file. Pool processes inherit it, because start hooks fail there.
+# The path of the report file. Pool processes inherit it, so they can report failed start hooks.
 REPORT_VARIABLE = "TASKQ_UP_REPORT"
 # The process id of `taskq up`.
 PARENT_VARIABLE = "TASKQ_UP_PID"
 # Set if another worker serves while this one starts.
 REPLACEMENT_VARIABLE = "TASKQ_UP_REPLACEMENT"
-# Set if this worker only imports the app, to show that nothing but a port keeps it from starting.
+# Set for a rehearsal, in which the worker imports the app and exits. This tests whether a port
+# conflict with the old worker is the only problem.
 REHEARSAL_VARIABLE = "TASKQ_UP_REHEARSAL"
 
-# What a mistake in the code or the settings raises, and a refused lock does not.
+# These exceptions indicate a mistake in the code or the settings, rather than a lock conflict.
 _MISTAKES = (
     SyntaxError,
     ImportError,
@@ -45,12 +46,12 @@ _MISTAKES = (
 # The ports that this worker shares with its replacement.
 _shared_ports: set[int] = set()
 _retirement_callbacks: list[Callable[[], None]] = []
-# Whether the user has set --graceful-shutdown-timeout. Only then does it limit a retirement.
+# Whether the user has set --graceful-shutdown-timeout. Otherwise a retiring worker has no timeout.
 limits_retirement = False
 
 
 class Ready(NamedTuple):
-    """The worker is about to claim tasks. The fields say what the app has taken for itself."""
+    """Reports that the worker is about to claim tasks, and which resources its app holds."""
 
     holds_port: bool = False
     # The paths of the files on which it holds an exclusive lock.
@@ -60,22 +61,22 @@ class Ready(NamedTuple):
 
 
 class Failed(NamedTuple):
-    """The worker cannot start. The fields say whether the old worker may be the cause."""
+    """Reports that the worker cannot start, and whether the old worker may be the cause."""
 
     is_port_in_use: bool = False
-    # Whether it ended as a program does that is refused a lock, and not by a mistake in the code.
+    # Whether the exception could have been caused by a lock conflict.
     may_be_locked_out: bool = False
     # The path of a file that it could not create because it exists, as with a pid file.
     existing_file: str = ""
 
 
 def is_reloadable() -> bool:
-    """Whether this process is the worker of a `taskq up`, and not a process that it started."""
+    """Returns whether this process was started directly by `taskq up`."""
     return os.environ.get(PARENT_VARIABLE) == str(os.getppid())
 
 
 def is_replacement() -> bool:
-    """Whether this worker was started to replace one that still serves."""
+    """Returns whether this worker was started to replace a worker that is still running."""
     return is_reloadable() and bool(os.environ.get(REPLACEMENT_VARIABLE))
 
 
@@ -91,14 +92,14 @@ def begin_rehearsal() -> None:
         except OSError as error:
             if error.errno != errno.EADDRINUSE or not isinstance(address, tuple):
                 raise
-            host, _, *of_ipv6 = address
-            bind(unbound, (host, 0, *of_ipv6))
+            host, _, *ipv6_fields = address
+            bind(unbound, (host, 0, *ipv6_fields))
 
     socket.socket.bind = bind_to_any_port  # type: ignore[method-assign, assignment]
 
 
 def end_rehearsal() -> None:
-    """Ends a rehearsal after the import, and reports that only the port is missing."""
+    """In a rehearsal, reports that the port conflict was the only problem, and exits."""
     if _is_rehearsal():
         _append(Failed(is_port_in_use=True))
         raise SystemExit(0)
@@ -109,12 +110,12 @@ def _is_rehearsal() -> bool:
 
 
 def note_shared_port(port: int) -> None:
-    """Notes a port of the worker itself, on which its replacement can listen too."""
+    """Records a port on which this worker and its replacement can listen at the same time."""
     _shared_ports.add(port)
 
 
 def call_at_retirement(callback: Callable[[], None]) -> None:
-    """Has `callback` called when the worker retires. It must not block."""
+    """Registers a function to call when the worker retires. The function must not block."""
     _retirement_callbacks.append(callback)
 
 
@@ -125,7 +126,7 @@ def announce_retirement() -> None:
 
 
 def report_ready() -> None:
-    """Tells `taskq up` that this worker serves. Call it before the first task runs."""
+    """Tells `taskq up` that this worker is ready. Call it before the first task runs."""
     if not is_reloadable():
         return
     held = holdings.of_family(os.getpid(), _shared_ports)
@@ -144,7 +145,7 @@ def reporting_failure() -> Iterator[None]:
 
 
 def failure_of(error: BaseException) -> Failed:
-    """Describes an exception and those that led to it."""
+    """Builds the failure report for an exception and its causes."""
     chain = _chain_of(error)
     # Some libraries, such as pyzmq, have `errno` on exceptions of their own.
     numbers = [getattr(cause, "errno", None) for cause in chain]
@@ -162,7 +163,7 @@ def failure_of(error: BaseException) -> Failed:
 def read_report(path: Path) -> Ready | Failed | None:
     """Returns the first report in the file, or None if there is none yet. Raises OSError.
 
-    A failure is reported again by each caller that it passes, but only the first knows the cause.
+    Nested `reporting_failure` blocks each append a report, but only the first has the cause.
     """
     line, line_end, _ = path.read_text().partition("\n")
     if not line_end:
@@ -175,15 +176,15 @@ def read_report(path: Path) -> Ready | Failed | None:
 
 
 def _may_be_locked_out(root_cause: BaseException) -> bool:
-    """Whether a program that is refused a lock may end with this exception."""
+    """Returns whether a lock conflict could have caused this exception."""
     if isinstance(root_cause, OSError):
-        # Libraries, such as filelock, raise subclasses without a number.
+        # Some libraries, such as filelock, raise subclasses without an `errno`.
         return root_cause.errno in (errno.EAGAIN, errno.EACCES, None)
     return not isinstance(root_cause, _MISTAKES)
 
 
 def _chain_of(error: BaseException) -> list[BaseException]:
-    """An exception, followed by its cause and the cause of that."""
+    """Returns an exception and its causes, with the root cause last."""
     chain: list[BaseException] = []
     cause: BaseException | None = error
     while cause is not None and cause not in chain:

@@ -1,11 +1,12 @@
-"""Shares the slots of a worker between its queues by weight.
+"""Divides a worker's slots between its queues by weight. A slot runs one task at a time.
 
-A claim tries its queues in order, so the worker only has to choose the order and the size of each
-claim. What one queue cannot use goes to the next.
+A claim tries its queues in order, so this module only chooses each claim's order and size. Slots
+that one queue cannot use go to the next queue. The rules are:
 
-Two rules decide. A queue keeps the whole slots of its share and gets at most one more, so that long
-tasks cannot take all slots. Within these bounds, the queue that has used the least time for its
-weight goes first. The one more is not for a queue that is ahead in time, unless a slot is free.
+- A queue is entitled to its share of the slots, rounded down. It gets at most its share rounded up,
+  so that long tasks cannot occupy every slot.
+- Within these bounds, the queue that has used the least time relative to its weight goes first.
+- While all slots are busy, only the queue with the least time has its share rounded up.
 """
 
 from __future__ import annotations
@@ -21,48 +22,60 @@ from taskq.limits import WEIGHT_MAX
 from taskq.results import ClaimedTask
 from taskq.worker.executors.pace import FLOOR_SECS, HORIZON_SECS
 
-# A queue that has fallen behind may catch up by this long in each slot, and by one run.
+# An underserved queue may catch up by at most this time plus one typical run, for each slot.
 CREDIT_SECS = 1.0
+# The weight of the latest run in the moving average of run times.
+_SMOOTHING = 0.2
 
 
 @dataclass(slots=True, eq=False)
 class _Queue:
+    """Tracks how much one queue uses the worker. A run executes one task, or one batch of tasks."""
+
     name: str
     weight: int
-    # The seconds of its runs that have ended, divided by its weight.
+    # The total seconds of the finished runs, divided by the weight.
     used: float = 0.0
-    # Its runs that were claimed and have not ended, and the tasks that open claims may get of it.
+    # The number of unfinished runs. A task in a batch counts as a fraction of a run.
     runs: float = 0.0
+    # The number of tasks that unanswered claims may take from this queue.
     asked: int = 0
-    # How long its runs take lately; 0 until the first has ended.
+    # The moving average of the run times, or 0 until the first run has ended.
     typical_secs: float = 0.0
-    # How many tasks like its last one make one run.
+    # The batch size of the most recent task.
     batch: int = 1
-    # Whether the last claim that reached it wanted more than it had.
+    # Whether the queue ran out of tasks in the last claim that tried it.
     is_idle: bool = False
 
     @property
     def load(self) -> float:
+        """The number of unfinished and requested runs, rounded to remove floating-point errors."""
         return round(self.runs + self.asked / self.batch, 6)
 
     @property
     def expected(self) -> float:
-        """What `used` will be when its runs have ended."""
+        """The estimated value of `used` after the current load has finished."""
         return self.used + self.load * (self.typical_secs or HORIZON_SECS) / self.weight
 
-    def lack(self, slots: float) -> int:
-        """How many more tasks fill so many slots, with the short ones that may wait for them."""
-        rounds = 1 + (int(HORIZON_SECS / self.typical_secs) if self.typical_secs else 0)
-        return round((math.ceil(slots) * rounds - self.load) * self.batch)
+    def shortfall(self, slots: float) -> int:
+        """Returns how many more tasks are needed to fill `slots`, including prefetched tasks."""
+        runs_per_slot = 1
+        if self.typical_secs:
+            runs_per_slot += int(HORIZON_SECS / self.typical_secs)
+        return round((math.ceil(slots) * runs_per_slot - self.load) * self.batch)
 
-    def rank(self, own: float, slots: float) -> tuple[bool, bool, float]:
-        """The lowest goes first. `own`: its slots; `slots`: with those that idle queues lend it."""
-        return self.lack(slots) <= 0, self.load >= math.floor(own), self.expected
+    def rank(self, own_slots: float, slots: float) -> tuple[bool, bool, float]:
+        """Returns the sort key for a claim. `slots` includes slots borrowed from idle queues."""
+        is_satisfied = self.shortfall(slots) <= 0
+        has_own_share = self.load >= math.floor(own_slots)
+        return is_satisfied, has_own_share, self.expected
 
 
 class Weights:
-    """Plans the claims of a worker with `concurrency` slots. `batch_of(name)`: how many tasks of
-    that name make one run. Raises WorkerError for an invalid weight."""
+    """Plans the claims of a worker with `concurrency` slots.
+
+    `batch_of` returns the batch size for a task name. Raises WorkerError for an invalid weight.
+    """
 
     def __init__(
         self, weights: Mapping[str, int], concurrency: int, batch_of: Callable[[str], int]
@@ -78,64 +91,70 @@ class Weights:
         self._batch_of = batch_of
 
     def plan(self, count: int, wait_secs: float) -> ClaimPlan:
-        """The next claim, for at most `count` tasks; for none if all queues have their share."""
+        """Plans a claim for at most `count` tasks. The plan is empty if no queue needs more."""
         queues = self._queues.values()
-        busy = sum(one.weight for one in queues if not one.is_idle)
-        every = sum(one.weight for one in queues)
-        is_full = sum(one.load for one in queues) >= self._concurrency
-        least = min((one.expected for one in queues if not one.is_idle), default=0.0)
+        busy_weight = sum(queue.weight for queue in queues if not queue.is_idle)
+        total_weight = sum(queue.weight for queue in queues)
+        is_full = sum(queue.load for queue in queues) >= self._concurrency
+        least_time = min((queue.expected for queue in queues if not queue.is_idle), default=0.0)
 
-        def own(one: _Queue) -> float:
-            return self._concurrency * one.weight / every
+        def own_slots(queue: _Queue) -> float:
+            return self._concurrency * queue.weight / total_weight
 
-        def slots(one: _Queue) -> float:
-            if one.is_idle:
-                return own(one)
-            share = self._concurrency * one.weight / busy
-            return math.floor(share) if is_full and one.expected > least else share
+        def slots(queue: _Queue) -> float:
+            if queue.is_idle:
+                return own_slots(queue)
+            share = self._concurrency * queue.weight / busy_weight
+            return math.floor(share) if is_full and queue.expected > least_time else share
 
-        order = sorted(queues, key=lambda one: one.rank(own(one), slots(one)))
-        # An idle queue may have tasks again, so the claim must fit all up to the first busy one.
-        last = next((index for index, one in enumerate(order) if not one.is_idle), 0)
-        likely = order[: last + 1]
-        if order[last].lack(slots(order[last])) <= 0:
+        order = sorted(queues, key=lambda queue: queue.rank(own_slots(queue), slots(queue)))
+        # An idle queue may have received new tasks. So the tasks are likely to come from the first
+        # busy queue, or from an idle queue before it.
+        first_busy = next((index for index, queue in enumerate(order) if not queue.is_idle), 0)
+        likely = order[: first_busy + 1]
+        if order[first_busy].shortfall(slots(order[first_busy])) <= 0:
             return ClaimPlan([], 0)
-        # The others are asked when that one has run dry. But a claim that waits must hear of all.
-        named = order if wait_secs else likely
-        count = max(1, min(count, *(one.lack(slots(one)) for one in named)))
-        for one in likely:
-            one.asked += count
-        answered = partial(self._answered, named, likely, count)
-        return ClaimPlan([one.name for one in named], count, answered)
+        # The other queues can be left to a later claim, unless this claim waits for new tasks.
+        included = order if wait_secs else likely
+        shortfalls = [queue.shortfall(slots(queue)) for queue in included]
+        count = max(1, min(count, *shortfalls))
+        for queue in likely:
+            queue.asked += count
+        answered = partial(self._answered, included, likely, count)
+        return ClaimPlan([queue.name for queue in included], count, answered)
 
     def _answered(
         self, order: list[_Queue], likely: list[_Queue], count: int, tasks: list[ClaimedTask]
     ) -> None:
-        for one in likely:
-            one.asked -= count
+        """Updates the queues after a claim for `count` tasks has returned `tasks`."""
+        for queue in likely:
+            queue.asked -= count
         if not tasks:
-            for one in order:
-                one.is_idle = True
+            for queue in order:
+                queue.is_idle = True
             return
         served = self._queues[tasks[-1].queue]
         served.is_idle = False
-        for one in order[: order.index(served)]:  # an idle queue earns nothing
-            one.is_idle, one.used = True, max(one.used, served.used)
-        for one in self._queues.values():
-            credit_secs = (CREDIT_SECS + one.typical_secs) * self._concurrency
-            one.used = max(one.used, served.used - credit_secs / one.weight)
+        for queue in order[: order.index(served)]:
+            queue.is_idle = True
+            queue.used = max(queue.used, served.used)  # an idle queue does not save up time
+        for queue in self._queues.values():
+            credit_secs = (CREDIT_SECS + queue.typical_secs) * self._concurrency
+            queue.used = max(queue.used, served.used - credit_secs / queue.weight)
 
     def taken(self, task: ClaimedTask) -> None:
-        """The worker is going to run a task."""
+        """Records that the worker has accepted a task."""
         queue = self._queues[task.queue]
         queue.batch = self._batch_of(task.name)
         queue.runs += 1 / queue.batch
 
     def ended(self, task: ClaimedTask, secs: float) -> None:
-        """The run of a task that was `taken` took so long; 0 if it never started."""
-        queue, part = self._queues[task.queue], 1 / self._batch_of(task.name)
-        queue.runs -= part
+        """Records that an accepted task has run for `secs`, which is 0 if it never started."""
+        queue = self._queues[task.queue]
+        run_fraction = 1 / self._batch_of(task.name)
+        queue.runs -= run_fraction
         if secs:
             secs = max(secs, FLOOR_SECS)
-            queue.used += secs * part / queue.weight
-            queue.typical_secs += (secs - queue.typical_secs) * (0.2 if queue.typical_secs else 1)
+            queue.used += secs * run_fraction / queue.weight
+            smoothing = _SMOOTHING if queue.typical_secs else 1
+            queue.typical_secs += (secs - queue.typical_secs) * smoothing

@@ -1,16 +1,16 @@
-"""A worker: runs a Python function for each task that its keeper claims.
+"""Defines `Worker`, which claims tasks from the cluster and runs their functions.
 
-    keeper --claimed tasks, lost leases, cancellations--> executor: in line, running
-      ^                                                        |
-      +------------------- outcomes, releases -----------------+
+    keeper --claimed tasks--> intake --> executor
+      ^                                     |
+      +-------- outcomes, releases ---------+
 
-Everything here lives in one asyncio loop that never runs a function itself, so that a task that
-holds the interpreter lock of its pool process keeps its lease. The keeper (`taskq/client/leases`)
-talks to the cluster, and an executor runs the functions.
+The keeper (`taskq/client/leases`) claims tasks and renews their leases. A lease gives the worker a
+task for a limited time, and is identified by a token. The intake decides which claimed tasks may
+start. The executor calls their functions, and each such call is a run. `Worker` connects these
+parts, reports the outcomes of runs, and carries out the shutdown.
 
-A run has a time limit if its task has one. The cluster enforces it by ending the lease. Shortly
-before, the worker raises RunStopped in the run, so that its `finally` has run when others hear of
-the failure.
+The worker's event loop never runs a task's function itself. So a task keeps its lease even while it
+holds the interpreter lock of its pool process.
 """
 
 from __future__ import annotations
@@ -25,104 +25,107 @@ import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
-from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from taskq.client import AsyncClient
-from taskq.client.leases.contact import FAILURES, is_temporary
+from taskq.client.leases.contact import FAILURES
 from taskq.client.leases.heartbeats import WorkerLost
 from taskq.client.leases.held import Holding, LeasePhase
 from taskq.client.leases.holder import Answer, Holder, Report
 from taskq.client.leases.keeper import REPORTS_AHEAD_MAX, Keeper
-from taskq.client.leases.link import SessionLink, Unstarted, WorkerLink
-from taskq.client.runtime.real_sleep import real_sleep_async
-from taskq.client.worker_session import is_metered
-from taskq.commands import Nack, Ping, TaskResult
-from taskq.errors import NotFound, PermissionDenied, StaleToken, TaskqError
+from taskq.client.leases.link import SessionLink, WorkerLink
+from taskq.commands import Nack, TaskResult
+from taskq.errors import NotFound, StaleToken, TaskqError
 from taskq.functions.function import Ended
 from taskq.functions.target import NOTEBOOK_ADVICE, WorkerError, may_begin
 from taskq.limits import HEARTBEAT_TOKEN_COUNT_MAX, WORKER_NAME_SIZE_MAX
-from taskq.messages.flow import ReturnTasks
-from taskq.messages.steps import LoadSteps, PutSteps, StepsStored
+from taskq.messages.output import WriteOutput, WriteValues
+from taskq.messages.steps import LoadSteps, PutSteps
 from taskq.primitives.tracebacks import hides_variables
 from taskq.results import ClaimedTask
 from taskq.worker import step_requests, supervision
-from taskq.worker.declaration import warn_of_lacking
 from taskq.worker.deploys import Deploy
 from taskq.worker.executors import signals
 from taskq.worker.executors.batches import Batches
-from taskq.worker.executors.executor import EXECUTORS, Executor, TaskRun
+from taskq.worker.executors.executor import EXECUTORS, Executor
 from taskq.worker.executors.in_process import InProcess
 from taskq.worker.executors.launcher import Launcher, Spawner
 from taskq.worker.executors.pace import AHEAD_MAX, Pace
 from taskq.worker.executors.process_pool import ProcessPool, Renewal
 from taskq.worker.executors.usage import Usage
 from taskq.worker.executors.workload import Work
-from taskq.worker.extra_slots import ExtraSlots
 from taskq.worker.failure_hooks import FailureHooks
 from taskq.worker.health import HealthPort
+from taskq.worker.intake import Intake
+from taskq.worker.life_cycle import LifeCycle
 from taskq.worker.lingering_runs import LingeringRuns
 from taskq.worker.logs.lines import configure
 from taskq.worker.logs.records import OffLoop, replay
-from taskq.worker.metering import Metering
-from taskq.worker.outcomes import WarningClient, answered, report_of, unknown_release
+from taskq.worker.outcomes import WarningClient, answered, report_of
 from taskq.worker.output.sender import OutputSender
-from taskq.worker.weights import Weights
-from taskq.workflows.runs.host import Done, Draining
+from taskq.worker.run_requests import RunRequests
+from taskq.worker.uplink import Uplink
+from taskq.workflows.runs.host import Done
 
 _log = logging.getLogger("taskq.worker")
 
-# How long the last requests of a worker that ends may take; of one that ends quickly.
+# The timeout for a worker's final requests.
 CLOSE_SECS = 5.0
+# The same timeout in a hurried shutdown. Killed runs also get this long to end.
 QUICK_CLOSE_SECS = 1.5
-# How often a worker looks for tasks that have waited in it for too long.
-LOOK_SECS = 0.1
-# How often it asks a cluster below feature level 4 whether that has changed.
-LEVEL_SECS = 60.0
-# A worker that reaches no broker says so after this long.
-REACH_SECS = 0.5
-# RunStopped is raised so long before the time limit of a run: this part of the limit, at most so
-# many seconds.
-LIMIT_MARGIN = 0.1
-LIMIT_MARGIN_SECS = 1.0
-# Beyond this, running tasks and unanswered outcomes would not fit one heartbeat.
+# The tokens of all running, prefetched and unconfirmed tasks must fit in one heartbeat.
 CONCURRENCY_MAX = HEARTBEAT_TOKEN_COUNT_MAX - REPORTS_AHEAD_MAX - AHEAD_MAX - 1
 
 _NO_FORK = "preload needs os.fork, which this system lacks. Start without it."
 
 
-class Worker:
-    """Runs the tasks of `queues`: with an app by their names, or one function for all.
+class _Timing(NamedTuple):
+    """The time options of a worker. `Worker` describes them."""
 
-    - `url`: by default that of the app, and then `TASKQ_URL`.
-    - `tasks`: a `taskq.App`, a function, or the "module:name" of one.
-    - `queues`: by default those that the app's tasks name. Earlier queues go first. With weights,
-      such as `{"mails": 3, "reports": 1}`, they share the slots instead.
-    - `concurrency`: how many tasks run at a time. If all of them wait for other tasks, those run
-      in [extra slots](app-reference.md#waiting-for-another-task).
-    - `prefetch`: how many tasks it claims beyond those that can run now. By default it claims
-      ahead only while runs are short. Such a task waits here while another worker may be free,
-      and its time limit runs.
-    - `executor`: "process", "thread" or "coroutine". "auto" means "coroutine" if all functions are
-      coroutine functions, else "process".
-    - `preload`: imports the app only once, and forks the pool's processes on demand. They have the
-      program's state as it is when the `Worker` is made. Not available on Windows.
-    - `name`: shown in lists; by default the host and the process id.
-    - `heartbeat_interval`: the longest time between two heartbeats.
-    - `graceful_shutdown_timeout`: how long running tasks may take to end when the worker stops.
-      Then it gives them back.
-    - `max_inactivity`: after so long without an answer from the cluster, it stops its tasks and
-      raises WorkerLost.
-    - `cancel_grace`: how long a cancelled run may take to stop by itself. It then has as long for
-      its `finally`, before its process is killed.
-    - `lease`: by default that of the queue.
-    - `max_tasks_per_child`, `max_memory_per_child`: a process is replaced between two tasks once
-      it has run so many, or holds more bytes of memory (on Linux).
-    - `health`: a port, or "host:port", on which it answers the probes `/livez` and `/readyz`. The
+    heartbeat_secs: float
+    shutdown_secs: float
+    inactivity_secs: float
+    lease_secs: float | None
+
+
+class Worker:
+    """Claims tasks from queues and runs them.
+
+    - `url`: the cluster's address. If it is None, the app's URL is used, or else `TASKQ_URL`.
+    - `tasks`: a `taskq.App`, a function, or the "module:name" of either. With an app, each task's
+      name selects its function. A single function is called for every task.
+    - `queues`: the queues to serve. The default is the queues of the app's tasks. Earlier queues
+      are served first. With weights, such as `{"mails": 3, "reports": 1}`, the queues share the
+      worker in that proportion instead.
+    - `concurrency`: how many tasks run at a time. If all of them wait for other tasks, the awaited
+      tasks run in [extra slots](app-reference.md#waiting-for-another-task).
+    - `prefetch`: how many tasks to claim in addition to those that can run now. By default, the
+      worker prefetches only while its tasks are short. A prefetched task is not available to other
+      workers, and the wait counts against its time limit.
+    - `executor`: "process", "thread", "coroutine" or "auto". "auto" selects "coroutine" if all
+      functions are coroutine functions, and "process" otherwise.
+    - `preload`: whether to import the app only once, and fork pool processes on demand. They
+      inherit the state that the program has when the `Worker` is created. Not available on Windows.
+    - `name`: the name shown in lists of workers. The default is the host name and process id.
+    - `heartbeat_interval`: the maximum time between two heartbeats.
+    - `graceful_shutdown_timeout`: how long a stopping worker waits for its running tasks. It then
+      returns the unfinished tasks to their queues.
+    - `max_inactivity`: how long the cluster may be unresponsive before the worker stops its tasks
+      and raises WorkerLost.
+    - `cancel_grace`: how long a cancelled task may take to stop by itself. It is then interrupted,
+      and gets the same time again to clean up before its process is killed.
+    - `lease`: how long a task stays assigned to the worker without a heartbeat. The default is the
+      queue's setting.
+    - `max_tasks_per_child`: the number of tasks after which a pool process is replaced.
+    - `max_memory_per_child`: the memory use, in bytes, above which a pool process is replaced after
+      its current task. Linux only.
+    - `health`: a port, or "host:port", on which to serve the probes `/livez` and `/readyz`. The
       default host is 127.0.0.1.
 
-    Times are in seconds. Raises WorkerError for options that cannot work.
+    Times are in seconds. Raises WorkerError for invalid options.
+
+    For example, `Worker(None, app, concurrency=8).run()` serves all the queues of `app`.
     """
 
     @hides_variables
@@ -149,79 +152,68 @@ class Worker:
     ) -> None:
         renewal = Renewal(tasks_max=max_tasks_per_child, memory_max=max_memory_per_child)
         _check_options(concurrency, prefetch, renewal, preload=preload)
-        self._health = None if health is None else HealthPort(health, self._why_not_ready)
+        self._life_cycle = LifeCycle()
+        self._health: HealthPort | None = None
+        if health is not None:
+            self._health = HealthPort(health, self._life_cycle.why_not_ready)
         work = Work(tasks)
         self.queues = _queues_of(work, queues)
         self.name = (name or f"{socket.gethostname()}-{os.getpid()}")[:WORKER_NAME_SIZE_MAX]
+        # The number of "completed", "failed" and "dropped" runs.
         self.counts: Counter[str] = Counter()
         self.url = url or work.load.url
         self.workload = work.load
         self._concurrency = concurrency
-        self._weights: Weights | None = None
-        if isinstance(queues, Mapping) and queues:
-            self._weights = Weights(queues, concurrency, lambda name: self._batch_of(name) or 1)
-        # A third: so that two heartbeats may go lost before the worker takes itself for cut off.
-        self._interval_secs = min(heartbeat_interval, max_inactivity / 3)
-        self._drain_secs = graceful_shutdown_timeout
-        self._inactivity_secs = max_inactivity
-        self._lease_secs = lease
-        self._off_loop: OffLoop | None = None
-        self._pace = pace = Pace(concurrency, prefetch)
-        self._metering = Metering(pace, expected=bool(work.load.metered_queues & set(self.queues)))
+        self._timing = _Timing(
+            # Two heartbeats may be lost before the worker considers itself disconnected.
+            heartbeat_secs=min(heartbeat_interval, max_inactivity / 3),
+            shutdown_secs=graceful_shutdown_timeout,
+            inactivity_secs=max_inactivity,
+            lease_secs=lease,
+        )
+        self._custom_link = link  # lets tests replace the connection to the cluster
+        self._serving_loop: asyncio.AbstractEventLoop | None = None
+        # Calls log handlers in a thread while `run` is active.
+        self._log_thread: OffLoop | None = None
+        pace = Pace(concurrency, prefetch)
+        weights = queues if isinstance(queues, Mapping) else {}
+        self._intake = Intake(work.load, self.queues, weights, concurrency, pace)
         self._failure_hooks = FailureHooks(work.load)
-        # By token: when RunStopped is due in a run.
-        self._limits: dict[int, asyncio.TimerHandle] = {}
-        self._given_link = link
-        self._extra_slots: ExtraSlots | None = None
+        # The requests that send the app's schedules and function descriptions to the cluster.
         self._schedules = work.load.schedules() if link is None else None
         self._catalogue = work.load.catalogue(self._schedules)
-        self._safeguards = work.load.safeguards()  # of the names without a warning so far
-        self._may_probe = link is None
-        # What gives back a task that has not started. If it is refused, a Nack follows.
-        self._unstarted: type[Nack | Unstarted] = Nack
-        self._init_life_cycle()
-        # Last, so that a forked pool has all that was imported above.
+        # The executor is created last, so that forked processes inherit the fully loaded app.
         self._has_pool = _needs_pool(work, executor, renewal)
         self._executor: Executor
         if self._has_pool:
             launcher = _forker(work) if preload else Spawner(work.target())
             self._executor = ProcessPool(
-                launcher, concurrency, pace, cancel_grace, renewal, self._replay
+                launcher, concurrency, pace, cancel_grace, renewal, self._log_pool_record
             )
         else:
             self._executor = InProcess(work.load, concurrency, pace, cancel_grace)
         if work.load.has_batches:
             self._executor = Batches(self._executor, work.load, concurrency, pace)
 
-    def _init_life_cycle(self) -> None:
-        """Sets the attributes that say how far the worker has come in starting and stopping."""
-        self._serving_loop: asyncio.AbstractEventLoop | None = None
-        self._loop: asyncio.AbstractEventLoop | None = None  # the same, once the worker has started
-        self._starting: asyncio.Task[None] | None = None
-        self._ending = asyncio.Event()
-        self._error: TaskqError | None = None  # why it ends, unless it was asked to
-        self._broken_by: WorkerError | None = None  # raised after the running tasks have ended
-        self._has_stop_request = False  # `stop` was called
-        self._is_patient = False  # it has retired, and waits for running tasks without a limit
-        self._is_hurried = False  # it does not wait for running tasks
-        self._is_killing = False  # runs that end from now on were cut short
-
-    # --- from outside -----------------------------------------------------------------------------
+    # --- starting and stopping --------------------------------------------------------------------
 
     def run(self) -> None:
-        """Works until SIGTERM, SIGINT or SIGHUP, or until an operator stops it; a second signal
-        makes it quick. Blocks.
+        """Runs the worker, and blocks until it has stopped.
 
-        If the program has not configured logging, log lines go to standard error. Raises
-        WorkerLost, WorkerError (the function cannot be loaded), or the error with which the cluster
-        refused the worker.
+        The worker stops on SIGTERM, SIGINT or SIGHUP, or when an operator stops it. It first waits
+        for its running tasks, unless a second signal arrives. If the program has not configured
+        logging, log lines go to standard error.
+
+        Raises WorkerLost if the cluster stops responding, and WorkerError if the functions cannot
+        be loaded. If the cluster refuses the worker, that error is raised.
         """
         if not may_begin():
             return
         configure()
         running = self._run_with_signals()
         try:
-            asyncio.run(running)  # not checked before: with nest_asyncio, it works inside a loop
+            # Do not check for a running loop first: nest_asyncio makes this call work inside one.
+            asyncio.run(running)
         except RuntimeError:
             if inspect.getcoroutinestate(running) != inspect.CORO_CREATED:
                 raise
@@ -232,184 +224,131 @@ class Worker:
             ) from None
 
     async def _run_with_signals(self) -> None:
-        with signals.handled(self.stop, self._retire, has_pool=self._has_pool):
-            self._off_loop = OffLoop()
+        with signals.handled(self.stop, self._life_cycle.retire, has_pool=self._has_pool):
+            self._log_thread = OffLoop()
             try:
                 await self.serve()
             finally:
-                self._off_loop.close()
-                self._off_loop = None
+                self._log_thread.close()
+                self._log_thread = None
 
-    def _replay(self, fields: Mapping[str, Any]) -> None:
-        """Takes a log record of a pool process."""
-        (replay if self._off_loop is None else self._off_loop.replay)(fields)
+    def _log_pool_record(self, fields: Mapping[str, object]) -> None:
+        """Passes a log record from a pool process to the handlers in this process."""
+        if self._log_thread is None:
+            replay(fields)
+        else:
+            self._log_thread.replay(fields)
 
     def stop(self) -> None:
-        """Drains: claims nothing more, lets running tasks end. Called again: gives them back now.
+        """Tells the worker to stop claiming tasks, and to exit when its running tasks have ended.
 
-        It may be called from any thread.
+        A second call interrupts the running tasks and returns them to their queues. This method
+        may be called from any thread.
         """
         loop = self._serving_loop
         if loop is not None and loop is not asyncio._get_running_loop() and loop.is_running():
             loop.call_soon_threadsafe(self.stop)
-        elif self._has_stop_request or self._error is not None:
-            self._hurry()
         else:
-            self._has_stop_request = True
-            _log.info("Stopping: waiting for running tasks. Signal again to release them now.")
-            self._ending.set()
-            self._end_patience()
-
-    def _retire(self) -> None:
-        """Drains because `taskq up` replaces this worker. Nothing is shutting down, so running
-        tasks may take as long as they need, unless the user has set a limit or `stop` follows."""
-        supervision.announce_retirement()
-        if self._loop is None:
-            self._hurry()  # it is still starting, and has no tasks
-        if not self._ending.is_set():
-            _log.info("Retiring: waiting for running tasks.")
-            self._is_patient = not supervision.limits_retirement
-            self._ending.set()
-
-    def _end_patience(self) -> None:
-        """Starts the time limit for the running tasks of a worker that has retired."""
-        self._is_patient = False
-        if self._loop is not None:
-            self._keeper.changed.set()
-
-    def _dismissed(self) -> None:
-        """Drains as after a first signal. A supervisor's SIGTERM may follow, and does not hurry."""
-        if not self._ending.is_set():
-            _log.info("An operator has stopped this worker: waiting for running tasks.")
-            self._ending.set()
-        self._end_patience()
-
-    def _hurry(self) -> None:
-        self._is_hurried = True
-        if self._starting is not None:
-            self._starting.cancel()  # a start hook may wait for ever
-        if self._loop is not None:
-            self._keeper.changed.set()
-
-    def _failed(self, error: TaskqError) -> None:
-        self._error = self._error or error
-        self._ending.set()
-        self._hurry()
+            self._life_cycle.request_stop()
 
     async def serve(self) -> None:
-        """Works until `stop`. See `run`."""
+        """Runs the worker on the current event loop until it is stopped.
+
+        Unlike `run`, it neither handles signals nor configures logging. It raises the same errors.
+        """
         self._serving_loop = asyncio.get_running_loop()
-        async with nullcontext() if self._health is None else self._health.serving():
+        health_server = nullcontext() if self._health is None else self._health.serving()
+        async with health_server:
             await self._serve()
 
-    def _why_not_ready(self) -> str:
-        if self._ending.is_set():
-            return "the worker is stopping"
-        if self._loop is None:
-            return "the worker is starting"
-        return "" if self._keeper.is_in_contact else "the cluster does not answer"
-
     async def _serve(self) -> None:
-        self._link = self._given_link or self._connect()
-        self.output = OutputSender(asyncio.get_running_loop(), self._request, self._task_of)
-        reaching = asyncio.create_task(self._reach())
+        self._uplink = self._connect()
+        self.output = OutputSender(asyncio.get_running_loop(), self._send_output, self._task_id_of)
+        ping = asyncio.create_task(self._uplink.warn_if_unreachable())
         try:
-            if await self._start():
+            if await self._start_executor():
                 try:
                     await self._work()
                 finally:
                     await self._executor.close()
                     await self._failure_hooks.close()
         finally:
-            reaching.cancel()
+            ping.cancel()
             self.output.close()
-            await self._link.close()
-        if self._error is not None:
-            raise self._error
-        if self._broken_by is not None:
-            raise self._broken_by
+            await self._uplink.link.close()
+        if self._life_cycle.error is not None:
+            raise self._life_cycle.error
+        if self._life_cycle.executor_error is not None:
+            raise self._life_cycle.executor_error
 
-    async def _start(self) -> bool:
-        """Starts the executor. Returns False if a second signal has come first."""
-        self._starting = asyncio.create_task(self._executor.start(self))
+    async def _start_executor(self) -> bool:
+        """Starts the executor. Returns False if a hurried shutdown has interrupted the start."""
+        self._life_cycle.start_task = asyncio.create_task(self._executor.start(self))
         try:
-            await self._starting
+            await self._life_cycle.start_task
         except asyncio.CancelledError:
-            if not self._is_hurried:
+            if not self._life_cycle.is_hurried:
                 raise
             return False
         return True
 
-    def _connect(self) -> WorkerLink:
-        self._client = client = AsyncClient(self.url, name=self.name)
+    def _connect(self) -> Uplink:
+        if self._custom_link is not None:
+            return Uplink(self._custom_link)
+        client = AsyncClient(self.url, name=self.name)
         link = SessionLink(
             WarningClient(client),
             self.name,
             self._concurrency,
-            self._interval_secs,
-            self._lease_secs,
+            self._timing.heartbeat_secs,
+            self._timing.lease_secs,
         )
-        self._worker_id = link.session.worker_id
-        return link
-
-    async def _reach(self) -> None:
-        """Says soon that no broker answers: most other requests have long time-outs."""
-        try:
-            if self._given_link is None:
-                await self._client.send(Ping(), REACH_SECS)
-        except PermissionDenied:
-            pass  # a broker has answered, and the worker's first request reports its refusal
-        except TaskqError as error:
-            _log.warning("Cannot reach a broker yet; the worker keeps trying. %s", error)
+        return Uplink(link, client, link.session.worker_id)
 
     async def _work(self) -> None:
-        usage = Usage()
-        holder = Holder(
-            room=self._room,
-            take=self._take,
-            stop=self._stop_run,
-            answered=self._answered,
-            failed=self._failed,
-            warn=_log.warning,
-            hungry=self._is_hungry,
-            usage=lambda: usage.sample(self._executor.child_pids()),
-            dismissed=self._dismissed,
-            plan=self._weights.plan if self._weights else None,
-            delayed=self._metering.delayed,
-        )
-        self._keeper = keeper = Keeper(
-            self._link, holder, self.name, self._interval_secs, self._inactivity_secs
-        )
-        self._lingering = LingeringRuns(self._link, keeper.held, self._concurrency, self.queues)
-        self._loop = asyncio.get_running_loop()
+        """Claims and runs tasks until a shutdown is requested, and then shuts down."""
+        uplink = self._uplink
+        ending = self._life_cycle.ending
+        keeper = self._create_keeper()
+        lingering = LingeringRuns(uplink.link, keeper.held, self._concurrency, self.queues)
+        self._keeper = keeper
+        self._requests = RunRequests(uplink, keeper.held, self.output, lingering, ending)
+        self._intake.open(uplink, keeper, self._executor, self.output, lingering)
+        self._life_cycle.keeper = keeper
         try:
             keeper.claim_from(tuple(self.queues))
             keeper.spawn(self._announce())
-            keeper.spawn(self._release_prefetched())
-            self._serving_waits = keeper.spawn(self._serve_waits())
-            await self._ending.wait()
-            await self._shut_down()
+            keeper.spawn(self._intake.release_overdue_tasks())
+            extra_slots_task = keeper.spawn(self._intake.serve_extra_slots(self.queues))
+            await ending.wait()
+            await self._drain(lingering, extra_slots_task)
+            await self._release_unfinished()
         finally:
             await keeper.abandon()
 
-    async def _serve_waits(self) -> None:
-        """Runs awaited tasks in extra slots. A link of the program's own cannot claim them."""
-        if self._given_link is not None:
-            return
-        assert isinstance(self._link, SessionLink), "the worker has made its own link"
-        take = partial(self._take, is_extra=True)
-        self._extra_slots = ExtraSlots(
-            self._keeper,
-            self._link,
-            self._executor,
-            self._pace,
-            self.queues,
-            take,
-            self._give_back_all,
+    def _create_keeper(self) -> Keeper:
+        usage = Usage()
+        intake = self._intake
+        timing = self._timing
+        callbacks = Holder(
+            room=intake.capacity,
+            take=intake.take,
+            stop=self._stop_run,
+            answered=self._report_answered,
+            failed=self._life_cycle.fail,
+            warn=_log.warning,
+            hungry=intake.needs_tasks_now,
+            usage=lambda: usage.sample(self._executor.child_pids()),
+            dismissed=self._life_cycle.dismiss,
+            plan=intake.weights.plan if intake.weights else None,
+            delayed=intake.metering.delayed,
         )
-        await self._extra_slots.serve()
+        return Keeper(
+            self._uplink.link, callbacks, self.name, timing.heartbeat_secs, timing.inactivity_secs
+        )
 
     async def _announce(self) -> None:
+        """Reports readiness after the registration, and sends the app's schedules and functions."""
         began = time.monotonic()
         await self._keeper.registered.wait()
         if self._health is not None:
@@ -419,113 +358,26 @@ class Worker:
         _log.info("Worker %s: %s, %d at a time.", self.name, queues, self._concurrency)
         if names := self.workload.names:
             _log.info("Tasks: %s.", ", ".join(names))
-        if self._schedules is not None:
-            send = self._client.call
+        client = self._uplink.client
+        if self._schedules is not None and client is not None:
+            worker_id = self._uplink.worker_id
             deploy = Deploy(
-                send, self._schedules, self._catalogue, self._worker_id, self.queues, began
+                client.call, self._schedules, self._catalogue, worker_id, self.queues, began
             )
-            await deploy.run_until(self._ending)
+            await deploy.run_until(self._life_cycle.ending)
 
-    # --- claiming and running ---------------------------------------------------------------------
+    # --- called by the keeper ---------------------------------------------------------------------
 
-    def _room(self) -> int:
-        return 0 if self.output.is_behind() else self._executor.claimable()
-
-    def _is_hungry(self, asked: int) -> bool:
-        if not asked and isinstance(self._executor, Batches):
-            return True  # its tasks may only gather: then no run will end and make more room
-        return self._keeper.held.unfinished_count() + asked <= self._concurrency
-
-    def _take(self, tasks: list[ClaimedTask], *, is_extra: bool = False) -> None:
-        assert self._loop is not None
-        now = self._loop.time()
-        cluster_id = self._client.channel.cluster_id if self._given_link is None else ""
-        metering = self._metering
-        metering.claimed(tasks)
-        if self._may_probe and (metering.is_expected or any(map(is_metered, tasks))):
-            self._may_probe, self._unstarted = False, Unstarted
-            self._keeper.spawn(self._probe())
-        for claimed in tasks:
-            if (task := self.workload.accept(claimed, cluster_id)) is None:
-                known = self.workload.names, self.workload.encryption
-                self._keeper.report(unknown_release(claimed, *known))
-                self._free_extra_slot(claimed.token)
-                continue
-            if task is not claimed:
-                self._keeper.held[task.token].task = task
-            if task.name in self._safeguards and warn_of_lacking(task, self._safeguards[task.name]):
-                del self._safeguards[task.name]
-            if self._weights:
-                self._weights.taken(task)
-            if metering.is_expected and not is_extra and not self._may_keep(task):
-                self.run_given_back(task.token)
-                continue
-            limit_ms = task.timeout_ms
-            deadline_wall = None
-            if limit_ms is not None:
-                deadline_wall = time.time() + limit_ms / 1000
-                self._set_limit(task.token, limit_ms / 1000)
-            start_by = None if is_extra else metering.deadline(task)
-            self._executor.run(TaskRun(task, now, deadline_wall, start_by, is_extra))
-        self._lingering.yield_slots()
-
-    def _may_keep(self, task: ClaimedTask) -> bool:
-        """Whether a claimed task may stay in a worker that expects lanes or limits."""
-        if self._batch_of(task.name):
-            if is_metered(task):
-                self._metering.close_window()  # a batch has no deadline
-        elif self._metering.can_return and self._keeper.is_releasing:
-            return False  # its limit may be closed, or it would overtake the returned tasks
-        return bool(self._pace.ahead_max or not is_metered(task) or self._executor.claimable())
-
-    async def _probe(self) -> None:
-        """Tries `ReturnTasks` until the cluster knows it. A worker key cannot read the level."""
-        while not self._metering.can_return:
-            try:
-                await self._link.request(ReturnTasks(self._worker_id, []))
-                self._metering.can_return, self._unstarted = True, Unstarted
-            except FAILURES as error:
-                self._unstarted = Nack
-                await real_sleep_async(REACH_SECS if is_temporary(error) else LEVEL_SECS)
-        await self._metering.keep_time()
-
-    def _batch_of(self, name: str) -> int:
-        """The size of a task's batches; 0 if it runs alone."""
-        found = self.workload.find(name) if isinstance(self._executor, Batches) else None
-        return found.rules.batch if found else 0
-
-    def _set_limit(self, token: int, limit_secs: float) -> None:
-        assert self._loop is not None
-        secs = limit_secs - min(limit_secs * LIMIT_MARGIN, LIMIT_MARGIN_SECS)
-        reason = f"the time limit of {limit_secs:g} s was exceeded"
-        self._limits[token] = self._loop.call_later(secs, self._executor.stop, token, reason)
-
-    def _left(self, token: int, secs: float = 0.0) -> None:
-        """A task has left the executor, after a run of `secs` or without one."""
-        if holding := self._keeper.held.get(token):
-            self._metering.ended(token, 0.0 if self._batch_of(holding.task.name) else secs)
-            if self._weights:
-                self._weights.ended(holding.task, secs)
-        if self._limits and (limit := self._limits.pop(token, None)):
-            limit.cancel()
-        self._free_extra_slot(token)
-
-    def _free_extra_slot(self, token: int) -> None:
-        if self._extra_slots is not None:
-            self._extra_slots.left(token)
-
-    async def _release_prefetched(self) -> None:
-        while True:
-            await real_sleep_async(LOOK_SECS)
-            self._keeper.withdraw_if_full()
-            if not self._pace.is_fixed and self._executor.has_overdue():
-                self._give_back_all()
-
-    def _give_back_all(self) -> None:
-        self._metering.end_round()
-        self._executor.give_back()
+    def _report_answered(self, holding: Holding, report: Report, answer: Answer) -> Report | None:
+        """Logs the cluster's answer to a report. Returns a fallback report to send, if any."""
+        fallback = answered(self.counts, holding, report, answer)
+        fails_permanently = isinstance(fallback, TaskResult) and not fallback.retry
+        if fails_permanently and isinstance(answer, TaskqError):
+            self._failure_hooks.call(holding.task._replace(retries_left=0), answer)
+        return fallback
 
     def _stop_run(self, task: ClaimedTask, is_lost: bool) -> None:
+        """Stops the run of a task that has lost its lease or has been cancelled."""
         if is_lost:
             _log.warning(
                 "The lease of task %s was lost; stopping its run.", UUID(bytes=task.task_id)
@@ -536,27 +388,30 @@ class Worker:
         self._executor.stop(task.token)
 
     async def _stop_if_forced(self, task: ClaimedTask) -> None:
-        """A workflow hears of a cancel through its steps. Only a forced one ends its lease."""
+        """Stops a cancelled workflow if the cancellation was forced, which ends the lease.
+
+        An ordinary cancellation reaches the workflow through its steps instead.
+        """
         try:
-            await self._link.extend(task, None)
+            await self._uplink.link.extend(task, None)
         except (StaleToken, NotFound):
             self._executor.stop(task.token)
         except FAILURES:
-            pass  # the next heartbeat tells
+            pass  # the next heartbeat will show whether the lease has ended
 
-    # --- what the executor says -------------------------------------------------------------------
+    # --- called by the executor (the `Runs` protocol) ---------------------------------------------
 
     def is_stopping(self) -> bool:
-        """See `Runs`."""
-        return self._ending.is_set() and not self._is_patient
+        """Returns whether the worker is shutting down, and will soon interrupt its tasks."""
+        return self._life_cycle.ending.is_set() and not self._life_cycle.drains_without_timeout
 
     def run_ended(self, token: int, ended: Ended, secs: float = 0.0) -> None:
-        """See `Runs`."""
-        self._left(token, secs)
-        stored = self.output.end(token)
+        """Reports the outcome of a run that took `secs` seconds."""
+        self._intake.task_left(token, secs)
+        output_stored = self.output.end(token)
         holding = self._keeper.held.get(token)
         if holding is None or holding.phase is LeasePhase.SENDING:
-            return  # it outlasted the shutdown, and was released
+            return  # the shutdown has already released this task
         holding.run_secs = secs
         if ended.died:
             self._failure_hooks.call(holding.task, ChildProcessError(ended.error))
@@ -564,141 +419,122 @@ class Worker:
             _log.warning("The run with token %d lost its lease; its outcome is discarded.", token)
             self.counts["dropped"] += 1
             self._keeper.forget(token)
-            if stored is not None:  # no answer to a report will tell the keeper
-                stored.add_done_callback(lambda _: self.room_made())
-        elif self._is_killing and not holding.cancel_requested:
+            if output_stored is not None:  # no report is sent, so no answer will wake the keeper
+                output_stored.add_done_callback(lambda _: self.room_made())
+        elif self._life_cycle.is_killing and not holding.cancel_requested:
             self.counts["dropped"] += 1
-            self._keeper.report(Nack(holding.task.task_id, token), stored)
+            self._keeper.report(Nack(holding.task.task_id, token), output_stored)
         else:
-            self._keeper.report(report_of(holding.task, ended, secs), stored)
-            if ended.limit and self._metering.can_return:
-                self._give_back_all()
-
-    def _answered(self, holding: Holding, report: Report, answer: Answer) -> Report | None:
-        instead = answered(self.counts, holding, report, answer)
-        if isinstance(instead, TaskResult) and not instead.retry and isinstance(answer, TaskqError):
-            self._failure_hooks.call(holding.task._replace(retries_left=0), answer)
-        return instead
+            self._keeper.report(report_of(holding.task, ended, secs), output_stored)
+            if ended.limit and self._intake.metering.can_return:
+                self._intake.give_back_all()  # the run has paused a limit that others may share
 
     def run_given_back(self, token: int) -> None:
-        """See `Runs`. If one task was late, those behind it go back, too."""
-        if self._metering.is_of_round(token):
-            self._give_back_all()
-        self._release(token, self._unstarted)
-
-    def _release(self, token: int, how: type[Nack | Unstarted]) -> None:
-        self._left(token)
-        if (holding := self._keeper.held.get(token)) is not None:
-            self._keeper.report(how(holding.task.task_id, token), self.output.end(token))
+        """Returns an unstarted task to its queue."""
+        self._intake.give_back(token)
 
     def room_made(self) -> None:
-        """See `Runs`."""
-        if self._loop is not None:
-            self._keeper.changed.set()
+        """Tells the keeper that more tasks can be claimed."""
+        self._life_cycle.wake_keeper()
 
     def executor_broke(self, error: WorkerError) -> None:
-        """See `Runs`."""
-        if not self._ending.is_set():
-            _log.error("%s Stopping: waiting for running tasks.", error)
-            self._broken_by = error
-            self._ending.set()
+        """Stops the worker, which raises `error` once its running tasks have ended."""
+        self._life_cycle.fail_after_draining(error)
 
     async def extend(self, token: int, lease_ms: int | None) -> int:
-        """See `Runs`."""
+        """Extends a run's lease, and returns the granted milliseconds. Raises TaskqError."""
         holding = self._keeper.held.get(token)
-        if holding is None or holding.phase is not LeasePhase.OPEN or self._is_killing:
+        if holding is None or holding.phase is not LeasePhase.OPEN or self._life_cycle.is_killing:
             raise step_requests.lease_lost()
-        return await self._link.extend(holding.task, lease_ms)
+        return await self._uplink.link.extend(holding.task, lease_ms)
 
-    def ask(self, command: Any, done: Done) -> None:
-        """See `Runs`."""
+    def ask(self, command: PutSteps | LoadSteps, done: Done) -> None:
+        """Sends a workflow's request, and calls `done` with the reply or an error."""
+        self._requests.ask(command, done)
 
-        def send() -> None:
-            held = self._keeper.held
-            step_requests.ask(self._link, held, command, lambda reply: done(self._for_run(reply)))
+    def ask_directly(self, command: PutSteps | LoadSteps) -> object:
+        """Sends a request from this thread. Returns the reply, or None if `ask` must be used."""
+        return self._requests.ask_directly(command)
 
-        if type(command) is PutSteps:
-            self.output.flush(command.token, send)
-        elif _lingers(command):
-            self._lingering.read(command, done)
-        else:
-            send()
+    # --- called by the output sender --------------------------------------------------------------
 
-    def ask_directly(self, command: Any) -> Any:
-        """See `Runs`."""
-        if self._given_link is not None or self.output.may_have(command.token):
-            return None
-        if _lingers(command):
-            return None  # only the loop can end that wait early
-        reply = step_requests.ask_directly(self._client.channel, self._keeper.held, command)
-        return self._for_run(reply)
+    def _send_output(self, command: WriteOutput | WriteValues) -> asyncio.Future[Any]:
+        return self._uplink.link.request(command)
 
-    def _for_run(self, reply: Any) -> Any:
-        is_draining = isinstance(reply, StepsStored) and self._ending.is_set()
-        return Draining(reply) if is_draining else reply
-
-    def _request(self, command: Any) -> asyncio.Future[Any]:
-        return self._link.request(command)
-
-    def _task_of(self, token: int) -> bytes | None:
+    def _task_id_of(self, token: int) -> bytes | None:
+        """Returns the id of a run's task, or None if the run has ended or lost its lease."""
         holding = self._keeper.held.get(token)
-        return holding.task.task_id if holding and holding.phase is LeasePhase.OPEN else None
+        if holding and holding.phase is LeasePhase.OPEN:
+            return holding.task.task_id
+        return None
 
-    # --- the end ----------------------------------------------------------------------------------
+    # --- shutdown ---------------------------------------------------------------------------------
 
-    async def _shut_down(self) -> None:
-        keeper, running = self._keeper, self._keeper.held.unfinished_count
-        keeper.claim_from()
-        self._lingering.drain()
-        self._give_back_all()
-        if self._extra_slots is None or not self._extra_slots.drain():
-            self._serving_waits.cancel()
-        # `taskq up` restarts a broker that was stopped with its worker, so outcomes wait for that.
-        awaited = keeper.held.__len__ if signals.is_supervised else running
+    async def _drain(self, lingering: LingeringRuns, extra_slots_task: asyncio.Task[None]) -> None:
+        """Stops claiming, and waits until the running tasks end or the timeout expires."""
+        keeper = self._keeper
+        life_cycle = self._life_cycle
+        keeper.claim_from()  # without any queues, this stops the claims
+        lingering.drain()
+        self._intake.give_back_all()
+        extra_slots = self._intake.extra_slots
+        needs_extra_slots = extra_slots is not None and extra_slots.drain()
+        if not needs_extra_slots:
+            extra_slots_task.cancel()
 
         def is_done() -> bool:
-            return self._is_hurried or not (awaited() or self.output.has_ended_runs)
+            if life_cycle.is_hurried:
+                return True
+            if signals.is_supervised:
+                # Wait for unconfirmed outcomes too. If the broker was stopped together with this
+                # worker, `taskq up` restarts the broker.
+                remaining_count = len(keeper.held)
+            else:
+                remaining_count = keeper.held.unfinished_count()
+            return not remaining_count and not self.output.has_ended_runs
 
-        await keeper.until(lambda: is_done() or not self._is_patient, None)
-        await keeper.until(is_done, self._drain_secs)
-        self._serving_waits.cancel()
-        if count := running():
+        await keeper.until(lambda: is_done() or not life_cycle.drains_without_timeout, None)
+        await keeper.until(is_done, self._timing.shutdown_secs)
+        extra_slots_task.cancel()
+
+    async def _release_unfinished(self) -> None:
+        """Kills the remaining runs, returns their tasks to the queues, and deregisters."""
+        keeper = self._keeper
+        if count := keeper.held.unfinished_count():
             _log.warning("Releasing %d unfinished task(s).", count)
-        self._is_killing = True
+        self._life_cycle.is_killing = True
         self.output.hurry()
         self._executor.give_back()
         self._executor.kill()
-        await keeper.until(lambda: not running(), QUICK_CLOSE_SECS)
-        if isinstance(self._error, WorkerLost):
+        await keeper.until(lambda: not keeper.held.unfinished_count(), QUICK_CLOSE_SECS)
+        if isinstance(self._life_cycle.error, WorkerLost):
             return
         for holding in keeper.held.unfinished():
-            self._release(holding.task.token, Nack)
-        close_secs = QUICK_CLOSE_SECS if self._is_hurried else CLOSE_SECS
+            self._intake.release(holding.task.token, Nack)
+        close_secs = QUICK_CLOSE_SECS if self._life_cycle.is_hurried else CLOSE_SECS
         await keeper.close(close_secs, close_secs)
 
 
-def _lingers(command: Any) -> bool:
-    """Whether a run's request waits for its next signal."""
-    return type(command) is LoadSteps and command.wait_ms > 0
-
-
-def _queues_of(work: Work, given: str | Sequence[str] | Mapping[str, int]) -> list[str]:
-    """The queues to serve. Raises WorkerError if there are none; an app always has some."""
-    queues = [given] if isinstance(given, str) else list(given) or work.load.queues
+def _queues_of(work: Work, requested: str | Sequence[str] | Mapping[str, int]) -> list[str]:
+    """Returns the queues to serve. Raises WorkerError for a single function without any queues."""
+    if isinstance(requested, str):
+        return [requested]
+    queues = list(requested) or work.load.queues
     if not queues:
-        # Not both: with --queue, one task of an app would be called for all its other tasks.
-        plain = (
+        # Suggest --queue only if no app was found. With that option, one function of the app would
+        # be called for all the app's tasks.
+        hint = (
             " Name the variable that holds your app. Or, to call this one function for every task,"
             " whatever the task's name, name at least one queue (--queue)."
         )
-        raise WorkerError(f"{work.load.title} is not a taskq.App.{work.load.advice() or plain}")
+        raise WorkerError(f"{work.load.title} is not a taskq.App.{work.load.advice() or hint}")
     return queues
 
 
 def _check_options(
     concurrency: int, prefetch: int | None, renewal: Renewal, *, preload: bool
 ) -> None:
-    """Raises WorkerError for an option of `Worker` that cannot work."""
+    """Raises WorkerError if an option of `Worker` is invalid."""
     if not 1 <= concurrency <= CONCURRENCY_MAX:
         raise WorkerError(f"concurrency must be 1 to {CONCURRENCY_MAX}, not {concurrency}.")
     if prefetch is not None and not 0 <= prefetch <= CONCURRENCY_MAX - concurrency:
@@ -710,16 +546,16 @@ def _check_options(
 
 
 def _needs_pool(work: Work, executor: str, renewal: Renewal) -> bool:
-    """Whether the executor of this name runs the work in other processes.
+    """Returns whether the functions must run in a process pool.
 
-    Raises WorkerError if the options do not fit.
+    Raises WorkerError if the executor is unknown, or does not support the `renewal` options.
     """
     if executor not in EXECUTORS:
         raise WorkerError(f"executor must be one of {', '.join(EXECUTORS)}, not {executor!r}.")
-    renewed = renewal != Renewal()
+    replaces_processes = renewal != Renewal()
     if executor in ("auto", "process"):
-        return executor == "process" or renewed or not work.load.all_async
-    if renewed:
+        return executor == "process" or replaces_processes or not work.load.all_async
+    if replaces_processes:
         raise WorkerError(
             "max_tasks_per_child and max_memory_per_child are for processes; this worker runs "
             f"tasks in its own (executor={executor!r})."
@@ -728,7 +564,7 @@ def _needs_pool(work: Work, executor: str, renewal: Renewal) -> bool:
 
 
 def _forker(work: Work) -> Launcher:
-    """Forks the template of the pool's processes. Its modules cannot be imported on Windows."""
+    """Creates the launcher for `preload`. The import is local because it fails on Windows."""
     if sys.platform != "win32":
         from taskq.worker.preload.forker import Forker
 

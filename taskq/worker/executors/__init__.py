@@ -1,13 +1,15 @@
-"""What runs the functions of a worker.
+"""Executors, which run the functions of the tasks that a worker has claimed.
 
-executor                   what the worker asks of an executor, and hears from it
-in_process                 the executor with coroutines and threads
-process_pool pool_process  the executor with processes | one of them, seen from the worker
-launcher demand            starts such processes | how many, if they start on demand
-child pipe                 the program in such a process | what it says to the worker
-batches batch_call         gathers tasks into one run | calls a function with them
-workload                   the functions by their task names
-pace usage                 how long runs take | how much CPU and memory
-shared_loop signals        what each process that runs functions needs
-started_programs           ends the programs that tasks have started
+- `executor`: the interface between a worker and its executor.
+- `in_process`: the executor that uses coroutines and threads.
+- `process_pool`: the executor that uses a pool of processes.
+- `pool_process`: the worker's handle for one pool process.
+- `launcher`, `demand`: start pool processes, and decide how many are needed.
+- `child`, `pipe`: the program that a pool process runs, and its messages.
+- `batches`, `batch_call`: collect tasks into batches, and call a function with a batch.
+- `blocked_runs`: tracks the running tasks that are waiting for other tasks.
+- `workload`: finds the function for a task name.
+- `pace`, `usage`: measure run times, CPU and memory.
+- `shared_loop`, `signals`: the event loop and signal handlers of a process that runs tasks.
+- `started_programs`: kills the subprocesses that tasks leave behind.
 """

@@ -1,7 +1,8 @@
-"""One call of a function for many tasks.
+"""Calls a function once for a whole batch of tasks.
 
-An executor sees a batch as one run. Its payload holds the tasks, and its result their outcomes.
-`executors/batches.py` makes such runs; the cluster knows only the single tasks.
+`batches.py` passes each batch to the executor as a single combined task. The combined payload
+contains the member tasks, and the combined result contains their outcomes. The cluster sees only
+the individual tasks.
 """
 
 from __future__ import annotations
@@ -19,10 +20,18 @@ from taskq.warning import warn_once
 
 
 def as_one(tasks: Sequence[ClaimedTask]) -> ClaimedTask:
-    """The task that stands for a batch: its first one, with the headers that all have in common."""
+    """Combines tasks into one. It has the first task's identity, and the headers that all share."""
     members = [
-        (one.task_id, one.token, one.queue, one.attempt, one.headers, one.payload, one.retries_left)
-        for one in tasks
+        (
+            task.task_id,
+            task.token,
+            task.queue,
+            task.attempt,
+            task.headers,
+            task.payload,
+            task.retries_left,
+        )
+        for task in tasks
     ]
     headers = {
         key: value
@@ -33,38 +42,44 @@ def as_one(tasks: Sequence[ClaimedTask]) -> ClaimedTask:
 
 
 def outcomes_of(ended: Ended, count: int) -> list[Ended]:
-    """The outcome of each task of a batch."""
-    if ended.result is None:  # the executor made it: a process has died, for example
+    """Splits the outcome of a batch into the outcomes of its `count` tasks."""
+    if ended.result is None:  # the whole batch failed, for example because its process died
         return [ended] * count
     return [Ended(*fields) for fields in msgpack.unpackb(ended.result)]
 
 
 class BatchCall(FunctionCall):
-    """The function gets a list with the one argument of each task. It returns None, or a list with
-    a result or an exception for each."""
+    """A call of a batch function.
+
+    The function receives a list that contains each task's only argument. It returns None, or a list
+    with a result or an exception for each task.
+    """
 
     __slots__ = ("_ended", "_members")
 
     def arguments(self) -> tuple[list[Any], dict[str, Any]]:
-        """See `Call`. A task with an invalid payload fails alone."""
-        # In the order of the tasks; None for those that the function gets.
+        """Returns the function's arguments. A task with an invalid payload fails individually."""
+        # One item for each task: its failure if the payload is invalid, or else None.
         self._ended: list[Ended | None] = []
+        # The calls for the tasks that have a valid payload.
         self._members: list[FunctionCall] = []
-        values, calls = [], []
-        for task_id, token, queue, attempt, headers, payload, left in msgpack.unpackb(self.payload):
+        values = []
+        calls = []
+        for fields in msgpack.unpackb(self.payload):
+            task_id, token, queue, attempt, headers, payload, retries_left = fields
             run = TaskContext(task_id, token, queue, self.run.name, attempt, headers)
-            state_of(run).host, run.retries_left = state_of(self.run).host, left
+            state_of(run).host = state_of(self.run).host
+            run.retries_left = retries_left
             calls.append(FunctionCall(self.function, payload, headers, self.rules, run))
-        # Output and log may tell of any member, so one that is encrypted decides for all.
-        state_of(self.run).key = next(
-            filter(None, (state_of(member.run).key for member in calls)), None
-        )
+        # The output and log may mention any task. So if one task is encrypted, all must be.
+        keys = (state_of(member.run).key for member in calls)
+        state_of(self.run).key = next(filter(None, keys), None)
         for member in calls:
             state_of(member.run).key = state_of(member.run).key or state_of(self.run).key
             member.failures = self.failures
             try:
                 values.append(self._value_of(member))
-            except Exception as error:  # noqa: BLE001 - also of the classes that it is made of
+            except Exception as error:  # noqa: BLE001 - decoding can run the user's constructors
                 self._ended.append(member.raised(error))
             else:
                 self._ended.append(None)
@@ -75,7 +90,8 @@ class BatchCall(FunctionCall):
         self.run.args = [values]
         return [values], {}
 
-    def _value_of(self, member: FunctionCall) -> Any:
+    def _value_of(self, member: FunctionCall) -> object:
+        """Decodes a task's only argument. Raises PayloadError if it has more or fewer."""
         args, kwargs = member.arguments()
         values = [*args, *kwargs.values()]
         if len(values) != 1:
@@ -83,16 +99,18 @@ class BatchCall(FunctionCall):
         return values[0]
 
     def returned(self, value: Any) -> Ended:
-        """See `Call`."""
+        """Converts the function's return value into an outcome for each task."""
         count = len(self._members)
-        value = value.tolist() if hasattr(value, "tolist") else value  # an array of NumPy
+        if hasattr(value, "tolist"):  # a NumPy array
+            value = value.tolist()
         is_list = isinstance(value, Sequence | ValuesView) and not isinstance(value, str | bytes)
-        members = value.values() if isinstance(value, Mapping) else ()
-        if isinstance(value, Iterator) or any(isinstance(one, Exception) for one in members):
-            # The work has not been done, or not for all tasks.
+        mapping_values = value.values() if isinstance(value, Mapping) else ()
+        has_errors = any(isinstance(item, Exception) for item in mapping_values)
+        if isinstance(value, Iterator) or has_errors:
+            # Such a value suggests that some of the work has not been done.
             raise PayloadError(f"A batch function returns None or a list, not {kind_of(value)}.")
         results = list(value) if is_list else [value] * count
-        if value is not None and not is_list:  # the work is done
+        if value is not None and not is_list:  # the work is done, so a warning is enough
             text = f"returns {kind_of(value)}, not a list. Each task of the batch gets that result."
             warn_once(log, f"The batch function {self.run.name} {text}")
         if len(results) != count:
@@ -101,12 +119,13 @@ class BatchCall(FunctionCall):
                 f"{count} tasks and returned {len(results)} results."
             )
         pairs = zip(self._members, results, strict=True)
-        return Ended(ok=True, result=self._pack([_end(*pair) for pair in pairs]))
+        outcomes = [_outcome_of(member, result) for member, result in pairs]
+        return Ended(ok=True, result=self._pack(outcomes))
 
     def raised(self, error: BaseException) -> Ended:
-        """See `Call`."""
+        """Converts the function's exception into an outcome for each task."""
         if not self.run.batch and not isinstance(error, PayloadError):
-            return super().raised(error)  # stopped before all tasks were read
+            return super().raised(error)  # the call was stopped while decoding the payloads
         outcomes = []
         for member in self._members:
             member.run.stop_reason = self.run.stop_reason
@@ -115,6 +134,7 @@ class BatchCall(FunctionCall):
         return Ended(ok=False, result=self._pack(outcomes), error=text)
 
     def _pack(self, outcomes: list[Ended]) -> bytes:
+        """Serializes all outcomes in task order. `outcomes` covers only the valid tasks."""
         rest = iter(outcomes)
         packed: bytes = msgpack.packb(
             [ended or next(rest) for ended in self._ended], unicode_errors="replace"
@@ -122,10 +142,10 @@ class BatchCall(FunctionCall):
         return packed
 
 
-def _end(member: FunctionCall, result: Any) -> Ended:
+def _outcome_of(member: FunctionCall, result: object) -> Ended:
     if isinstance(result, BaseException):
         return member.raised(result)
     try:
         return member.returned(result)
-    except Exception as error:  # noqa: BLE001 - it is the outcome of this task alone
+    except Exception as error:  # noqa: BLE001 - an invalid result fails only its own task
         return member.raised(error)

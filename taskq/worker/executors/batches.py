@@ -1,13 +1,15 @@
-"""Gathers tasks whose function takes many at once, and gives each batch to an executor as one run.
+"""Collects tasks into batches, for functions that process many tasks in one call.
 
-    task --> gathering --full, or its wait is over--> one run --> an outcome for each task
+`Batches` sits between the worker and its executor, and exists only if the app has batch functions.
+When a batch is full or its wait has expired, the executor receives it as a single run (one call of
+a function). Other tasks pass straight through. Tasks are identified by their lease tokens.
 
-It stands between the worker and its executor: an `Executor` for the one, `Runs` for the other.
-Other tasks pass through. A worker without batch functions has none.
+A batch does not occupy an executor slot while it is gathering tasks. It starts early if another run
+would otherwise hold the last slot for too long. A run that then waits too long is given back to its
+queue, and its task name gets priority next time. So neither kind of task starves.
 
-A batch that gathers has no slot yet, so other runs can use the time. If one of them would take the
-last slot and keep it, the batch starts early. Whichever run then waits for too long goes back to
-its queue, and its name goes first the next time. So neither kind starves.
+A task marked `is_extra` has an extra slot, because the worker's running tasks are waiting for it.
+Its batch starts at once.
 """
 
 from __future__ import annotations
@@ -16,20 +18,20 @@ import asyncio
 import itertools
 import math
 from dataclasses import dataclass, field
-from typing import Any
 
 from taskq.functions.function import Ended
 from taskq.functions.target import WorkerError
 from taskq.limits import FRAME_SIZE_MAX, LEASES_PER_WORKER_MAX, LIMITS_HEADER
+from taskq.messages.steps import LoadSteps, PutSteps
 from taskq.worker.executors.batch_call import as_one, outcomes_of
-from taskq.worker.executors.executor import Executor, Runs, TaskRun, ended_in_line
+from taskq.worker.executors.executor import Executor, Runs, TaskRun, ended_before_start
 from taskq.worker.executors.pace import NAMES_MAX, Pace
 from taskq.worker.executors.workload import Workload
 from taskq.workflows.runs.host import Done
 
-# Tasks in all batches of a worker: the other leases are for outcomes that wait for their answers.
+# The maximum number of tasks in all batches. The remaining leases are for unconfirmed outcomes.
 HELD_MAX = LEASES_PER_WORKER_MAX // 2
-# A batch starts once its payloads have this many bytes, however few tasks that are.
+# A batch starts once its payloads reach this many bytes, even if it is not full.
 PAYLOADS_SIZE_MAX = FRAME_SIZE_MAX
 
 
@@ -37,12 +39,13 @@ PAYLOADS_SIZE_MAX = FRAME_SIZE_MAX
 class _Batch:
     name: str
     count_max: int
-    # Starts it before it is full.
+    # Starts the batch when its wait expires.
     timer: asyncio.TimerHandle
-    # By token. The first token is that of the run.
+    # The tasks, by token. The executor identifies the batch by the first token.
     runs: dict[int, TaskRun] = field(default_factory=dict)
+    # The total size of the payloads, in bytes.
     size: int = 0
-    # Tokens of tasks that were to stop after the batch had started.
+    # The tokens of the tasks that were told to stop after the batch had started.
     unwanted: set[int] = field(default_factory=set)
 
     @property
@@ -51,8 +54,10 @@ class _Batch:
 
 
 class Batches:
-    """`executor` with batches for those functions of `workload` that want them. `concurrency` and
-    `pace` are those of the executor."""
+    """Adds batching to an executor. It acts as the worker's `Executor`, and the executor's `Runs`.
+
+    `concurrency` and `pace` must be the same as the executor's.
+    """
 
     def __init__(
         self, executor: Executor, workload: Workload, concurrency: int, pace: Pace
@@ -61,14 +66,17 @@ class Batches:
         self._workload = workload
         self._concurrency = concurrency
         self._pace = pace
-        # The names of the runs that the executor has, by token.
+        # The task names of the runs that have been passed to the executor, by token.
         self._passed: dict[int, str] = {}
-        # Names whose runs were given back, until one has ended. The lowest number goes first.
+        # The priorities of the task names whose runs were given back. The lowest rank goes first.
+        # A name is removed when one of its runs ends.
         self._ranks: dict[str, int] = {}
-        self._numbers = itertools.count()
+        self._rank_counter = itertools.count()
+        # The batches that have not started, by task name.
         self._gathering: dict[str, _Batch] = {}
+        # The batch of each task, whether started or not.
         self._by_token: dict[int, _Batch] = {}
-        # How many tasks for batches have come since the last other task.
+        # The number of batched tasks that have arrived since the last unbatched task.
         self._streak = 0
         self.blocked = executor.blocked
         self.add_slot = executor.add_slot
@@ -78,29 +86,30 @@ class Batches:
         self.child_pids = executor.child_pids
 
     async def start(self, runs: Runs) -> None:
-        """See `Executor`."""
+        """Starts the wrapped executor."""
         self._runs = runs
         self.output = runs.output
         self.queues = runs.queues
         await self._executor.start(self)
 
     def run(self, run: TaskRun) -> None:
-        """See `Executor`."""
+        """Adds a task to its batch, or passes it to the executor if it is not batched."""
         name = run.task.name
-        found = self._workload.find(name)
-        if found is None or not found.rules.batch:
+        runnable = self._workload.find(name)
+        if runnable is None or not runnable.rules.batch:
             self._streak = 0
             if not run.is_extra:
-                self._start_those_before(run)
+                self._start_priority_batches(run)
             self._pass(run)
             return
         self._streak += 1
         batch = self._gathering.get(name)
         if batch is None:
-            wait_secs = found.rules.batch_wait_ms / 1000
-            timer = asyncio.get_running_loop().call_later(wait_secs, self._begin, name)
-            batch = self._gathering[name] = _Batch(name, found.rules.batch, timer)
-        if run.is_extra:  # the first token is that of the run, which gets the extra slot
+            wait_secs = runnable.rules.batch_wait_ms / 1000
+            timer = asyncio.get_running_loop().call_later(wait_secs, self._start_due, name)
+            batch = _Batch(name, runnable.rules.batch, timer)
+            self._gathering[name] = batch
+        if run.is_extra:  # the extra slot belongs to this task's token, so that must come first
             batch.runs = {run.task.token: run, **batch.runs}
         else:
             batch.runs[run.task.token] = run
@@ -109,46 +118,54 @@ class Batches:
         if run.is_extra:  # no further task would be claimed for the batch
             self._start(self._gathering.pop(name))
         elif len(batch.runs) >= batch.count_max or batch.size >= PAYLOADS_SIZE_MAX:
-            self._begin(name)
+            self._start_due(name)
 
-    def _begin(self, name: str) -> None:
-        """A batch is full, or its wait is over."""
+    def _start_due(self, name: str) -> None:
+        """Starts a batch that is full or has waited long enough, after batches with priority."""
         batch = self._gathering.pop(name)
         if batch.runs:
-            self._start_those_before(batch.first)
+            self._start_priority_batches(batch.first)
         self._start(batch)
 
     def _start(self, batch: _Batch) -> None:
+        """Passes a batch to the executor as one run, with the earliest deadline of its tasks."""
         batch.timer.cancel()
-        if runs := list(batch.runs.values()):
-            deadline = min((run.deadline_wall for run in runs if run.deadline_wall), default=None)
-            now = asyncio.get_running_loop().time()
-            is_extra = batch.first.is_extra
-            self._pass(TaskRun(as_one([run.task for run in runs]), now, deadline, None, is_extra))
+        runs = list(batch.runs.values())
+        if not runs:
+            return
+        deadline = min((run.deadline_wall for run in runs if run.deadline_wall), default=None)
+        now = asyncio.get_running_loop().time()
+        combined = as_one([run.task for run in runs])
+        self._pass(TaskRun(combined, now, deadline, is_extra=batch.first.is_extra))
 
     def _pass(self, run: TaskRun) -> None:
         self._passed[run.task.token] = run.task.name
         self._executor.run(run)
 
-    def _start_those_before(self, run: TaskRun) -> None:
-        """Starts the batches that go before this run, if there are too few slots for all."""
+    def _start_priority_batches(self, run: TaskRun) -> None:
+        """Starts the batches with priority over `run`, if there are not enough slots for all."""
         if not self._gathering:
             return
-        before = [one for one in self._gathering.values() if one.runs and self._is_first(one, run)]
+        before = [
+            batch
+            for batch in self._gathering.values()
+            if batch.runs and self._has_priority(batch, run)
+        ]
         if len(self._passed) + len(before) >= self._concurrency:
-            for batch in sorted(before, key=lambda one: self._rank(one.name)):
+            for batch in sorted(before, key=lambda batch: self._rank(batch.name)):
                 self._start(self._gathering.pop(batch.name))
 
-    def _is_first(self, batch: _Batch, run: TaskRun) -> bool:
-        """Whether a batch that gathers has more right to a slot than this run."""
-        own, other = self._rank(batch.name), self._rank(run.task.name)
-        if own != other:
-            return own < other
+    def _has_priority(self, batch: _Batch, run: TaskRun) -> bool:
+        """Returns whether a gathering batch should get a slot before `run`."""
+        batch_rank = self._rank(batch.name)
+        run_rank = self._rank(run.task.name)
+        if batch_rank != run_rank:
+            return batch_rank < run_rank
         if LIMITS_HEADER in run.task.headers and LIMITS_HEADER not in batch.first.task.headers:
-            return False  # the cluster has counted its start against a rate already
-        ends = asyncio.get_running_loop().time() + self._pace.expect(run.task.name)
-        # Tokens grow with each claim.
-        return batch.first.task.token < run.task.token and ends > batch.timer.when()
+            return False  # the cluster has already counted `run` against a rate limit
+        run_ends_at = asyncio.get_running_loop().time() + self._pace.expect(run.task.name)
+        is_batch_older = batch.first.task.token < run.task.token  # tokens grow with each claim
+        return is_batch_older and run_ends_at > batch.timer.when()
 
     def _rank(self, name: str) -> float:
         return self._ranks.get(name, math.inf)
@@ -156,20 +173,25 @@ class Batches:
     def _note_given_back(self, name: str) -> None:
         if len(self._ranks) >= NAMES_MAX:
             self._ranks.clear()
-        self._ranks.setdefault(name, next(self._numbers))
+        self._ranks.setdefault(name, next(self._rank_counter))
 
     def claimable(self) -> int:
-        """See `Executor`. While a slot is free, what the batches lack. A claim cannot ask for a
-        name, so that number grows only as long as no other tasks come."""
+        """Returns how many tasks to claim. If a slot is free, that includes tasks to fill batches.
+
+        A claim cannot select tasks by name, so the number grows only while batched tasks arrive.
+        """
         free = self._executor.claimable()
-        lacking = sum(one.count_max - len(one.runs) for one in self._gathering.values())
-        wanted = max(free, min(lacking, self._streak)) if free else 0
+        if not free:
+            return 0
+        missing = sum(batch.count_max - len(batch.runs) for batch in self._gathering.values())
+        wanted = max(free, min(missing, self._streak))
         return max(0, min(wanted, HELD_MAX - len(self._by_token)))
 
     def give_back(self) -> None:
-        """See `Executor`."""
+        """Gives back all unstarted tasks, including the tasks in gathering batches."""
         self._executor.give_back()
-        gathering, self._gathering = self._gathering, {}
+        gathering = self._gathering
+        self._gathering = {}
         for batch in gathering.values():
             batch.timer.cancel()
             if batch.runs:
@@ -177,27 +199,31 @@ class Batches:
                 self.run_given_back(batch.first.task.token)
 
     def stop(self, token: int, reason: str = "") -> None:
-        """See `Executor`. A batch that has started goes on while any of its tasks is wanted, but
-        not beyond a time limit."""
+        """Stops a task, or removes it from its gathering batch.
+
+        A started batch continues until all its tasks have been cancelled. A `reason`, such as an
+        exceeded time limit, stops the whole batch at once.
+        """
         batch = self._by_token.get(token)
         if batch is None:
             self._executor.stop(token, reason)
         elif self._gathering.get(batch.name) is batch:
             del self._by_token[token]
             batch.size -= len(batch.runs.pop(token).task.payload)
-            self._runs.run_ended(token, ended_in_line(reason))
+            self._runs.run_ended(token, ended_before_start(reason))
         else:
             batch.unwanted.add(token)
             if reason or len(batch.unwanted) == len(batch.runs):
                 self._executor.stop(next(iter(batch.runs)), reason)
 
     def is_stopping(self) -> bool:
-        """See `Runs`."""
+        """Returns whether the worker is shutting down."""
         return self._runs.is_stopping()
 
     def run_ended(self, token: int, ended: Ended, secs: float = 0.0) -> None:
-        """See `Runs`."""
-        self._ranks.pop(self._passed.pop(token), None)
+        """Reports an outcome to the worker for each task of a finished run."""
+        name = self._passed.pop(token)
+        self._ranks.pop(name, None)
         tokens = self._tokens(token)
         outcomes = outcomes_of(ended, len(tokens)) if token in self._by_token else [ended]
         for member, outcome in zip(tokens, outcomes, strict=True):
@@ -205,7 +231,7 @@ class Batches:
             self._runs.run_ended(member, outcome, secs)
 
     def run_given_back(self, token: int) -> None:
-        """See `Runs`."""
+        """Gives each task of an unstarted run back to the worker."""
         if token in self._passed:
             self._note_given_back(self._passed.pop(token))
         for member in self._tokens(token):
@@ -213,27 +239,27 @@ class Batches:
             self._runs.run_given_back(member)
 
     def room_made(self) -> None:
-        """See `Runs`."""
+        """Tells the worker that more tasks can be claimed."""
         self._runs.room_made()
 
     def executor_broke(self, error: WorkerError) -> None:
-        """See `Runs`."""
+        """Forwards the executor's fatal error to the worker."""
         self._runs.executor_broke(error)
 
     async def extend(self, token: int, lease_ms: int | None) -> int:
-        """See `Runs`."""
-        asked = [self._runs.extend(member, lease_ms) for member in self._tokens(token)]
-        return min(await asyncio.gather(*asked))
+        """Extends the leases of all tasks in a run, and returns the shortest granted time."""
+        extensions = [self._runs.extend(member, lease_ms) for member in self._tokens(token)]
+        return min(await asyncio.gather(*extensions))
 
-    def ask(self, command: Any, done: Done) -> None:
-        """See `Runs`."""
+    def ask(self, command: PutSteps | LoadSteps, done: Done) -> None:
+        """Forwards a workflow's request to the worker."""
         self._runs.ask(command, done)
 
-    def ask_directly(self, command: Any) -> Any:
-        """See `Runs`."""
+    def ask_directly(self, command: PutSteps | LoadSteps) -> object:
+        """Forwards a workflow's blocking request to the worker."""
         return self._runs.ask_directly(command)
 
     def _tokens(self, token: int) -> list[int]:
-        """The tasks that a run stands for."""
+        """Returns the tokens of all tasks in a run."""
         batch = self._by_token.get(token)
         return [token] if batch is None else list(batch.runs)

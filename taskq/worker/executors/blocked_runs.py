@@ -1,4 +1,10 @@
-"""Knows which runs of a worker wait for the cluster, and tells them if all do."""
+"""Tracks which of a worker's running tasks are blocked, in order to detect deadlocks.
+
+A run is one execution of a task. It occupies a slot in the worker, and is identified by its lease
+token. A run can wait for another task's outcome or updates, or for capacity in a full queue. If all
+runs are waiting, the worker is at a standstill. `extra_slots.py` then runs the awaited tasks in
+extra slots, beyond the worker's concurrency.
+"""
 
 from __future__ import annotations
 
@@ -11,23 +17,24 @@ from taskq.client.runtime.current_run import WaitTarget, WaitTargetKind
 from taskq.client.runtime.loop_thread import blocks_a_loop
 from taskq.functions.context import Waits
 
-# The most runs in extra slots. Each may cost a process, and it takes one for each level of nesting.
+# The maximum number of extra slots. Each level of nested waits needs one, which may cost a process.
 EXTRA_SLOTS_MAX = 16
-# Runs in ordinary slots get only so many of them. The others are kept for the waits of runs in
-# extra slots, which could otherwise fill all of them and need one more.
+# Runs in ordinary slots may use only this many extra slots. The rest are reserved for nested waits,
+# because a task in an extra slot may itself wait for another task.
 EXTRA_SLOTS_FOR_ORDINARY_RUNS = 8
 
 Key = TypeVar("Key")
-# Tells the run with this token whether all runs wait, and whether its wait would get an extra slot.
+# Notifies a waiting run. The arguments are its token, whether all runs are blocked, and whether the
+# awaited task can get an extra slot.
 Tell = Callable[[int, bool, bool], None]
 
 
 class BlockedRuns:
-    """The runs of a worker that wait for other tasks or for capacity. Any thread may call it.
+    """The waiting runs of one worker. This class is thread-safe.
 
     - `slots`: the worker's concurrency.
     - `tell`: called for each waiting run whenever its situation may have changed.
-    - `is_stopping`: whether the worker will soon give its runs back.
+    - `is_stopping`: returns whether the worker is shutting down.
     """
 
     def __init__(self, slots: int, tell: Tell, is_stopping: Callable[[], bool]) -> None:
@@ -37,7 +44,7 @@ class BlockedRuns:
         self._tell = tell
         self._is_stopping = is_stopping
         self._lock = threading.Lock()
-        # By kind and token, the ids that a run waits for. It may have several waits at once.
+        # The awaited task ids, by kind of wait and then by token. A run may have several waits.
         self._waits: dict[WaitTargetKind, dict[int, Counter[bytes]]] = {
             kind: {} for kind in WaitTargetKind
         }
@@ -46,54 +53,55 @@ class BlockedRuns:
         # The tokens of the runs in extra slots, the earliest first.
         self._extra: list[int] = []
         self._has_extra_slots = False
-        # How many runs there are if no slot is free. A worker that drains fills no free slots.
+        # Returns how many runs must be waiting for a standstill. It is replaced during a shutdown,
+        # because free slots then stay empty.
         self.run_count: Callable[[], int] = lambda: slots
 
     def changed(self, token: int, begins: bool, awaited: WaitTarget) -> None:
-        """The run with this token begins or ends a wait."""
+        """Records that a run has started waiting (`begins` is True), or has stopped waiting."""
         step = 1 if begins else -1
         with self._lock:
             if not begins and token not in self._waiting:
                 return  # a background task has outlasted its run
             by_token = self._waits[awaited.kind]
             task_ids = by_token.setdefault(token, Counter())
-            _count(task_ids, awaited.task_id, step)
+            _adjust_count(task_ids, awaited.task_id, step)
             if not task_ids:
                 del by_token[token]
-            _count(self._waiting, token, step)
-            self._tell_all()
+            _adjust_count(self._waiting, token, step)
+            self._notify_runs()
 
     def ended(self, token: int) -> None:
-        """The run has ended, perhaps while it waited."""
+        """Removes any remaining waits of a run that has ended."""
         if token not in self._waiting:
             return
         with self._lock:
             del self._waiting[token]
             for by_token in self._waits.values():
                 by_token.pop(token, None)
-            self._tell_all()
+            self._notify_runs()
 
     # --- extra slots ------------------------------------------------------------------------------
 
     def offer_extra_slots(self, *, are_available: bool) -> None:
-        """Says whether the worker can run awaited tasks in extra slots."""
+        """Sets whether the worker can run awaited tasks in extra slots."""
         with self._lock:
             self._has_extra_slots = are_available
-            self._tell_all()
+            self._notify_runs()
 
     def add_extra(self, token: int) -> None:
-        """The task with this token gets an extra slot."""
+        """Records that a task has been given an extra slot."""
         with self._lock:
             self._extra.append(token)
-            self._tell_all()
+            self._notify_runs()
 
     def remove_extra(self, token: int) -> bool:
-        """A task has left the worker. Returns whether it had an extra slot."""
+        """Frees a task's extra slot. Returns False if the task had none."""
         if token not in self._extra:
             return False
         with self._lock:
             self._extra.remove(token)
-            self._tell_all()
+            self._notify_runs()
         return True
 
     @property
@@ -109,9 +117,10 @@ class BlockedRuns:
             return len(self._extra) >= EXTRA_SLOTS_MAX and self._is_standstill()
 
     def awaited_tasks(self) -> list[bytes]:
-        """The ids of the tasks that may get an extra slot now. Empty unless all runs wait.
+        """Returns the ids of the tasks that may get an extra slot, if there is a standstill.
 
-        The waits of the latest extra run come first, because its end frees a slot.
+        The tasks that the newest extra run awaits come first, because finishing that run frees an
+        extra slot.
         """
         with self._lock:
             if len(self._extra) >= EXTRA_SLOTS_MAX or not self._is_standstill():
@@ -119,43 +128,49 @@ class BlockedRuns:
             tokens = self._extra[::-1]
             if len(self._extra) < EXTRA_SLOTS_FOR_ORDINARY_RUNS:
                 tokens += self._waiting
-            task_ids = [
-                task_id
-                for token in tokens
-                for by_token in self._waits.values()
-                for task_id in by_token.get(token, ())
-                if task_id
-            ]
-        return list(dict.fromkeys(task_ids))
+            task_ids: list[bytes] = []
+            for token in tokens:
+                for by_token in self._waits.values():
+                    task_ids += by_token.get(token, ())
+        # A wait that is not for a particular task has an empty id.
+        return [task_id for task_id in dict.fromkeys(task_ids) if task_id]
 
-    # --- with the lock ----------------------------------------------------------------------------
+    # --- called with the lock held ----------------------------------------------------------------
 
-    def _are_all(self, tokens: Collection[int]) -> bool:
-        """Whether these runs fill the worker's slots, including the extra ones."""
+    def _are_in_all_slots(self, tokens: Collection[int]) -> bool:
+        """Returns whether these runs occupy all of the worker's slots, including extra slots."""
         return len(tokens) >= self._slots and all(token in tokens for token in self._extra)
 
     def _is_standstill(self) -> bool:
-        """Whether all runs wait, and no other one can start."""
+        """Returns whether all runs are waiting, and no other run can start."""
         waiting = self._waiting
         return len(waiting) >= self.run_count() and all(token in waiting for token in self._extra)
 
-    def _tell_all(self) -> None:
-        """A wait for capacity ends by itself, so it does not make a wait for an outcome hopeless.
-        Readers of updates make nothing hopeless, because they may stop reading at any update."""
+    def _notify_runs(self) -> None:
+        """Tells the waiting runs whether they are stuck, and reports a standstill.
+
+        A wait for an outcome is stuck only if all runs wait for outcomes, because waits for
+        capacity end by themselves. Runs that read updates never count as stuck, because they may
+        stop reading at any update.
+        """
         for_outcomes = self._waits[WaitTargetKind.OUTCOME]
         for_capacity = self._waits[WaitTargetKind.CAPACITY]
-        is_stuck = self._are_all(for_outcomes)
+        is_stuck = self._are_in_all_slots(for_outcomes)
         for token, task_ids in for_outcomes.items():
             self._tell(token, is_stuck, self._gets_extra_slot(token, task_ids))
         if for_capacity:
-            is_full = self._are_all(for_outcomes.keys() | for_capacity.keys())
+            is_full = self._are_in_all_slots(for_outcomes.keys() | for_capacity.keys())
+            gets_extra_slot = False
             for token in for_capacity.keys() - for_outcomes.keys():
-                self._tell(token, is_full or self._is_stopping(), False)
+                self._tell(token, is_full or self._is_stopping(), gets_extra_slot)
         if self._is_standstill():
             self.on_standstill()
 
     def _gets_extra_slot(self, token: int, task_ids: Collection[bytes]) -> bool:
-        """If the extra slots are used up, only the latest of their runs has to give up."""
+        """Returns whether a task that this run awaits can get an extra slot.
+
+        If all extra slots are in use, only the newest extra run is refused.
+        """
         is_deepest = len(self._extra) >= EXTRA_SLOTS_MAX and token == self._extra[-1]
         return self._has_extra_slots and any(task_ids) and not is_deepest
 
@@ -163,16 +178,19 @@ class BlockedRuns:
 def on_shared_loop(waits: Waits) -> Waits:
     """Wraps `waits` for coroutines that share an event loop with other runs.
 
-    If a wait blocks that loop, an extra slot would not help, so the wait names no task.
+    An extra slot cannot help if a wait blocks that loop, so such a wait is recorded without an id.
     """
 
     def changed(token: int, begins: bool, awaited: WaitTarget) -> None:
-        waits(token, begins, WaitTarget(awaited.kind) if blocks_a_loop.get() else awaited)
+        if blocks_a_loop.get():
+            awaited = WaitTarget(awaited.kind)
+        waits(token, begins, awaited)
 
     return changed
 
 
-def _count(counts: Counter[Key], key: Key, step: int) -> None:
+def _adjust_count(counts: Counter[Key], key: Key, step: int) -> None:
+    """Adds `step` to a key's count, and removes the key when the count reaches zero."""
     counts[key] += step
     if counts[key] <= 0:
         del counts[key]

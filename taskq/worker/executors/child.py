@@ -1,12 +1,15 @@
-"""A pool process: loads the functions once or inherits them, then runs one task after the other.
+"""The program of a pool process, which runs a worker's tasks one at a time.
 
-The main thread runs plain functions, so that signals and libraries that insist on it work.
-Coroutines run on a loop in a thread beside it. A third thread listens to the parent and does
-nothing else. What a function prints goes to standard error.
+The parent is the worker's main process, and `pipe.py` describes the messages exchanged with it. A
+run is one execution of a task, and is identified by its lease token. There are three threads:
 
-Signals that reach all processes of a service at once end nothing here: the parent gets them, too,
-and decides what becomes of running tasks. A handler that the app sets for them lasts until the end
-of its import, hook or run.
+- The main thread runs ordinary functions, because signals and some libraries work only there.
+- A second thread runs coroutine functions on an event loop.
+- The listener thread receives the parent's messages.
+
+Signals such as SIGTERM do not end a pool process. When a service is stopped, the parent receives
+the signal too, and decides what happens to running tasks. If the app installs a handler for such a
+signal, the handler is removed after the import, hook or run that installed it.
 """
 
 from __future__ import annotations
@@ -39,6 +42,7 @@ from taskq.functions.function import Ended, failed
 from taskq.functions.hooks import sentry
 from taskq.functions.interruption import INTERRUPT_SIGNAL, MainThreadInterruption
 from taskq.functions.target import Target, WorkerError
+from taskq.messages.steps import LoadSteps, PutSteps
 from taskq.protocol.revive import revive
 from taskq.registry import MESSAGE_OF
 from taskq.worker.executors import pipe
@@ -54,18 +58,23 @@ from taskq.workflows.runs.host import Done, Draining, Host
 
 _log = logging.getLogger("taskq.worker")
 
-# With SIGPIPE as it is by default, a write to a node that has gone would end the process.
-_OURS = [*STOP_SIGNALS, INTERRUPT_SIGNAL, *([signal.SIGPIPE] if hasattr(signal, "SIGPIPE") else [])]
-# The functions of `signal` turn each answer into an Enum, which takes longer than a short run.
+# The signals that this module handles.
+_HANDLED_SIGNALS = [*STOP_SIGNALS, INTERRUPT_SIGNAL]
+if hasattr(signal, "SIGPIPE"):
+    # By default, writing to a closed connection would end the process.
+    _HANDLED_SIGNALS.append(signal.SIGPIPE)
+# The C module behind `signal`. The wrappers convert each result to an Enum, which is slow.
 _signal: Any = importlib.import_module("_signal")
-# A pipe takes so many bytes whole or not at all.
-_WHOLE_SIZE_MAX = getattr(select, "PIPE_BUF", 512)
+# A write to a pipe is atomic up to this size.
+_ATOMIC_WRITE_SIZE = getattr(select, "PIPE_BUF", 512)
+# At exit, background threads get at least this long before a warning names them.
+_THREAD_GRACE_SECS_MIN = 0.1
 
 
 def main(parent_pid: int, path: list[str], target: list[str]) -> None:
     """Imports the app, and serves the parent over standard input and output until it closes them.
 
-    `path` is where the app's modules are looked for, and `target` has the fields of a `Target`.
+    `path` is the module search path. `target` has the fields of the `Target` that names the app.
     """
     end_with_parent(parent_pid, KILL)
     parent = Parent(commands=os.dup(0), answers=os.dup(1))
@@ -79,19 +88,20 @@ def main_after_fork(commands: int, answers: int, workload: Workload) -> None:
 
 
 def _serve(parent: Parent, load: Callable[[], Workload]) -> None:
+    """Loads the app, runs its start hooks, and then runs tasks."""
     signals = Signals()
     _redirect_streams()
-    first = parent.receive()
-    if not first:
+    commands = parent.receive()
+    if not commands:
         return
-    _, mark, levels, queues = first[0]
+    _, mark, levels, queues = commands[0]  # the LOAD message
     os.environ[MARK_VARIABLE] = mark
     shared = SharedLoop()
     try:
         workload = load()
         parent.send([pipe.IMPORTED])
         send_records(lambda fields: parent.send([pipe.LOG, fields]), levels)
-        signals.take_back(warn=lambda: None)  # the parent has imported the same, and warned
+        signals.take_back(warn=lambda: None)  # the parent has already warned during its import
         workload.start(shared.loop)
         filter_replays()
         signals.take_back()
@@ -99,14 +109,13 @@ def _serve(parent: Parent, load: Callable[[], Workload]) -> None:
         parent.send([pipe.BROKEN, str(error)])
         return
     parent.send([pipe.READY, sentry.is_active()])
-    PoolChild(workload, parent, signals, shared, queues).serve(first[1:])
+    PoolChild(workload, parent, signals, shared, queues).serve(commands[1:])
 
 
 class Signals:
-    """What signals do here: nothing, except for the one that stops a run.
+    """Installs a handler that does nothing, except for the signal that interrupts a run.
 
-    They are handled and not ignored: programs that a task starts would inherit that, and then take
-    no notice of Ctrl-C either.
+    SIG_IGN is not used, because programs started by a task would inherit it and ignore Ctrl-C.
     """
 
     def __init__(self) -> None:
@@ -115,8 +124,8 @@ class Signals:
         self._handler = self._handle
         self.take_back()
         if sys.platform != "win32":
-            # A child of multiprocessing is ended by SIGTERM, which may come before `_restore`: it
-            # is held back until then.
+            # `multiprocessing` stops its children with SIGTERM. Block that signal during a fork, so
+            # that it is not lost before `_restore` has reset the child's handlers.
             os.register_at_fork(
                 before=lambda: signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS),
                 after_in_parent=self._unblock,
@@ -124,13 +133,13 @@ class Signals:
             )
 
     def take_back(self, warn: Callable[[], None] = warn_of_handlers) -> None:
-        """Undoes what the app's code has done to our signals."""
-        for number in _OURS:
+        """Reinstalls and unblocks our handlers. Calls `warn` before replacing another handler."""
+        for number in _HANDLED_SIGNALS:
             if _signal.getsignal(number) is not self._handler:
                 warn()
                 signal.signal(number, self._handler)
         if sys.platform != "win32":
-            _signal.pthread_sigmask(signal.SIG_UNBLOCK, _OURS)
+            _signal.pthread_sigmask(signal.SIG_UNBLOCK, _HANDLED_SIGNALS)
 
     def _handle(self, number: int, _: object) -> None:
         if number == INTERRUPT_SIGNAL:
@@ -141,6 +150,7 @@ class Signals:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
 
     def _restore(self) -> None:
+        """Restores the default handlers in a process that a task has forked."""
         for number in STOP_SIGNALS:
             if signal.getsignal(number) == self._handle:
                 default = signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL
@@ -149,10 +159,10 @@ class Signals:
 
 
 def _redirect_streams() -> None:
-    """Lets functions read nothing from standard input, and print to standard error."""
-    nothing = os.open(os.devnull, os.O_RDONLY)
-    os.dup2(nothing, 0)
-    os.close(nothing)
+    """Connects standard input to the null device, and standard output to standard error."""
+    null_device = os.open(os.devnull, os.O_RDONLY)
+    os.dup2(null_device, 0)
+    os.close(null_device)
     os.dup2(2, 1)
     sys.stdout = sturdy_stream(1, line_buffered=True)
     sys.stderr = sturdy_stream(2)
@@ -160,30 +170,34 @@ def _redirect_streams() -> None:
 
 
 class Parent:
-    """The pipes to the parent. All threads send."""
+    """The pipes to and from the parent. Any thread may send."""
 
     def __init__(self, commands: int, answers: int) -> None:
-        self._commands, self._answers = commands, answers
+        self._commands = commands
+        self._answers = answers
         self._unpacker = pipe.unpacker()
         self._lock = threading.Lock()
 
-    def send(self, value: list[Any]) -> None:
-        """Sends one value whole."""
+    def send(self, value: list[object]) -> None:
+        """Sends one complete message."""
         packed = pipe.pack(value)
-        # A longer value may take several writes, and RunStopped must not come between them.
-        is_long = len(packed) > _WHOLE_SIZE_MAX and sys.platform != "win32"
+        # A long message may need several writes. Stopping the run must not interrupt them.
+        is_long = len(packed) > _ATOMIC_WRITE_SIZE and sys.platform != "win32"
+        previous_mask = None
         with self._lock:
-            before = is_long and _signal.pthread_sigmask(_signal.SIG_BLOCK, [INTERRUPT_SIGNAL])
+            if is_long:
+                previous_mask = _signal.pthread_sigmask(_signal.SIG_BLOCK, [INTERRUPT_SIGNAL])
             try:
-                left = memoryview(packed)
-                while left:
-                    left = left[os.write(self._answers, left) :]
+                remaining = memoryview(packed)
+                while remaining:
+                    written = os.write(self._answers, remaining)
+                    remaining = remaining[written:]
             finally:
                 if is_long:
-                    _signal.pthread_sigmask(_signal.SIG_SETMASK, before)
+                    _signal.pthread_sigmask(_signal.SIG_SETMASK, previous_mask)
 
     def receive(self) -> list[list[Any]]:
-        """The next values, all that are there; empty at the end. Blocks."""
+        """Blocks until messages arrive, and returns them. An empty list means the pipe closed."""
         while data := os.read(self._commands, pipe.READ_SIZE):
             self._unpacker.feed(data)
             if values := list(self._unpacker):
@@ -192,32 +206,36 @@ class Parent:
 
 
 class PipeOutlet:
-    """An `Outlet` that leads to the parent. Nothing is gathered here: no thread could send it while
-    a computation holds the interpreter lock."""
+    """An `Outlet` that sends a task's output to the parent.
+
+    It does not buffer, because no thread could flush while a task holds the interpreter lock.
+    """
 
     def __init__(self, parent: Parent) -> None:
         self.process = os.getpid()
         self._parent = parent
         self._numbers = itertools.count()
-        self._marks: dict[int, Callable[[], None]] = {}
+        # The callbacks of `when_stored`, by request number.
+        self._callbacks: dict[int, Callable[[], None]] = {}
 
-    def put(self, token: int, kind: int, step: str, value: Any) -> None:
-        """See `Outlet`."""
+    def put(self, token: int, kind: int, step: str, value: object) -> None:
+        """Sends one item of a run's output."""
         self._parent.send([pipe.PUT, token, kind, step, value])
 
     def when_stored(self, token: int, done: Callable[[], None]) -> None:
-        """See `Outlet`."""
+        """Calls `done` once the run's output so far has been stored or dropped."""
         number = next(self._numbers)
-        self._marks[number] = done
+        self._callbacks[number] = done
         self._parent.send([pipe.MARK, token, number])
 
     def stored(self, number: int) -> None:
-        """The parent has answered."""
-        self._marks.pop(number)()
+        """Handles the parent's answer to a `when_stored` request."""
+        done = self._callbacks.pop(number)
+        done()
 
 
 class PoolChild:
-    """The loops of a pool process."""
+    """Runs tasks in the main thread, and handles the parent's messages in the listener thread."""
 
     def __init__(
         self,
@@ -230,66 +248,78 @@ class PoolChild:
         self._workload = workload
         self._parent = parent
         self._signals = signals
-        self._process = os.getpid()
-        # The listener fills the line and empties it on recall; a wake-up says it may have a run.
-        self._line: deque[list[Any]] = deque()
+        self._pid = os.getpid()
+        # The fields of the RUN messages whose tasks have not started.
+        self._pending: deque[list[Any]] = deque()
+        # Wakes the main thread. True means that a task may be pending, and False means exit.
         self._wakeups: SimpleQueue[bool] = SimpleQueue()
-        self._check = StartCheck()
+        self._start_check = StartCheck()
         self._is_closed = False
         self._current: TaskContext | None = None
         self._coroutine: asyncio.Task[Ended] | None = None
+        # The unanswered lease extensions, by token.
         self._extensions: dict[int, Future[int]] = {}
         self._outlet = PipeOutlet(parent)
         self._host = Host(self._ask, outlet=self._outlet)
         self._numbers = itertools.count()
-        self._asked: dict[int, tuple[Any, Done]] = {}  # each with the shape of its reply
-        self._shared = shared
+        # The reply class and callback of each unanswered workflow request, by request number.
+        self._requests: dict[int, tuple[Any, Done]] = {}
+        self._shared_loop = shared
         self._queues = queues
 
-    def serve(self, first: list[list[Any]]) -> None:
-        """Runs tasks until the parent closes its end."""
-        for command in first:
-            self._obey(command)
-        # This and SimpleQueue are imported by name, before the app may let gevent replace them: as
-        # a greenlet, the listener would block the whole process.
+    def serve(self, early_commands: list[list[Any]]) -> None:
+        """Handles the commands that arrived with LOAD, then runs tasks until the pipe closes."""
+        for command in early_commands:
+            self._handle_command(command)
+        # `start_new_thread` and `SimpleQueue` were imported before the app could patch them with
+        # gevent. If the listener were a greenlet, it would block the whole process.
         start_new_thread(self._listen, ())
         stdout = sys.stdout
         while self._next_wakeup():
             try:
-                fields = self._line.popleft()
+                fields = self._pending.popleft()
             except IndexError:
-                continue  # it was called back
-            if not self._check.allows(fields.pop()):
-                self._parent.send([pipe.ENDED, fields[0], None, False, *CANCELLED])
+                continue  # the parent has recalled the task
+            start_by = fields.pop()
+            if not self._start_check.allows(start_by):
+                self._report_late(token=fields[0])
                 continue
             self._run_one(fields)
-            with contextlib.suppress(OSError, ValueError):  # the outcome is sent: go on
+            with contextlib.suppress(OSError, ValueError):  # the outcome has already been sent
                 stdout.flush()
         self._end()
 
+    def _report_late(self, token: int) -> None:
+        """Tells the parent that a task has missed its start deadline, and was not run."""
+        secs = None
+        was_interrupted = False
+        self._parent.send([pipe.ENDED, token, secs, was_interrupted, *CANCELLED])
+
     def _next_wakeup(self) -> bool:
+        """Blocks until there may be a task to run. Returns False if the process should exit."""
         while True:
             try:
                 return self._wakeups.get()
-            except Exception:  # noqa: BLE001 - for example after an alarm that a run has left set
+            except Exception:  # noqa: BLE001 - for example, from an alarm that a task did not cancel
                 _log.exception("A signal handler of the app failed between two runs.")
-                self._wakeups.put(not self._is_closed)  # `get` may have taken one before that
+                self._wakeups.put(not self._is_closed)  # `get` may have consumed an item
 
     def _run_one(self, fields: list[Any]) -> None:
-        token, task_id, queue_name, name, attempt, headers, payload, deadline_wall, left = fields
-        # By position: this is done for each task, and names would take twice as long.
+        """Runs the task from a RUN message, and sends its outcome."""
+        token, task_id, queue, name, attempt, headers, payload, deadline, retries_left = fields
+        # Keyword arguments would make this frequent call twice as slow.
         context = TaskContext(
             task_id,
             token,
-            queue_name,
+            queue,
             name,
             attempt,
             headers,
-            deadline_wall,
+            deadline,
             self._extend,
             self._waits,
             self._host,
-            left,
+            retries_left,
             self._queues,
         )
         interruption = self._signals.interruption
@@ -298,50 +328,50 @@ class PoolChild:
         try:
             interruption.reopen()
             ended = self._workload.clean.new().run(self._run, context, payload, interruption)
-        except BaseException as error:  # noqa: BLE001 - whatever it was, it is the outcome
+        except BaseException as error:  # noqa: BLE001 - any exception becomes the task's outcome
             ended = failed(error)
         secs = time.monotonic() - began
         self._current = None
-        if os.getpid() != self._process:
-            os._exit(0)  # the function has forked; the outcome is the parent's
+        if os.getpid() != self._pid:
+            os._exit(0)  # the function has forked, and only the original process may report
         self._signals.take_back()
         if ends_round(ended, secs):
-            self._check.end_round()
+            self._start_check.end_round()
         self._parent.send([pipe.ENDED, token, secs, interruption.stopped, *ended])
 
     def _run(
         self, context: TaskContext, payload: bytes, interruption: MainThreadInterruption
     ) -> Ended:
         enter(context)
-        found = self._workload.find(context.name)
-        if found is None:
-            # The parent knows the name: the module was changed in between.
+        runnable = self._workload.find(context.name)
+        if runnable is None:
+            # The parent knows this name, so the module must have changed between the two imports.
             text = f"UNKNOWN_TASK: the pool process knows no task {context.name!r}"
             return Ended(ok=False, error=text)
-        if not found.is_async:
-            return found.run(payload, context.headers, interruption)
+        if not runnable.is_async:
+            return runnable.run(payload, context.headers, interruption)
         interruption.close()  # a coroutine is cancelled instead
 
         async def body() -> Ended:
             self._coroutine = asyncio.current_task()
             if context.is_cancelled:
                 return CANCELLED
-            return await found.run_async(payload, context.headers, lambda: context.stop_reason)
+            return await runnable.run_async(payload, context.headers, lambda: context.stop_reason)
 
         try:
-            return asyncio.run_coroutine_threadsafe(body(), self._shared.loop()).result()
+            return asyncio.run_coroutine_threadsafe(body(), self._shared_loop.loop()).result()
         finally:
             self._coroutine = None
 
     def _end(self) -> None:
-        """Lets end what functions have left in the background; names what does not."""
-        name_at = time.monotonic() + BACKGROUND_SECS
+        """Runs the stop hooks, and lets background work finish. Logs any work that does not."""
+        deadline = time.monotonic() + BACKGROUND_SECS
         self._workload.stop()
-        self._shared.close()
-        # Python waits for the threads as soon as the main thread has returned.
-        arguments = (max(name_at - time.monotonic(), 0.1),)
+        self._shared_loop.close()
+        # Python itself waits for the remaining threads after the main thread has returned.
+        delay_secs = max(deadline - time.monotonic(), _THREAD_GRACE_SECS_MIN)
         threading.Thread(
-            target=_name_threads, args=arguments, name="taskq-end", daemon=True
+            target=_warn_of_threads, args=(delay_secs,), name="taskq-end", daemon=True
         ).start()
 
     # --- the listener ---------------------------------------------------------------------------
@@ -349,43 +379,45 @@ class PoolChild:
     def _listen(self) -> None:
         while commands := self._parent.receive():
             for command in commands:
-                self._obey(command)
+                self._handle_command(command)
         if self._current is not None:
-            os._exit(1)  # nobody is left who wants the outcome
+            os._exit(1)  # the parent is gone, so the running task's outcome cannot be reported
         self._is_closed = True
         self._wakeups.put(False)
 
-    def _obey(self, command: list[Any]) -> None:
-        verb = command[0]
-        if verb == pipe.RUN:
-            self._line.append(command[1:])
+    def _handle_command(self, command: list[Any]) -> None:
+        kind = command[0]
+        if kind == pipe.RUN:
+            self._pending.append(command[1:])
             self._wakeups.put(True)
-        elif verb == pipe.ANSWER:
+        elif kind == pipe.ANSWER:
             self._answered(*command[1:])
-        elif verb == pipe.STORED:
+        elif kind == pipe.STORED:
             self._outlet.stored(command[1])
-        elif verb == pipe.RECALL:
+        elif kind == pipe.RECALL:
             self._give_back()
-        elif verb == pipe.CANCEL:
+        elif kind == pipe.CANCEL:
             self._cancel(*command[1:])
-        elif verb == pipe.STOP:
+        elif kind == pipe.STOP:
             self._stop(command[1])
-        elif verb == pipe.STUCK:
+        elif kind == pipe.STUCK:
             self._set_stuck(*command[1:])
-        elif verb == pipe.EXTENDED:
+        elif kind == pipe.EXTENDED:
             self._extended(*command[1:])
 
     def _give_back(self) -> None:
+        """Returns the unstarted tasks to the parent. The main thread may take one meanwhile."""
         tokens = []
         while True:
             try:
-                tokens.append(self._line.pop()[0])
+                tokens.append(self._pending.pop()[0])
             except IndexError:
                 break
         self._parent.send([pipe.BACK, tokens])
 
     def _cancel(self, token: int, reason: str) -> None:
-        context, coroutine = self._current, self._coroutine
+        context = self._current
+        coroutine = self._coroutine
         if context is None or context.token != token:
             return
         context.cancel(reason)
@@ -409,24 +441,29 @@ class PoolChild:
 
     # --- the steps of workflows -----------------------------------------------------------------
 
-    def _ask(self, command: Any, done: Done) -> None:
-        if os.getpid() != self._process:
-            os._exit(0)  # a step has forked; its result is the parent's
-        number, message = next(self._numbers), MESSAGE_OF[type(command)]
-        self._asked[number] = message.reply, done
+    def _ask(self, command: PutSteps | LoadSteps, done: Done) -> None:
+        """Sends a workflow's request to the parent, which forwards it to the cluster."""
+        if os.getpid() != self._pid:
+            os._exit(0)  # a step has forked, and only the original process may store its result
+        number = next(self._numbers)
+        message = MESSAGE_OF[type(command)]
+        self._requests[number] = message.reply, done
         self._parent.send([pipe.ASK, number, message.code, command])
 
     def _answered(
         self, number: int, is_draining: bool, reply: list[Any] | None, code: str, text: str
     ) -> None:
-        shape, done = self._asked.pop(number)
-        answer: Any = as_exception(Refusal(code, text)) if reply is None else revive(shape, reply)
+        reply_class, done = self._requests.pop(number)
+        answer: Any = (
+            as_exception(Refusal(code, text)) if reply is None else revive(reply_class, reply)
+        )
         done(Draining(answer) if is_draining else answer)
 
-    # --- longer leases --------------------------------------------------------------------------
+    # --- lease extensions -----------------------------------------------------------------------
 
     def _extend(self, token: int, lease_ms: int | None) -> Future[int]:
-        future = self._extensions[token] = Future()
+        future: Future[int] = Future()
+        self._extensions[token] = future
         self._parent.send([pipe.EXTEND, token, lease_ms])
         return future
 
@@ -440,7 +477,7 @@ class PoolChild:
             future.set_result(lease_ms)
 
 
-def _name_threads(after_secs: float) -> None:
+def _warn_of_threads(after_secs: float) -> None:
     real_sleep(after_secs)
     for thread in threading.enumerate():
         if not thread.daemon and thread is not threading.main_thread():

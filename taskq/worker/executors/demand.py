@@ -1,7 +1,7 @@
-"""How many processes a pool needs if it starts them on demand.
+"""Decides when a process pool that starts its processes on demand should grow or shrink.
 
-Tasks are claimed only for processes that are ready, so that no task waits for a start hook while
-its time limit runs. The pool must therefore grow before the next task arrives.
+A worker claims tasks only for processes that are ready, so that a slow process start does not use
+up a task's time limit. The pool must therefore grow before the next task arrives.
 """
 
 from __future__ import annotations
@@ -10,9 +10,10 @@ from collections.abc import Sequence
 
 from taskq.worker.executors.pool_process import PoolProcess
 
-# A process is not needed after it has been idle for this many seconds, and for this many times
-# as long as its start took. So a pool spends little of its time in slow start hooks.
+# A process may exit after it has been idle for this long.
 IDLE_SECS = 60.0
+# It must also have been idle this many times as long as it took to start. This keeps the pool from
+# repeating slow starts too often.
 IDLE_TIMES_START = 20
 # This many idle processes always stay. With only one, the next task would make the pool grow.
 IDLE_KEPT_COUNT = 2
@@ -21,23 +22,23 @@ CHECK_SECS = 1.0
 
 
 def needed_count(ready: Sequence[PoolProcess]) -> int:
-    """Twice as many processes as are ready if all of them are busy; otherwise as many."""
-    if all(process.line for process in ready):
+    """Returns the desired pool size, which doubles whenever all ready processes are busy."""
+    if all(process.assigned for process in ready):
         return 2 * len(ready)
     return len(ready)
 
 
 def unneeded_extra(ready: Sequence[PoolProcess], size: int, now: float) -> list[PoolProcess]:
-    """The processes that should exit because they were started for extra slots."""
+    """Returns the processes beyond the pool's regular `size` that have long been idle."""
     return [process for process in ready[size:] if _has_long_been_idle(process, now)]
 
 
 def unneeded(ready: Sequence[PoolProcess], now: float) -> list[PoolProcess]:
-    """The processes that should exit. Tasks go to the first idle process, so the last ones do."""
-    idle = [process for process in ready if not process.line]
+    """Returns the processes that should exit. The first idle ones stay, as they get new tasks."""
+    idle = [process for process in ready if not process.assigned]
     return [process for process in idle[IDLE_KEPT_COUNT:] if _has_long_been_idle(process, now)]
 
 
 def _has_long_been_idle(process: PoolProcess, now: float) -> bool:
     idle_secs_max = max(IDLE_SECS, IDLE_TIMES_START * process.start_secs)
-    return not process.line and now - process.since >= idle_secs_max
+    return not process.assigned and now - process.since >= idle_secs_max

@@ -1,20 +1,25 @@
-"""What the worker asks of an executor, which runs its functions, and what it is told.
+"""Defines the interface between a worker and its executor, which runs the tasks' functions.
 
-run() --> in line --> running --> run_ended()
-             |
-             +--> give_back(), stop() --> run_given_back(), run_ended()
+The worker calls an `Executor`, and the executor reports back through `Runs`. A run is one execution
+of a task, and is identified by the token of the task's lease.
+
+    run() --> waiting --> running --> run_ended()
+                 |
+                 +--> give_back() --> run_given_back()
+                 +--> stop() -------> run_ended()
 """
 
 from __future__ import annotations
 
 import time
 from collections.abc import Sequence
-from typing import Any, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
 from taskq.functions.context import Extend, TaskContext, Waits
 from taskq.functions.function import Ended
 from taskq.functions.interruption import CANCELLED_REASON
 from taskq.functions.target import WorkerError
+from taskq.messages.steps import LoadSteps, PutSteps
 from taskq.results import ClaimedTask
 from taskq.worker.executors.blocked_runs import BlockedRuns
 from taskq.worker.output.sender import OutputSender
@@ -25,36 +30,41 @@ EXECUTORS = ("auto", "process", "thread", "coroutine")
 CANCELLED = Ended(ok=False, error=CANCELLED_REASON)
 
 
-def ended_in_line(reason: str) -> Ended:
-    """The end of a run that is stopped before its start. `reason` is empty for a cancel."""
+def ended_before_start(reason: str) -> Ended:
+    """Returns the outcome of a run stopped before its start. An empty `reason` means cancelled."""
     return Ended(ok=False, error=reason or "cancelled before it was started")
 
 
-# A task that was claimed ahead and has waited here for so long is given back: runs turned out long,
-# and other workers may be free.
+# A prefetched task is given back after waiting this long, because another worker may be free.
 PREFETCH_TIMEOUT_SECS = 1.0
 
-# The round in which a task was claimed, and the last moment for its start by `time.monotonic`,
-# which all processes share. A round ends when the worker gives back all tasks that wait.
+# A task's start deadline, as (round, latest start time). The round is a counter that increases
+# whenever the worker gives back all its waiting tasks (see `taskq/worker/metering.py`). The time is
+# from `time.monotonic`, which all processes share.
 Deadline = tuple[int, float]
-# Tasks with a deadline do not start behind a longer run: their limit may have closed meanwhile.
+# After a run longer than this, waiting tasks with a deadline are given back. One of their limits,
+# such as a rate limit, may have been paused in the meantime.
 _LONG_SECS = 0.025
 
 
 def ends_round(ended: Ended, secs: float) -> bool:
-    """Whether a run was long, or has closed a limit."""
+    """Returns whether a run ends the current round, because it was long or has paused a limit."""
     return bool(ended.limit) or secs > _LONG_SECS
 
 
 class StartCheck:
-    """Decides right before a run whether it may still start. After a task that was late or
-    `ends_round`, no other of that round does: the worker's loop would hear of it too late."""
+    """Checks a task's start deadline immediately before the task runs.
+
+    Once a task is late or the round has ended, all remaining tasks of that round are rejected. The
+    worker's loop cannot make this check, because it would find out too late.
+    """
 
     def __init__(self) -> None:
-        self._round = self._ended_round = 0
+        self._round = 0  # the round of the most recently checked task
+        self._ended_round = 0  # the latest round that has ended
 
     def allows(self, start_by: Deadline | None) -> bool:
-        """Whether a task may start now."""
+        """Returns whether a task with this deadline may start now."""
         if start_by is None:
             return True
         self._round, latest = start_by
@@ -63,7 +73,7 @@ class StartCheck:
         return self._round > self._ended_round
 
     def end_round(self) -> None:
-        """No further task of the current round starts."""
+        """Prevents all remaining tasks of the current round from starting."""
         self._ended_round = max(self._ended_round, self._round)
 
 
@@ -71,19 +81,20 @@ class TaskRun(NamedTuple):
     """A task to run."""
 
     task: ClaimedTask
-    # When it arrived, by the loop's clock.
+    # When the worker received the task, by the event loop's clock.
     arrived: float
-    # When its time is over, by the wall clock; None without a limit.
+    # When the task's time limit expires, by the wall clock. None means no limit.
     deadline_wall: float | None
-    # See `taskq/worker/metering.py`.
+    # The start deadline, if the task has one.
     start_by: Deadline | None = None
-    # Whether it starts at once, although all slots are taken; see `taskq/worker/extra_slots.py`.
+    # Whether the task starts at once although all slots are busy (`taskq/worker/extra_slots.py`).
     is_extra: bool = False
 
     def is_overdue(self, now: float) -> bool:
-        """Whether it has waited for too long; `now` is of the loop's clock."""
+        """Returns whether the task has waited too long. `now` is the event loop's time."""
         if self.start_by is not None:
-            return time.monotonic() > self.start_by[1]
+            _, latest = self.start_by
+            return time.monotonic() > latest
         return now - self.arrived > PREFETCH_TIMEOUT_SECS
 
     def context(
@@ -93,7 +104,7 @@ class TaskRun(NamedTuple):
         host: Host | None = None,
         served_queues: Sequence[str] = (),
     ) -> TaskContext:
-        """What the function may ask."""
+        """Creates the object that `current_task()` returns during this run."""
         task = self.task
         return TaskContext(
             task_id=task.task_id,
@@ -112,74 +123,80 @@ class TaskRun(NamedTuple):
 
 
 class Runs(Protocol):
-    """Hears what became of the runs, on the worker's loop. Each ends or comes back once."""
+    """The worker, as seen by its executor. Call it on the worker's loop, unless noted otherwise.
 
-    # Takes what they write.
+    Each run is reported exactly once, with either `run_ended` or `run_given_back`.
+    """
+
+    # Sends the output that the runs write.
     output: OutputSender
     # The queues that the worker serves.
     queues: list[str]
 
     def is_stopping(self) -> bool:
-        """Whether it will soon give its runs back. Any thread may ask."""
+        """Returns whether the worker is shutting down. Any thread may call this."""
 
     def run_ended(self, token: int, ended: Ended, secs: float = 0.0) -> None:
-        """A run has ended; it took so long."""
+        """Reports the outcome of a run that took `secs` seconds."""
 
     def run_given_back(self, token: int) -> None:
-        """A run was not started and will not be."""
+        """Reports that a run has not started, and never will."""
 
     def room_made(self) -> None:
-        """More may be claimed than before."""
+        """Reports that the executor has capacity for more tasks."""
 
     def executor_broke(self, error: WorkerError) -> None:
-        """The executor can finish its runs, but the worker must then exit with this error."""
+        """Reports a fatal error. The worker lets the runs finish, and then raises the error."""
 
     async def extend(self, token: int, lease_ms: int | None) -> int:
-        """Asks the cluster for a longer lease; what it granted. Raises TaskqError."""
+        """Extends a run's lease, and returns the granted milliseconds. Raises TaskqError."""
 
-    def ask(self, command: Any, done: Done) -> None:
-        """Sends a request of a workflow's run; `done` gets the reply or a TaskqError."""
+    def ask(self, command: PutSteps | LoadSteps, done: Done) -> None:
+        """Sends a workflow's request, and calls `done` with the reply or a TaskqError."""
 
-    def ask_directly(self, command: Any) -> Any:
-        """The same in the run's own thread, which it blocks. Returns the reply, or None if the
-        request is left to `ask`."""
+    def ask_directly(self, command: PutSteps | LoadSteps) -> object:
+        """Sends a workflow's request from the run's own thread, and blocks until it is answered.
+
+        Returns the reply, or None if the caller must use `ask` instead.
+        """
 
 
 class Executor(Protocol):
     """Runs functions, a limited number at a time. Every method is called on the worker's loop."""
 
-    # Its runs that wait for the cluster.
+    # Tracks the runs that are waiting for other tasks or for queue capacity.
     blocked: BlockedRuns
 
     async def start(self, runs: Runs) -> None:
-        """Makes ready. Raises WorkerError if the functions cannot be loaded."""
+        """Prepares to run tasks. Raises WorkerError if the functions cannot be loaded."""
 
     def run(self, run: TaskRun) -> None:
-        """Takes a task into its line."""
+        """Queues a task, which starts as soon as a slot is free."""
 
     async def add_slot(self) -> None:
-        """Makes ready for one more extra run. Raises WorkerError."""
+        """Prepares to run one more task beyond the concurrency. Raises WorkerError."""
 
     def claimable(self) -> int:
-        """How many more tasks it wants to have."""
+        """Returns how many more tasks the worker should claim."""
 
     def has_overdue(self) -> bool:
-        """Whether the first task that still waits has waited for too long."""
+        """Returns whether the first waiting task has waited too long."""
 
     def give_back(self) -> None:
-        """Gives back what waits."""
+        """Gives back all tasks that have not started."""
 
     def stop(self, token: int, reason: str = "") -> None:
-        """Asks a run to end, or takes it out of the line; it is told as ended in either case.
+        """Stops a running or waiting task. In both cases, `Runs.run_ended` is called.
 
-        A run that goes on gets an exception after a grace; with a `reason` at once.
+        A running function is interrupted with an exception after a grace period. If a `reason` is
+        given, it is interrupted at once.
         """
 
     def kill(self) -> None:
-        """Ends all runs at once, as far as that can be done."""
+        """Interrupts all runs immediately, as far as that is possible."""
 
     async def close(self) -> None:
-        """Gives everything back. Runs that cannot be ended are left behind."""
+        """Frees all resources. Runs that cannot be stopped are abandoned."""
 
     def child_pids(self) -> list[int]:
-        """Processes whose CPU time and memory count as the worker's."""
+        """Returns the ids of the processes whose CPU time and memory count as the worker's."""

@@ -1,9 +1,12 @@
-"""Runs functions in the worker's own process: coroutines on an event loop, others in threads.
+"""An executor that runs tasks in the worker's own process.
 
-    InProcess.run --+--> Line --> the loop of the coroutines
-                    +--> Line --> Threads
+    InProcess.run --+--> _RunQueue --> the coroutine loop (coroutine functions)
+                    +--> _RunQueue --> _Threads (ordinary functions)
 
-A coroutine that blocks its loop holds up the others there, but not the heartbeats.
+The coroutine loop is separate from the worker's event loop. So a coroutine that blocks delays other
+coroutines, but not the worker's heartbeats.
+
+A run is one execution of a task, and is identified by the token of the task's lease.
 """
 
 from __future__ import annotations
@@ -17,7 +20,6 @@ import time
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any
 
 from taskq.client.runtime.real_sleep import real_sleep_async
 from taskq.functions.context import TaskContext, Waits, enter
@@ -26,13 +28,14 @@ from taskq.functions.hooks import sentry
 from taskq.functions.hooks.around import in_thread
 from taskq.functions.interruption import CANCELLED_REASON, STOPPING_REASON, ThreadInterruption
 from taskq.functions.target import WorkerError
+from taskq.messages.steps import LoadSteps, PutSteps
 from taskq.worker.executors.blocked_runs import BlockedRuns, on_shared_loop
 from taskq.worker.executors.executor import (
     CANCELLED,
     Runs,
     StartCheck,
     TaskRun,
-    ended_in_line,
+    ended_before_start,
     ends_round,
 )
 from taskq.worker.executors.pace import Pace
@@ -43,14 +46,16 @@ from taskq.worker.logs.replays import filter_replays
 from taskq.worker.logs.stream import write_lines_at_once
 from taskq.workflows.runs.host import Done, Host
 
-# How long cancelled runs may take to end when the worker does.
+# How long `close` waits for cancelled coroutines.
 CLOSE_SECS = 1.0
+_CLOSE_POLL_SECS = 0.01
 
 
 class InProcess:
-    """At most `concurrency` coroutines and as many threads; together they take no more tasks than
-    that, except in extra slots. `stop` cancels a coroutine at once; for other functions see
-    `_Threads`."""
+    """An `Executor` whose coroutines and threads share `concurrency` slots.
+
+    A task marked `is_extra` starts at once, without waiting for a slot.
+    """
 
     def __init__(self, workload: Workload, concurrency: int, pace: Pace, grace_secs: float) -> None:
         self._workload = workload
@@ -58,12 +63,12 @@ class InProcess:
         self._pace = pace
         self.blocked = BlockedRuns(concurrency, self._tell_stuck, self._is_stopping)
         self._threads = _Threads(workload, concurrency, self._pace, self.blocked, grace_secs)
-        self._tasks: dict[int, asyncio.Task[Ended]] = {}
+        self._tasks: dict[int, asyncio.Task[Ended]] = {}  # the running coroutines, by token
         self._shared = SharedLoop()
-        self._filling = False
+        self._is_fill_scheduled = False
 
     async def start(self, runs: Runs) -> None:
-        """See `Executor`."""
+        """Runs the app's start hooks, and prepares to run tasks. Raises WorkerError."""
         write_lines_at_once()
         try:
             await in_thread(lambda: self._workload.start(self._shared.loop))
@@ -74,42 +79,51 @@ class InProcess:
         self._threads.start(runs)
         self._runs = runs
         waits = on_shared_loop(self.blocked.changed)
-        self._line = _Line(runs, self._pace, self.blocked, waits, self._cancel_soon)
+        self._coroutine_queue = _RunQueue(runs, self._pace, self.blocked, waits, self._cancel_soon)
         sentry.ignore_log()
+        # The guard uses the environment variable to find and kill subprocesses left by tasks.
         self._guard = Guard()
         self._mark_before = os.environ.get(MARK_VARIABLE)
         os.environ[MARK_VARIABLE] = worker_mark()
 
     def run(self, run: TaskRun) -> None:
-        """See `Executor`."""
-        found = self._workload.find(run.task.name)
-        assert found is not None, "a task of an unknown name was not released"
-        if not found.is_async:
+        """Queues a task for a thread or for the coroutine loop."""
+        runnable = self._workload.find(run.task.name)
+        assert runnable is not None, "a task of an unknown name was not released"
+        if not runnable.is_async:
             self._threads.run(run)
             return
         if run.is_extra:
-            self._shared.loop().call_soon_threadsafe(self._begin, run, self._line.begin(run))
+            self._shared.loop().call_soon_threadsafe(
+                self._begin, run, self._coroutine_queue.begin(run)
+            )
             return
-        self._line.put(run)
-        if not self._filling:
-            self._filling = True
+        self._coroutine_queue.put(run)
+        if not self._is_fill_scheduled:
+            self._is_fill_scheduled = True
             self._shared.loop().call_soon_threadsafe(self._fill)
 
     async def add_slot(self) -> None:
-        """See `Executor`. A thread or a coroutine is made when its task comes."""
+        """Does nothing, because the thread or coroutine is created when its task arrives."""
 
     def _is_stopping(self) -> bool:
         return self._runs.is_stopping()
 
     def _tell_stuck(self, token: int, stuck: bool, gets_extra_slot: bool) -> None:
-        if context := self._line.context(token) or self._threads.line.context(token):
+        """Tells a run that waits for another task whether all the worker's runs are blocked."""
+        context = self._coroutine_queue.context(token) or self._threads.run_queue.context(token)
+        if context:
             context.set_stuck(stuck, context.served_queues, gets_extra_slot=gets_extra_slot)
 
-    # --- on the loop of the coroutines ----------------------------------------------------------
+    # --- on the coroutine loop ------------------------------------------------------------------
 
     def _fill(self) -> None:
-        self._filling = False
-        while len(self._tasks) < self._concurrency and (taken := self._line.take()) is not None:
+        """Starts waiting coroutines until all slots are in use."""
+        self._is_fill_scheduled = False
+        while len(self._tasks) < self._concurrency:
+            taken = self._coroutine_queue.take()
+            if taken is None:
+                break
             self._begin(*taken)
 
     def _begin(self, run: TaskRun, context: TaskContext) -> None:
@@ -119,15 +133,15 @@ class InProcess:
             context=self._workload.clean.new(),
         )
         self._tasks[context.token] = task
-        # Not in the coroutine itself: cancelled before its first step, it would never run.
         began = time.monotonic()
+        # A callback is needed, because a coroutine that is cancelled early never runs at all.
         task.add_done_callback(functools.partial(self._ended, context, began))
 
     async def _call(self, run: TaskRun, context: TaskContext) -> Ended:
         enter(context)
-        found = self._workload.find(run.task.name)
-        assert found is not None, "a task of an unknown name was not released"
-        return await found.run_async(
+        runnable = self._workload.find(run.task.name)
+        assert runnable is not None, "a task of an unknown name was not released"
+        return await runnable.run_async(
             run.task.payload, run.task.headers, lambda: context.stop_reason
         )
 
@@ -138,7 +152,7 @@ class InProcess:
         else:
             error = task.exception()
             ended = task.result() if error is None else failed(error)
-        self._line.done(context, ended, time.monotonic() - began)
+        self._coroutine_queue.done(context, ended, time.monotonic() - began)
         self._fill()
 
     def _cancel(self, token: int) -> None:
@@ -147,62 +161,66 @@ class InProcess:
 
     # --- on the worker's loop -------------------------------------------------------------------
 
-    def _cancel_soon(self, token: int, _: bool) -> None:
+    def _cancel_soon(self, token: int, _at_once: bool) -> None:
         self._shared.loop().call_soon_threadsafe(self._cancel, token)
 
     def claimable(self) -> int:
-        """See `Executor`. Plain functions and coroutines share the worker's slots."""
-        plain = self._threads.line
-        fewest = min(self._line.claimable(), plain.claimable())
-        return max(0, fewest - min(self._line.held, plain.held))
+        """Returns how many more tasks the worker should claim."""
+        thread_queue = self._threads.run_queue
+        claimable = min(self._coroutine_queue.claimable(), thread_queue.claimable())
+        # That number accounts only for the fuller queue, so subtract the other queue's tasks.
+        return max(0, claimable - min(self._coroutine_queue.held, thread_queue.held))
 
     def has_overdue(self) -> bool:
-        """See `Executor`."""
-        return self._line.has_overdue() or self._threads.line.has_overdue()
+        """Returns whether a task has waited too long for a slot."""
+        return self._coroutine_queue.has_overdue() or self._threads.run_queue.has_overdue()
 
     def give_back(self) -> None:
-        """See `Executor`."""
-        self._line.give_back()
-        self._threads.line.give_back()
+        """Gives back all tasks that have not started."""
+        self._coroutine_queue.give_back()
+        self._threads.run_queue.give_back()
 
     def stop(self, token: int, reason: str = "") -> None:
-        """See `Executor`."""
-        self._line.stop(token, reason)
-        self._threads.line.stop(token, reason)
+        """Stops a task. A coroutine is cancelled at once, but a thread may get a grace period."""
+        self._coroutine_queue.stop(token, reason)
+        self._threads.run_queue.stop(token, reason)
 
     def kill(self) -> None:
-        """Stops all runs, without a grace."""
-        self._line.stop_all()
-        self._threads.line.stop_all()
+        """Stops all runs without a grace period."""
+        self._coroutine_queue.stop_all()
+        self._threads.run_queue.stop_all()
 
     async def close(self) -> None:
-        """Stops what is left and gives it a moment to end, then what runs in the background."""
+        """Stops the remaining runs, calls the app's stop hooks, and ends background coroutines."""
         self.kill()
         deadline = time.monotonic() + CLOSE_SECS
         while self._tasks and time.monotonic() < deadline:
-            await real_sleep_async(0.01)
+            await real_sleep_async(_CLOSE_POLL_SECS)
         self._threads.close()
-        # A daemon: a hook that hangs must not keep the process from ending.
-        stopping = threading.Thread(target=self._workload.stop, name="taskq-hook", daemon=True)
-        stopping.start()
-        await asyncio.to_thread(stopping.join, BACKGROUND_SECS)
+        # Use a daemon thread, so that a hanging hook cannot prevent the process from exiting.
+        hook_thread = threading.Thread(target=self._workload.stop, name="taskq-hook", daemon=True)
+        hook_thread.start()
+        await asyncio.to_thread(hook_thread.join, BACKGROUND_SECS)
         await asyncio.to_thread(self._shared.close)
-        self._guard.close(all_ended=not (self._line.held or self._threads.line.held))
+        self._guard.close(
+            all_ended=not (self._coroutine_queue.held or self._threads.run_queue.held)
+        )
         if self._mark_before is None:
             os.environ.pop(MARK_VARIABLE, None)
         else:
             os.environ[MARK_VARIABLE] = self._mark_before
 
     def child_pids(self) -> list[int]:
-        """None."""
+        """Returns an empty list, because no other process runs tasks."""
         return []
 
 
 class _Threads:
-    """`concurrency` threads, started as they are needed.
+    """Runs ordinary functions in up to `concurrency` threads, which are started on demand.
 
-    `stop` sets the flag `current_task().is_cancelled`. After `grace_secs` it raises RunStopped in
-    the function. That takes effect between two steps of Python code: a call that blocks ends first.
+    Stopping a run first sets `current_task().is_cancelled`. After `grace_secs`, RunStopped is
+    raised in the function. The exception cannot interrupt a blocking call, so it arrives only after
+    that call has returned.
     """
 
     def __init__(
@@ -218,80 +236,86 @@ class _Threads:
         self._pace = pace
         self._blocked = blocked
         self._grace_secs = grace_secs
-        # An item for each task that was put in line; False ends a thread.
+        # Receives True for each queued task. False tells one thread to exit.
         self._wakeups: queue.SimpleQueue[bool] = queue.SimpleQueue()
         self._interruptions: dict[int, ThreadInterruption] = {}
-        self._count = 0
-        self._process = os.getpid()
+        self._thread_count = 0
+        self._pid = os.getpid()
 
     def start(self, runs: Runs) -> None:
-        """Makes ready, on the worker's loop."""
+        """Creates the queue of runs. Call it on the worker's loop."""
         self._loop = asyncio.get_running_loop()
-        self.line = _Line(runs, self._pace, self._blocked, self._blocked.changed, self._stop)
+        self.run_queue = _RunQueue(
+            runs, self._pace, self._blocked, self._blocked.changed, self._stop
+        )
 
     def run(self, run: TaskRun) -> None:
-        """See `Executor`."""
+        """Queues a task, and starts another thread if the limit allows it."""
         if run.is_extra:
-            arguments = (run, self.line.begin(run))
+            arguments = (run, self.run_queue.begin(run))
             threading.Thread(
                 target=self._run_one, args=arguments, name="taskq-task-extra", daemon=True
             ).start()
             return
-        self.line.put(run)
+        self.run_queue.put(run)
         self._wakeups.put(True)
-        if self._count < self._concurrency:
-            self._count += 1
-            # Daemons: a run that never ends does not keep the process from ending.
+        if self._thread_count < self._concurrency:
+            self._thread_count += 1
+            # Use daemon threads, so that a hanging task cannot prevent the process from exiting.
             threading.Thread(
-                target=self._serve, name=f"taskq-task-{self._count}", daemon=True
+                target=self._serve, name=f"taskq-task-{self._thread_count}", daemon=True
             ).start()
 
     def _serve(self) -> None:
         while self._wakeups.get():
-            taken = self.line.take()
-            if taken is not None:  # else it was given back
+            taken = self.run_queue.take()
+            if taken is not None:  # the task may have been given back in the meantime
                 self._run_one(*taken)
 
     def _run_one(self, run: TaskRun, context: TaskContext) -> None:
-        interruption = self._interruptions[context.token] = ThreadInterruption()
+        interruption = ThreadInterruption()
+        self._interruptions[context.token] = interruption
         began = time.monotonic()
         try:
             ended = self._workload.clean.run(self._call, run, context, interruption)
-        except BaseException as error:  # noqa: BLE001 - whatever it was: the slot must be free again
+        except BaseException as error:  # noqa: BLE001 - the slot must be freed after any exception
             ended = failed(error)
-        if os.getpid() != self._process:
-            os._exit(0)  # the function has forked; the outcome is the parent's
+        if os.getpid() != self._pid:
+            os._exit(0)  # the function has forked, and only the original process may report
         del self._interruptions[context.token]
-        self.line.done(context, ended, time.monotonic() - began)
+        self.run_queue.done(context, ended, time.monotonic() - began)
 
     def _call(self, run: TaskRun, context: TaskContext, interruption: ThreadInterruption) -> Ended:
         enter(context)
-        found = self._workload.find(run.task.name)
-        assert found is not None, "a task of an unknown name was not released"
-        return found.run(run.task.payload, run.task.headers, interruption)
+        runnable = self._workload.find(run.task.name)
+        assert runnable is not None, "a task of an unknown name was not released"
+        return runnable.run(run.task.payload, run.task.headers, interruption)
 
     def _stop(self, token: int, at_once: bool) -> None:
         self._loop.call_later(0 if at_once else self._grace_secs, self._interrupt, token)
 
     def _interrupt(self, token: int) -> None:
-        interruption, context = self._interruptions.get(token), self.line.context(token)
+        interruption = self._interruptions.get(token)
+        context = self.run_queue.context(token)
         if interruption is not None and context is not None:
             interruption.stop(context.stop_reason)
 
     def close(self) -> None:
-        """Ends the threads that have nothing to do. The others end with the process."""
-        for _ in range(self._count):
+        """Tells the threads to exit, without waiting for busy ones."""
+        for _ in range(self._thread_count):
             self._wakeups.put(False)
 
 
-class _Line:
-    """Tasks that wait for a thread or a coroutine, and those that have one.
+class _RunQueue:
+    """Holds the waiting and running tasks of either the threads or the coroutine loop.
 
-    The worker's loop puts in and takes out; threads and the loop of the coroutines take the next. A
-    lock makes "waits" and "runs" one question, so that a cancellation meets exactly one of them.
+    A task moves from waiting to running under a lock, so a cancellation always finds it in exactly
+    one of these states.
 
-    `on_stop` is called with the token of a run that should stop, and whether at once. `blocked` is
-    that of all lines of the worker, and runs tell it of their waits through `waits`.
+    - `runs`: the worker, which receives the outcomes.
+    - `blocked`: tracks the runs that wait for other tasks. Both queues share it.
+    - `waits`: the callback with which a run reports such a wait.
+    - `on_stop`: interrupts a run. It receives the token, and whether to skip the grace period.
     """
 
     def __init__(
@@ -312,21 +336,23 @@ class _Line:
         self._lock = threading.Lock()
         self._waiting: deque[TaskRun] = deque()
         self._running: dict[int, TaskContext] = {}
+        # The unreported outcomes, each with its run time in seconds.
         self._ended: deque[tuple[TaskContext, Ended, float]] = deque()
-        self._late: deque[int] = deque()  # tokens
-        self._check = StartCheck()
+        # The tokens of the unreported tasks that missed their start deadline.
+        self._late: deque[int] = deque()
+        self._start_check = StartCheck()
         self._is_report_due = False
-        self._progress_at = self._loop.time()
+        self._progress_at = self._loop.time()  # when a run last started or ended
 
     # --- for the worker's loop ------------------------------------------------------------------
 
     def put(self, run: TaskRun) -> None:
-        """Takes a task in."""
+        """Adds a waiting task."""
         with self._lock:
             self._waiting.append(run)
 
     def begin(self, run: TaskRun) -> TaskContext:
-        """Takes a task that runs from now on, without waiting for a slot."""
+        """Marks a task as running without queueing it, and returns its context."""
         with self._lock:
             return self._begin(run)
 
@@ -337,56 +363,57 @@ class _Line:
 
     @property
     def held(self) -> int:
-        """How many have not ended."""
+        """The number of tasks that have not yet been reported to the worker."""
         return len(self._waiting) + len(self._running) + len(self._late)
 
     def claimable(self) -> int:
-        """See `Executor`."""
+        """Returns how many more tasks this queue could take."""
         return self._pace.claimable(self.held, self._loop.time() - self._progress_at)
 
     def has_overdue(self) -> bool:
-        """See `Executor`."""
+        """Returns whether the first waiting task has waited too long."""
         with self._lock:
             return bool(self._waiting) and self._waiting[0].is_overdue(self._loop.time())
 
     def give_back(self) -> None:
-        """See `Executor`."""
+        """Gives back all waiting tasks."""
         with self._lock:
-            given, self._waiting = self._waiting, deque()
-        for run in given:
+            waiting = self._waiting
+            self._waiting = deque()
+        for run in waiting:
             self._runs.run_given_back(run.task.token)
 
     def stop(self, token: int, reason: str = "") -> None:
-        """See `Executor`."""
+        """Removes a waiting task, or stops a running task. A `reason` skips the grace period."""
         with self._lock:
             context = self._running.get(token)
             kept = deque(run for run in self._waiting if run.task.token != token)
-            waited = len(kept) < len(self._waiting)
+            was_waiting = len(kept) < len(self._waiting)
             self._waiting = kept
-        if waited:
-            self._runs.run_ended(token, ended_in_line(reason))
+        if was_waiting:
+            self._runs.run_ended(token, ended_before_start(reason))
         elif context is not None:
             context.cancel(reason or CANCELLED_REASON)
             self._on_stop(token, bool(reason))
 
     def stop_all(self) -> None:
-        """Ends every run, without a grace."""
+        """Stops every running task without a grace period."""
         for token in list(self._running):
             self.stop(token, STOPPING_REASON)
 
     def context(self, token: int) -> TaskContext | None:
-        """The context of a run that goes on."""
+        """Returns a task's context, or None if the task is not running."""
         return self._running.get(token)
 
-    # --- for the threads and the loop that run them ---------------------------------------------
+    # --- for the task threads and the coroutine loop --------------------------------------------
 
     def _extend(self, token: int, lease_ms: int | None) -> Future[int]:
         return asyncio.run_coroutine_threadsafe(self._runs.extend(token, lease_ms), self._loop)
 
     def take(self) -> tuple[TaskRun, TaskContext] | None:
-        """The next task, which runs from now on."""
+        """Marks the next task as running and returns it. Skips tasks past their start deadline."""
         with self._lock:
-            while self._waiting and not self._check.allows(self._waiting[0].start_by):
+            while self._waiting and not self._start_check.allows(self._waiting[0].start_by):
                 self._late.append(self._waiting.popleft().task.token)
                 self._report_soon()
             if not self._waiting:
@@ -397,11 +424,11 @@ class _Line:
         return run, context
 
     def done(self, context: TaskContext, ended: Ended, secs: float) -> None:
-        """A run has ended; the worker's loop hears of it, of many at once under load."""
+        """Queues an outcome for the worker's loop, which may handle many outcomes together."""
         self._blocked.ended(context.token)
         if ends_round(ended, secs):
             with self._lock:
-                self._check.end_round()
+                self._start_check.end_round()
         self._ended.append((context, ended, secs))
         self._report_soon()
 
@@ -411,7 +438,7 @@ class _Line:
             try:
                 self._loop.call_soon_threadsafe(self._report)
             except RuntimeError:
-                pass  # the loop was closed: the worker gave this run up
+                pass  # the loop is closed, so the worker has abandoned this run
 
     def _report(self) -> None:
         self._is_report_due = False
@@ -426,13 +453,15 @@ class _Line:
 
 
 def _host_of(runs: Runs, loop: asyncio.AbstractEventLoop) -> Host:
-    """What runs in this process reach the cluster with, from any thread."""
-    process = os.getpid()
+    """Creates the thread-safe `Host` through which runs send requests and output to the cluster."""
+    pid = os.getpid()
 
-    def send(command: Any, done: Done) -> None:
-        if os.getpid() != process:
-            os._exit(0)  # a step has forked; its result is the parent's
-        if asyncio._get_running_loop() is None and (reply := runs.ask_directly(command)):
+    def send(command: PutSteps | LoadSteps, done: Done) -> None:
+        if os.getpid() != pid:
+            os._exit(0)  # a step has forked, and only the original process may store its result
+        may_block = asyncio._get_running_loop() is None
+        reply = runs.ask_directly(command) if may_block else None
+        if reply:
             done(reply)
         else:
             loop.call_soon_threadsafe(runs.ask, command, done)

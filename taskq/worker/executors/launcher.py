@@ -1,4 +1,8 @@
-"""How a pool gets its processes. `taskq/worker/preload/` has the other way, by forking."""
+"""Starts the processes of a worker's pool.
+
+`Spawner` starts a new Python interpreter for each process. The other `Launcher`, in
+`taskq/worker/preload/`, forks them instead.
+"""
 
 from __future__ import annotations
 
@@ -13,9 +17,9 @@ from taskq.compiled.choice import ROOT
 from taskq.functions.target import Target, WorkerError
 from taskq.worker.executors.started_programs import MARK_VARIABLE
 
-# Our own modules are imported before the app's path is set: the working folder comes first there,
-# as with `python -m`, and a `queue.py` of the user's must not hide what we need.
-# They are frozen, so that no garbage collection examines them, not even those at the exit.
+# The start-up code of a pool process. It imports taskq before it installs the app's search path.
+# That path begins with the working directory, where a file such as `queue.py` could shadow a
+# standard module. `gc.freeze` excludes the imported objects from all later garbage collections.
 _BOOT = (
     "import gc; gc.disable(); "
     "import sys, json; root, path, parent, target = json.loads(sys.argv[1]); sys.argv[1:] = []; "
@@ -30,11 +34,11 @@ class Launcher(Protocol):
 
     # Names the app in errors.
     title: str
-    # Whether the processes are forks. Those are cheap, so the pool starts them on demand.
+    # Whether the processes are forked. Forking is cheap, so the pool then starts them on demand.
     is_forking: bool
 
     def open(self, on_lost: Callable[[WorkerError], None]) -> None:
-        """Called first. It calls `on_lost` if it can never start a process again."""
+        """Prepares the launcher. It will call `on_lost` if it can no longer start processes."""
 
     async def launch(self, protocol: asyncio.SubprocessProtocol, mark: str) -> None:
         """Starts a process that leads a process group, and connects it to `protocol`.
@@ -43,15 +47,17 @@ class Launcher(Protocol):
         """
 
     def child_pids(self) -> list[int]:
-        """The processes that the launcher itself needs."""
+        """Returns the ids of the launcher's own helper processes."""
 
     async def close(self) -> None:
-        """Called last, when all pool processes have exited."""
+        """Frees the launcher's resources. Call it after all pool processes have exited."""
 
 
 class Spawner:
-    """Starts fresh interpreters, each of which imports `target`. Nothing of the worker's sockets
-    or locks gets into them, and it works on every system."""
+    """Starts new interpreters, each of which imports `target`.
+
+    They inherit none of the worker's sockets or locks. This works on every operating system.
+    """
 
     is_forking = False
 
@@ -60,10 +66,10 @@ class Spawner:
         self._target = target
 
     def open(self, on_lost: Callable[[WorkerError], None]) -> None:
-        """See `Launcher`."""
+        """Does nothing, because spawning needs no preparation."""
 
     async def launch(self, protocol: asyncio.SubprocessProtocol, mark: str) -> None:
-        """See `Launcher`."""
+        """Starts an interpreter, and connects its pipes to `protocol`."""
         await asyncio.get_running_loop().subprocess_exec(
             lambda: protocol,
             sys.executable,
@@ -73,14 +79,14 @@ class Spawner:
             json.dumps([ROOT, sys.path, os.getpid(), self._target]),
             stderr=None,
             env={**os.environ, MARK_VARIABLE: mark},
-            # A session of its own: Ctrl-C at the terminal is for the worker, which drains, and a
-            # cancelled task is ended together with what it has started.
+            # A separate session keeps the terminal's Ctrl-C away from the process. It also lets the
+            # worker kill a cancelled task together with its subprocesses.
             start_new_session=sys.platform != "win32",
         )
 
     def child_pids(self) -> list[int]:
-        """See `Launcher`."""
+        """Returns an empty list, because there are no helper processes."""
         return []
 
     async def close(self) -> None:
-        """See `Launcher`."""
+        """Does nothing, because there are no resources to free."""

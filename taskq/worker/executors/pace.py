@@ -1,54 +1,64 @@
-"""How long runs take lately, and so how many tasks to hold beyond those that run.
+"""Estimates how long tasks take, and decides how many a worker should prefetch.
 
-A worker of short tasks must have the next ones at hand, or it waits for the cluster most of the
-time; one of long tasks must not, for others may be free. Guesses are wary: one long run counts at
-once, short ones bring the guess down by a fifth each. Without any clock; seconds from the caller.
+With short tasks, a worker must prefetch, or it spends most of its time waiting for the cluster.
+With long tasks, it must not prefetch, because other workers may be free.
+
+The estimates are cautious: one long run raises them at once, but short runs lower them gradually.
+This module reads no clock. The caller measures all times, in seconds.
 """
 
 from __future__ import annotations
 
-# Tasks held beyond those that run would be started within about this long.
+# The worker prefetches only as many tasks as it expects to start within this time.
 HORIZON_SECS = 0.05
-# Beyond this many, a larger number does not make a worker faster (measured with no-op tasks).
+# Prefetching more tasks than this does not make a worker faster (measured with no-op tasks).
 AHEAD_MAX = 512
-# A run never costs less than this, all told.
+# The minimum time that a run is assumed to take, including overhead.
 FLOOR_SECS = 20e-6
-# Names beyond this many are forgotten: a function for all names may meet any number of them.
+# The estimates by task name are cleared at this count. A worker with a single function accepts any
+# name, so they could otherwise grow without limit.
 NAMES_MAX = 1_000
+# A shorter run lowers an estimate by this fraction of the difference.
+_DECAY = 0.2
 
 
 class Pace:
-    """Guesses for `concurrency` slots. `prefetch`: a fixed number in place of a guess."""
+    """The estimates for a worker with `concurrency` slots, each of which runs one task at a time.
+
+    If `prefetch` is set, the worker prefetches that many tasks regardless of the estimates.
+    """
 
     def __init__(self, concurrency: int, prefetch: int | None) -> None:
         self._concurrency = concurrency
         self._prefetch = prefetch
-        self._by_name: dict[str, float] = {}
-        self._typical = float("inf")
-        # Lowered while tasks come that must start as soon as they are claimed.
+        self._by_name: dict[str, float] = {}  # the estimated seconds for each task name
+        self._typical = float("inf")  # the estimated seconds for tasks of any name
+        # The prefetch limit. `Metering` lowers it for tasks that must start soon after their claim.
         self.ahead_max = AHEAD_MAX
         # False while the worker's runs keep waiting for other tasks. It overrides `prefetch`.
         self.may_claim_ahead = True
 
     def ended(self, name: str, secs: float) -> None:
-        """A run of a task of this name took so long."""
+        """Records that a task with this name took `secs` seconds."""
         secs = max(secs, FLOOR_SECS)
-        known = self._by_name.get(name)
-        if known is None and len(self._by_name) >= NAMES_MAX:
+        estimate = self._by_name.get(name)
+        if estimate is None and len(self._by_name) >= NAMES_MAX:
             self._by_name.clear()
-        self._by_name[name] = _wary(known, secs)
-        self._typical = _wary(None if self._typical == float("inf") else self._typical, secs)
+        self._by_name[name] = _updated_estimate(estimate, secs)
+        typical = None if self._typical == float("inf") else self._typical
+        self._typical = _updated_estimate(typical, secs)
 
     def expect(self, name: str) -> float:
-        """How long a run of this name will take; infinity where nobody knows."""
+        """Returns the estimated seconds for a task name, or infinity if there is no estimate."""
         return self._by_name.get(name, float("inf"))
 
     def claimable(self, held: int, silent_secs: float, missing: int = 0) -> int:
-        """How many tasks may be claimed by who holds `held` that have not ended.
+        """Returns how many more tasks the worker may claim.
 
-        `silent_secs`: how long nothing has started or ended. Where all slots have been busy for
-        longer than the horizon, runs turned out long, and nothing is claimed ahead.
-        `missing`: how many slots have no process now.
+        - `held`: the number of claimed tasks that have not ended.
+        - `silent_secs`: the time since a task last started or ended. If all slots have been busy
+          for longer than `HORIZON_SECS`, nothing is prefetched.
+        - `missing`: the number of slots that currently have no process.
         """
         slots = self._concurrency - missing
         stalled = held >= slots and silent_secs > HORIZON_SECS
@@ -64,11 +74,11 @@ class Pace:
 
     @property
     def is_fixed(self) -> bool:
-        """Whether `prefetch` was given. Then tasks stay in the line for as long as it takes."""
+        """Whether `prefetch` was set. If so, prefetched tasks may wait without a timeout."""
         return self._prefetch is not None
 
 
-def _wary(known: float | None, secs: float) -> float:
-    if known is None or secs >= known:
+def _updated_estimate(estimate: float | None, secs: float) -> float:
+    if estimate is None or secs >= estimate:
         return secs
-    return known + 0.2 * (secs - known)
+    return estimate + _DECAY * (secs - estimate)

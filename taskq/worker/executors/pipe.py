@@ -1,67 +1,89 @@
-"""What the worker and its pool processes say to each other: msgpack arrays, one after the other.
+"""Defines the messages between a worker (the parent) and its pool processes (the children).
 
-    parent -> child   [LOAD, mark, log levels, queues]       first, once
-                      [RUN, token, task id, queue, name, attempt, headers, payload, deadline,
-                       retries left, start by]
-                      [CANCEL, token, reason]                the run that goes on should stop
-                      [STOP, token]                          raise RunStopped in it
-                      [STUCK, token, stuck, gets extra slot] whether its wait for a task can end
-                      [RECALL]                               give back what has not been started
-                      [EXTENDED, token, lease ms or None, code, text]
-                      [ANSWER, number, draining, reply or None, code, text]
-                      [STORED, number]                       the answer to MARK
-    child -> parent   [IMPORTED]                             it has the app; start hooks follow
-                      [READY, reports] or [BROKEN, text]     the answer to LOAD. `reports`: it tells
-                                                             Sentry of failed runs by itself
-                      [ENDED, token, secs, stopped, ...]     then the fields of Ended. `stopped`:
-                                                             RunStopped was raised in the run.
-                                                             `secs` is None if it was late to start
-                      [BACK, tokens]                         the answer to RECALL
-                      [EXTEND, token, lease ms or None]
-                      [WAITS, token, begins, kind, task id]  begins or ends to wait
-                      [ASK, number, type, fields]            a request of a workflow's run
-                      [LOG, fields]                          a log record
-                      [PUT, token, kind, step, value]        output, progress or a kept line
-                      [MARK, token, number]                  asks when that is stored
+Each message is a msgpack array. Its first item is one of the constants below, whose comment lists
+the remaining items. A `token` identifies a claimed task. A `number` matches an answer to a request.
 
-Runs are sent ahead only while they are short; a child takes them in order. Each outcome is sent
-before the next run starts, so that the first run without an outcome is the one that goes on.
+A child may be sent several short tasks in advance, and runs them in order. It sends each outcome
+before it starts the next task. So the first task without an outcome is the one that is running.
 
-A pool process trusts its parent and the other way round: they are one program. msgpack all the
-same, because it cannot run code.
+Parent and child trust each other. msgpack is used anyway, because decoding it cannot execute code.
 """
 
 from __future__ import annotations
-
-from typing import Any
 
 import msgpack
 
 from taskq.errors import ErrorCode, RequestRefused
 
-LOAD, RUN, CANCEL, RECALL, EXTENDED, STOP, STUCK, ANSWER, STORED = range(9)
-READY, BROKEN, ENDED, BACK, EXTEND, WAITS, LOG, ASK, PUT, MARK, IMPORTED = range(11)
+# --- from the parent to the child -----------------------------------------------------------------
 
-# How much one read takes at most; a busy parent gets many outcomes at once.
+# [mark, log levels, queues]: the first message. The mark identifies the child's subprocesses.
+LOAD = 0
+# [token, task id, queue, name, attempt, headers, payload, deadline, retries left, start deadline]:
+# queues a task.
+RUN = 1
+# [token, reason]: marks the running task as cancelled.
+CANCEL = 2
+# []: asks the child to give back its unstarted tasks.
+RECALL = 3
+# [token, lease ms or None, error code, error text]: answers EXTEND.
+EXTENDED = 4
+# [token]: raises RunStopped in the running task.
+STOP = 5
+# [token, is stuck, gets extra slot]: tells a task that waits for another task whether all of the
+# worker's tasks are blocked, and whether the worker can run the awaited task anyway.
+STUCK = 6
+# [number, is shutting down, reply or None, error code, error text]: answers ASK.
+ANSWER = 7
+# [number]: answers MARK.
+STORED = 8
+
+# --- from the child to the parent -----------------------------------------------------------------
+
+# [whether the child reports failures to Sentry]: LOAD has succeeded.
+READY = 0
+# [error text]: LOAD has failed.
+BROKEN = 1
+# [token, seconds, whether RunStopped was raised, *fields of Ended]: a task has ended. The seconds
+# are None if the task missed its start deadline.
+ENDED = 2
+# [tokens]: answers RECALL.
+BACK = 3
+# [token, lease ms or None]: requests a lease extension.
+EXTEND = 4
+# [token, begins, kind of wait, awaited task id]: the running task starts or stops waiting.
+WAITS = 5
+# [fields]: a log record.
+LOG = 6
+# [number, message type, fields]: a workflow's request to the cluster.
+ASK = 7
+# [token, kind, step, value]: a task's output, progress or log line, for the cluster to store.
+PUT = 8
+# [token, number]: requests a confirmation when all earlier PUT items have been stored.
+MARK = 9
+# []: the app has been imported, and its start hooks are about to run.
+IMPORTED = 10
+
+# The maximum size of one read. It is large so that a busy parent receives many outcomes at once.
 READ_SIZE = 256 * 1024
 
-# A lone surrogate in an error text must not cost the outcome.
+# Lone surrogates are replaced, so that an error text that contains one can still be sent.
 _packer = msgpack.Packer(use_bin_type=True, unicode_errors="replace")
 
 
-def pack(value: list[Any]) -> bytes:
-    """The bytes of one value."""
+def pack(value: list[object]) -> bytes:
+    """Serializes one message."""
     packed: bytes = _packer.pack(value)
     return packed
 
 
 def refusal_of(error: Exception) -> list[str]:
-    """The code and the text by which a pool process gets an error."""
+    """Returns the code and text that represent an error in a message."""
     if isinstance(error, RequestRefused):
         return [str(error.code), error.message]
     return [ErrorCode.UNAVAILABLE.value, str(error)]
 
 
-def unpacker() -> Any:
-    """Takes bytes with `feed` and iterates over the values that are whole."""
+def unpacker() -> msgpack.Unpacker:
+    """Returns a streaming decoder. Pass bytes to its `feed`, and iterate over it for messages."""
     return msgpack.Unpacker(raw=False, strict_map_key=False, max_buffer_size=0)

@@ -1,4 +1,8 @@
-"""One process of the pool, seen from the worker."""
+"""The worker's handle for one process in its pool.
+
+`ProcessPool` uses it to start the process, send tasks and receive outcomes. `pipe.py` describes the
+messages, and `child.py` is the program at the other end.
+"""
 
 from __future__ import annotations
 
@@ -20,16 +24,19 @@ from taskq.worker.logs.records import levels
 
 _log = logging.getLogger("taskq.worker")
 
-# Importing a large module on a busy machine takes seconds, not minutes. Start hooks have no limit,
-# as they may download a model, but the log says so if they take this long.
+# The timeout for importing the app. The app's start hooks have no timeout, because they may
+# download large files. A warning is logged if they are still running after this time.
 START_TIMEOUT_SECS = 120.0
-# Something that a process started may hold its pipe open after its end: then the end of the pipe is
-# not waited for any longer than this.
-LAST_WORDS_SECS = 0.5
+# How long to wait for the pipe to close after the process has exited. One of its subprocesses may
+# keep the pipe open.
+PIPE_CLOSE_SECS = 0.5
+
+_STDIN = 0
+_STDOUT = 1
 
 
 class Owner(Protocol):
-    """Hears what a process says."""
+    """Receives a process's messages and its exit. `ProcessPool` implements and documents it."""
 
     # The queues that the worker serves.
     queues: list[str]
@@ -40,55 +47,60 @@ class Owner(Protocol):
     def waits(
         self, process: PoolProcess, token: int, begins: bool, awaited: WaitTarget
     ) -> None: ...
-    def logged(self, fields: dict[str, Any]) -> None: ...
+    def logged(self, fields: dict[str, object]) -> None: ...
     def came_back(self, process: PoolProcess, tokens: list[int]) -> None: ...
     def extension_wanted(self, process: PoolProcess, token: int, lease_ms: int | None) -> None: ...
     def asked(self, process: PoolProcess, number: int, code: int, fields: list[Any]) -> None: ...
-    def put(self, token: int, kind: int, step: str, value: Any) -> None: ...
+    def put(self, token: int, kind: int, step: str, value: object) -> None: ...
     def marked(self, process: PoolProcess, token: int, number: int) -> None: ...
     def gone(self, process: PoolProcess) -> None: ...
 
 
 class PoolProcess(asyncio.SubprocessProtocol):
-    """A process that runs what it is sent, one task at a time, in order.
-
-    `line`: what was sent and has no outcome; the first of them runs, since `since` at the latest.
-    """
+    """A process that runs the tasks sent to it, one at a time and in order."""
 
     def __init__(self, owner: Owner, launcher: Launcher) -> None:
         self._owner = owner
         self._launcher = launcher
         self._loop = asyncio.get_running_loop()
+
+        # The state of the pipes and of the process.
         self._unpacker = pipe.unpacker()
         self._transport: asyncio.SubprocessTransport | None = None
-        self._ready: asyncio.Future[str] = self._loop.create_future()
-        self._out: list[bytes] = []
-        self._piped = True
+        self._buffer: list[bytes] = []  # the messages for the next `flush`
+        self._is_output_open = True
         self._has_imported = False
         self._has_exited = False
+        # Resolves to an empty string after a successful start, or else to the error text.
+        self._ready: asyncio.Future[str] = self._loop.create_future()
+        # Resolves when the process has exited, and its last messages have been read.
         self.exited: asyncio.Future[None] = self._loop.create_future()
-        self.line: deque[TaskRun] = deque()
-        self.since = 0.0
-        self.start_secs = 0.0  # how long it took until it was ready
-        self.expected_secs = 0.0  # all of the line together
-        self.recalled = False
-        self.signalled = False  # by us, so that its end is no surprise
-        self.taken = 0  # tasks that it was sent and has not given back
-        self.stopped = False  # RunStopped was raised in it
-        self.overdue = ""  # the time limit for which it was killed
-        self.spent = False  # it runs no other task
-        self.reports = False  # it tells Sentry of failed runs by itself
-        self.mark = new_mark()
+        self.start_secs = 0.0  # how long the start took
+        self.reports_to_sentry = False  # whether the process reports failed tasks itself
+        self.mark = new_mark()  # identifies the subprocesses that its tasks start
+
+        # The tasks that were sent and have no outcome yet. The first one is running.
+        self.assigned: deque[TaskRun] = deque()
+        self.since = 0.0  # when the process began its current task, or became idle
+        self.expected_secs = 0.0  # the estimated total run time of these tasks
+        self.recalled = False  # whether a `recall` is unanswered
+        self.task_count = 0  # all tasks sent so far, except those that were given back
+
+        # The reasons for replacing the process.
+        self.was_killed = False  # whether the worker has killed it
+        self.was_interrupted = False  # whether RunStopped was raised in one of its tasks
+        self.timeout_reason = ""  # describes the time limit for which it was killed, if any
+        self.is_spent = False  # whether it must not receive further tasks
 
     async def start(self) -> None:
-        """Starts it and has it load the functions. Raises WorkerError where it cannot."""
+        """Starts the process, and waits until it has loaded the app. Raises WorkerError."""
         began = self._loop.time()
         await self._launcher.launch(self, self.mark)
         try:
             self.send([pipe.LOAD, self.mark, levels(), self._owner.queues])
             await self._until_ready()
         except BaseException:
-            await self.end(0.0)
+            await self.end(grace_secs=0.0)
             raise
         self.since = self._loop.time()
         self.start_secs = self.since - began
@@ -100,7 +112,8 @@ class PoolProcess(asyncio.SubprocessProtocol):
                 title = self._launcher.title
                 raise WorkerError(f"Loading {title} took more than {START_TIMEOUT_SECS:.0f} s.")
             _log.warning("Pool process %d is still in its on_process_start hooks.", self.pid)
-        if problem := await asyncio.shield(self._ready):
+        problem = await asyncio.shield(self._ready)
+        if problem:
             raise WorkerError(problem)
 
     @property
@@ -114,17 +127,17 @@ class PoolProcess(asyncio.SubprocessProtocol):
 
     # --- sending --------------------------------------------------------------------------------
 
-    def send(self, value: list[Any]) -> None:
-        """Sends a value at once, behind the tasks that wait for a `flush`."""
-        self._out.append(pipe.pack(value))
+    def send(self, value: list[object]) -> None:
+        """Sends any buffered messages, followed by this message."""
+        self._buffer.append(pipe.pack(value))
         self.flush()
 
     def run(self, run: TaskRun, expected_secs: float, now: float) -> None:
-        """Sends a task with the next `flush`."""
-        if not self.line:
+        """Assigns a task to the process. The message is buffered until the next `flush`."""
+        if not self.assigned:
             self.since = now
-        self.line.append(run)
-        self.taken += 1
+        self.assigned.append(run)
+        self.task_count += 1
         self.expected_secs += expected_secs
         task = run.task
         fields = [
@@ -140,69 +153,73 @@ class PoolProcess(asyncio.SubprocessProtocol):
             task.retries_left,
             run.start_by,
         ]
-        self._out.append(pipe.pack(fields))
+        self._buffer.append(pipe.pack(fields))
 
     def recall(self) -> None:
-        """Wants back what it has not started; `came_back` follows, unless it cannot hear."""
+        """Asks the process to give back unstarted tasks. `Owner.came_back` receives the answer."""
         if not self.recalled:
             self.recalled = True
             self.send([pipe.RECALL])
 
     def flush(self) -> None:
-        """Writes what was sent."""
+        """Writes the buffered messages to the pipe, or drops them if it is closed."""
         assert self._transport is not None
-        stdin = cast("asyncio.WriteTransport | None", self._transport.get_pipe_transport(0))
-        if self._out and self.alive and stdin is not None and not stdin.is_closing():
-            stdin.write(b"".join(self._out))
-        self._out.clear()
+        stdin = cast("asyncio.WriteTransport | None", self._transport.get_pipe_transport(_STDIN))
+        if self._buffer and self.alive and stdin is not None and not stdin.is_closing():
+            stdin.write(b"".join(self._buffer))
+        self._buffer.clear()
 
     def kill(self) -> None:
-        """Kills it, with the programs that its functions have started."""
+        """Kills the process, and the subprocesses that its tasks have started."""
         if self.alive:
-            self.signalled = True
+            self.was_killed = True
             send_signal(self.pid, KILL)
             kill_marked(self.mark)
 
     def kill_programs(self) -> None:
-        """Kills what its functions have started, after it has exited."""
+        """Kills the subprocesses that remain after the process has exited."""
         if self._launcher.is_forking:
-            # The system shows the mark of a program, but not that of a fork of a fork.
+            # Forks of a forked process do not show the mark in /proc, so kill the process group.
             send_signal(self.pid, KILL)
         kill_marked(self.mark)
 
     async def end(self, grace_secs: float) -> None:
-        """Closes the pipe, so that an idle process ends by itself; kills it after `grace_secs`."""
+        """Closes the pipe, which makes an idle process exit. Kills it after `grace_secs`."""
         assert self._transport is not None
-        stdin = self._transport.get_pipe_transport(0)
+        stdin = self._transport.get_pipe_transport(_STDIN)
         if stdin is not None:
             stdin.close()
         if grace_secs and self.alive:
             await asyncio.wait([self.exited], timeout=grace_secs)
         self.kill()
         await asyncio.shield(self.exited)
-        if self.stopped:
-            self.kill_programs()  # those that the run would have waited for
+        if self.was_interrupted:
+            self.kill_programs()  # the interrupted task could not wait for its subprocesses
         self._transport.close()
 
-    # --- from the loop --------------------------------------------------------------------------
+    # --- called by asyncio ----------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """It was started."""
+        """Stores the transport of the newly started process."""
         self._transport = cast("asyncio.SubprocessTransport", transport)
 
     def pipe_data_received(self, fd: int, data: bytes) -> None:
-        """It says something."""
+        """Decodes and dispatches the messages from the process."""
         self._unpacker.feed(data)
         for kind, *fields in self._unpacker:
             if kind == pipe.ENDED:
                 token, secs, stopped, *ended = fields
-                self.stopped = self.stopped or stopped
-                self.spent = self.spent or stopped
-                run = self.line.popleft()
+                if stopped:
+                    self.was_interrupted = True
+                    self.is_spent = True
+                run = self.assigned.popleft()
                 assert run.task.token == token, "a pool process runs tasks in order"
                 self.since = self._loop.time()
-                count = len(self.line)
-                self.expected_secs = self.expected_secs * count / (count + 1) if count else 0.0
+                count = len(self.assigned)
+                if count:  # subtract the time of an average task
+                    self.expected_secs = self.expected_secs * count / (count + 1)
+                else:
+                    self.expected_secs = 0.0
                 self._owner.ended(self, run, secs, Ended(*ended))
             elif kind == pipe.ASK:
                 self._owner.asked(self, *fields)
@@ -225,29 +242,36 @@ class PoolProcess(asyncio.SubprocessProtocol):
             elif kind == pipe.IMPORTED:
                 self._has_imported = True
             elif not self._ready.done():
-                self.reports = kind == pipe.READY and fields[0]
-                self._ready.set_result("" if kind == pipe.READY else fields[0])
+                self._finish_start(kind, fields)
+
+    def _finish_start(self, kind: int, fields: list[Any]) -> None:
+        """Handles the READY or BROKEN message."""
+        if kind == pipe.READY:
+            self.reports_to_sentry = fields[0]
+            self._ready.set_result("")
+        else:
+            self._ready.set_result(fields[0])
 
     def pipe_connection_lost(self, fd: int, exc: Exception | None) -> None:
-        """One of its pipes is closed."""
-        if fd == 1:
-            self._piped = False
+        """Handles a closed pipe. The exit is reported once the output pipe has closed."""
+        if fd == _STDOUT:
+            self._is_output_open = False
             if self._has_exited:
-                self._gone()
+                self._report_exit()
 
     def process_exited(self) -> None:
-        """It ended. What it wrote before may still be in the pipe."""
+        """Handles the exit of the process. Its last messages may still be in the pipe."""
         self._has_exited = True
-        if self._piped:
-            self._loop.call_later(LAST_WORDS_SECS, self._gone)
+        if self._is_output_open:
+            self._loop.call_later(PIPE_CLOSE_SECS, self._report_exit)
         else:
-            self._gone()
+            self._report_exit()
 
     @property
     def _returncode(self) -> int | None:
         return None if self._transport is None else self._transport.get_returncode()
 
-    def _gone(self) -> None:
+    def _report_exit(self) -> None:
         if self.exited.done():
             return
         self.exited.set_result(None)
@@ -259,7 +283,7 @@ class PoolProcess(asyncio.SubprocessProtocol):
             self._owner.gone(self)
 
     def how_it_ended(self) -> str:
-        """In words."""
+        """Returns a phrase that describes the exit, such as "exited with status 1"."""
         code = self._returncode
         if code is None:
             return "closed its pipe"

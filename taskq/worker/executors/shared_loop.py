@@ -1,7 +1,8 @@
-"""The event loop on which all coroutine functions of a process run, in a thread of its own.
+"""Provides the event loop on which a process runs all its coroutine tasks.
 
-One loop for all of them, so that what a module keeps (a lock, a pool of connections) works in each
-run. It goes on between two runs, so that what a coroutine has left in the background goes on, too.
+The tasks share one loop, so that module-level objects such as locks and connection pools work in
+every task. The loop has its own thread and keeps running between tasks, so background coroutines
+can continue.
 """
 
 from __future__ import annotations
@@ -10,57 +11,56 @@ import asyncio
 import logging
 import threading
 import time
-from typing import Any
 
 from taskq.client.runtime.green import OtherLoop, green_library, new_loop
 from taskq.functions.hooks.django import RenewingThreadPool
 
 _log = logging.getLogger("taskq.worker")
 
-# How long what runs in the background may take to end when the process does; then how long once it
-# was cancelled.
+# How long an exiting process waits for background work before cancelling it.
 BACKGROUND_SECS = 3.0
+# How long the process then waits for the cancellation to finish.
 CANCELLED_SECS = 1.0
 
 
 class SharedLoop:
-    """A loop that starts when it is first needed. Its thread is a daemon: it never keeps the
-    process from ending."""
+    """An event loop that starts on first use. Its daemon thread never prevents a process exit."""
 
     _loop: asyncio.AbstractEventLoop
 
     def __init__(self) -> None:
         self._closing = False
         self._lock = threading.Lock()
-        self._other = OtherLoop()
-        # Made late: the app may let gevent replace threads.
+        # Under gevent, loops share a thread. This object hides the other loop from asyncio.
+        self._other_loop = OtherLoop()
+        # The thread is created late, because the app may patch `threading` with gevent.
         self._thread: threading.Thread | None = None
 
     def loop(self) -> asyncio.AbstractEventLoop:
-        """The running loop. For any thread."""
+        """Returns the loop, and starts it if necessary. Any thread may call this."""
         with self._lock:
             if self._thread is not None:
                 return self._loop
-            self._loop = new_loop(self._other) if green_library() else asyncio.new_event_loop()
+            self._loop = new_loop(self._other_loop) if green_library() else asyncio.new_event_loop()
             self._loop.set_default_executor(RenewingThreadPool(thread_name_prefix="asyncio"))
             self._thread = threading.Thread(
                 target=self._serve, name="taskq-coroutines", daemon=True
             )
-        self._thread.start()  # outside of the lock, as it may switch greenlets
+        self._thread.start()  # this may switch greenlets, so the lock must not be held
         return self._loop
 
     def _serve(self) -> None:
         asyncio.set_event_loop(self._loop)
-        self._other.suspend()
-        # What one task raises or stops must not end the loop of all others.
+        self._other_loop.suspend()
+        # Restart the loop if one task stops it, because the other tasks still need it.
         while not self._closing:
             try:
                 self._loop.run_forever()
-            except BaseException:  # noqa: BLE001 - asyncio lets SystemExit out, for instance
+            except BaseException:  # noqa: BLE001 - for example, asyncio propagates SystemExit
                 _log.exception("A background task stopped the event loop; restarting it.")
 
     def close(self) -> None:
-        """Lets what is left end; cancels what does not, and names it in the log. Blocks."""
+        """Ends the remaining coroutines, and closes the loop. This call blocks."""
         if self._thread is None:
             return
         ending = asyncio.run_coroutine_threadsafe(self._end_all(), self._loop)
@@ -76,20 +76,24 @@ class SharedLoop:
             self._loop.close()
 
     async def _end_all(self) -> None:
+        """Waits for the remaining coroutines, and cancels those that take too long."""
         deadline = time.monotonic() + BACKGROUND_SECS
-        while (left := self._others()) and (rest := deadline - time.monotonic()) > 0:
-            await asyncio.wait(left, timeout=rest)
-        for task in left:
+        while pending := self._other_tasks():
+            remaining_secs = deadline - time.monotonic()
+            if remaining_secs <= 0:
+                break
+            await asyncio.wait(pending, timeout=remaining_secs)
+        for task in pending:
             _log.warning("Background task %s is cancelled because its process exits.", _title(task))
             task.cancel()
-        if left:
-            await asyncio.wait(left, timeout=CANCELLED_SECS)
+        if pending:
+            await asyncio.wait(pending, timeout=CANCELLED_SECS)
         await self._loop.shutdown_asyncgens()
 
-    def _others(self) -> set[asyncio.Task[Any]]:
+    def _other_tasks(self) -> set[asyncio.Task[object]]:
         return asyncio.all_tasks(self._loop) - {asyncio.current_task()}
 
 
-def _title(task: asyncio.Task[Any]) -> str:
-    """How the user knows a coroutine."""
+def _title(task: asyncio.Task[object]) -> str:
+    """Returns the name of a task's coroutine function, or else the name of the task."""
     return str(getattr(task.get_coro(), "__qualname__", None) or task.get_name())

@@ -1,4 +1,4 @@
-"""The signals of a worker's processes, whatever the app's modules have made of them."""
+"""Installs a worker's signal handlers, replacing any that the app has installed."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from functools import cache
-from typing import Any
+from types import FrameType
 
 from taskq.warning import warn_once
 from taskq.worker import supervision
 
-# Signals that let the worker drain. SIGHUP: its terminal was closed.
+# The signals that start a graceful shutdown. SIGHUP means that the terminal was closed.
 STOP_SIGNALS = [
     getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGHUP") if hasattr(signal, name)
 ]
@@ -25,12 +25,13 @@ is_supervised = False
 
 
 def warn_of_handlers() -> None:
-    """Names the app's handlers for the signals to stop. Called before they are replaced."""
+    """Warns about the app's handlers for stop signals. Call it before replacing them."""
     for number in STOP_SIGNALS:
         handler = signal.getsignal(number)
-        handler = getattr(handler, "func", handler)  # of a partial
+        handler = getattr(handler, "func", handler)  # unwraps a `functools.partial`
         module = getattr(handler, "__module__", None) or ""
-        if callable(handler) and module.partition(".")[0] not in ("taskq", "asyncio", "_signal"):
+        package = module.partition(".")[0]
+        if callable(handler) and package not in ("taskq", "asyncio", "_signal"):
             name = getattr(handler, "__qualname__", type(handler).__name__)
             warn_once(
                 logging.getLogger("taskq.worker"),
@@ -44,38 +45,46 @@ def warn_of_handlers() -> None:
 def handled(
     stop: Callable[[], None], retire: Callable[[], None], *, has_pool: bool
 ) -> Iterator[None]:
-    """Within the block, the signals to stop call `stop` on the running loop. In the worker of
-    `taskq up`, which has no terminal, SIGHUP calls `retire` instead."""
+    """Makes the stop signals call `stop` on the running loop, during the `with` block.
+
+    If `taskq up` has started the worker, SIGHUP announces a reload and calls `retire` instead.
+    `has_pool` says whether the worker has pool processes. Outside the main thread, this function
+    has no effect.
+    """
     if threading.current_thread() is not threading.main_thread():
         yield
         return
     warn_of_handlers()
     loop = asyncio.get_running_loop()
     is_reloadable = supervision.is_reloadable()
-    # `nohup` wants SIGHUP to stay ignored.
-    numbers = [
-        one
-        for one in STOP_SIGNALS
-        if one.name != "SIGHUP" or is_reloadable or signal.getsignal(one) != signal.SIG_IGN
-    ]
+    numbers = []
+    for number in STOP_SIGNALS:
+        # Under `nohup`, SIGHUP must stay ignored.
+        is_nohup = number.name == "SIGHUP" and signal.getsignal(number) == signal.SIG_IGN
+        if is_reloadable or not is_nohup:
+            numbers.append(number)
     with contextlib.ExitStack() as undo:
         if sys.platform == "win32":
             for number in numbers:
                 undo.callback(_restore, number, signal.getsignal(number))
                 signal.signal(number, lambda *_: loop.call_soon_threadsafe(stop))
         else:
-            for number in (*numbers, signal.SIGPIPE, *[signal.SIGCHLD] * has_pool):
+            replaced = [*numbers, signal.SIGPIPE]
+            if has_pool:
+                replaced.append(signal.SIGCHLD)
+            for number in replaced:
                 undo.callback(_restore, number, signal.getsignal(number))
             for number in numbers:
                 counts_once = is_supervised and number == signal.SIGTERM
+                # `cache` makes every call after the first do nothing.
                 loop.add_signal_handler(number, cache(stop) if counts_once else stop)
                 undo.callback(loop.remove_signal_handler, number)
             if is_reloadable:
                 loop.add_signal_handler(signal.SIGHUP, retire)
-            # By default, a write to a pool process or a node that has gone would end the worker.
+            # By default, writing to a closed pipe or connection would end the worker.
             signal.signal(signal.SIGPIPE, signal.SIG_IGN)
             if has_pool:
-                # A handler that collects children would take the reason of a process's end.
+                # If the app's handler reaped a pool process, its exit status would be lost.
                 signal.signal(signal.SIGCHLD, signal.SIG_DFL)
             mask = signal.pthread_sigmask(signal.SIG_UNBLOCK, numbers)
             undo.callback(signal.pthread_sigmask, signal.SIG_SETMASK, mask)
@@ -84,7 +93,7 @@ def handled(
 
 @contextlib.contextmanager
 def kept() -> Iterator[None]:
-    """Takes back what the block does to the signals to stop: for an import while a worker runs."""
+    """Restores the stop signals' handlers after the block. Use it for imports in a live worker."""
     before = {number: signal.getsignal(number) for number in STOP_SIGNALS}
     try:
         yield
@@ -95,6 +104,6 @@ def kept() -> Iterator[None]:
                 _restore(number, handler)
 
 
-def _restore(number: int, handler: Any) -> None:
-    """None stands for a handler that was set by C code; Python cannot set it again."""
+def _restore(number: int, handler: Callable[[int, FrameType | None], object] | int | None) -> None:
+    """Reinstalls a handler. None means a handler written in C, which Python cannot reinstall."""
     signal.signal(number, signal.SIG_DFL if handler is None else handler)

@@ -1,15 +1,16 @@
-"""Ends the programs that tasks have started, however their worker ended.
+"""Kills the programs that tasks have started, even if the worker itself is killed.
 
-    worker --starts--> guard: waits for the end of the worker, however it ends
+    worker --> guard process
        |
-       +--> pool process --> ffmpeg, sh --> ...    all have the worker's mark in their environment
+       +--> pool process --> ffmpeg, sh, ...
 
-A worker that is killed can end nothing any more. So a small process of its own waits for that. It
-runs this file by its path, without the rest of the package: nothing but the standard library here.
+A killed worker cannot clean up, so a small guard process waits for its exit and does so instead.
+The guard runs this file as a script, so the file may import only the standard library.
 
-Programs are found by their environment, as they may have left the process group or lost their
-parent. That takes Linux; elsewhere only the process group of a pool process is ended. A program
-that is to outlive its worker is started without the variable.
+Programs can leave their process group or lose their parent. They are therefore found by a mark,
+which is the value of an environment variable that they inherit. A program that should outlive the
+worker must be started without that variable. Finding marks requires Linux. On other systems, only a
+pool process's own process group is killed.
 """
 
 from __future__ import annotations
@@ -23,26 +24,25 @@ from pathlib import Path
 
 MARK_VARIABLE = "TASKQ_STARTED_BY"
 _LINUX = sys.platform == "linux"
-_KILL = 9  # SIGKILL, which Windows does not name
-# What the worker writes to the guard if no run was left behind.
+_KILL = 9  # SIGKILL, which `signal` does not define on Windows
+# The worker sends this to the guard if all its tasks have ended, so that nothing is killed.
 _ALL_ENDED = b"."
+# Distinguishes this worker from others that have had the same process id.
+_UNIQUE = uuid.uuid4().hex[:16]
 
 
 def worker_mark() -> str:
-    """The mark of this process, which the marks of its pool processes begin with."""
+    """Returns this worker's mark. It is a prefix of the marks of its pool processes."""
     return f"{os.getpid()}-{_UNIQUE}"
 
 
 def new_mark() -> str:
-    """A mark for a pool process."""
+    """Returns a unique mark for a new pool process."""
     return f"{worker_mark()}-{uuid.uuid4().hex[:8]}"
 
 
-_UNIQUE = uuid.uuid4().hex[:16]
-
-
 def kill_marked(mark: str) -> None:
-    """Kills every process whose mark begins with this one, except for the caller."""
+    """Kills all processes whose mark begins with `mark`, except the calling process."""
     if not _LINUX:
         return
     wanted = f"{MARK_VARIABLE}={mark}".encode()
@@ -54,11 +54,11 @@ def kill_marked(mark: str) -> None:
             if environment.startswith(wanted) or b"\0" + wanted in environment:
                 os.kill(int(entry.name), _KILL)
         except OSError:
-            continue  # it has ended, or belongs to another user
+            continue  # the process has exited, or belongs to another user
 
 
 class Guard:
-    """The process that waits for the end of this one."""
+    """Starts the guard process for the current worker."""
 
     def __init__(self) -> None:
         self._process: subprocess.Popen[bytes] | None = None
@@ -73,16 +73,17 @@ class Guard:
             )
 
     def close(self, *, all_ended: bool) -> None:
-        """Lets the guard go. Unless `all_ended`, it ends what was started."""
+        """Makes the guard exit. Unless `all_ended` is true, it first kills the marked programs."""
         if self._process is not None:
             self._process.communicate(_ALL_ENDED if all_ended else b"")
 
 
 def _watch(mark: str) -> None:
+    """Runs the guard. Its standard input closes when the worker exits."""
     for name in ("SIGINT", "SIGTERM", "SIGHUP"):
         signal.signal(getattr(signal, name), signal.SIG_IGN)
     if sys.stdin.buffer.read() != _ALL_ENDED:
-        # Twice: a program may start another one in this moment.
+        # Scan twice, because a program may start another program during the first scan.
         kill_marked(mark)
         kill_marked(mark)
 

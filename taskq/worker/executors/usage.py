@@ -1,6 +1,6 @@
-"""CPU and memory of the worker and its pool processes, for the heartbeats.
+"""Measures the CPU and memory use of a worker and its pool processes, for its heartbeats.
 
-Exact on Linux (/proc); elsewhere the CPU time of the worker's own process only, and no memory.
+On Linux, the values come from /proc. Other systems report only the CPU use of the main process.
 """
 
 from __future__ import annotations
@@ -10,21 +10,33 @@ import sys
 import time
 from collections.abc import Iterable
 
-_PROC = sys.platform == "linux"
-_TICKS, _PAGE_SIZE = 100, 4096
+_HAS_PROC = sys.platform == "linux"
+_TICKS_PER_SEC = 100
+_PAGE_SIZE = 4096
 if sys.platform == "linux":
-    _TICKS, _PAGE_SIZE = os.sysconf("SC_CLK_TCK"), os.sysconf("SC_PAGE_SIZE")
+    _TICKS_PER_SEC = os.sysconf("SC_CLK_TCK")
+    _PAGE_SIZE = os.sysconf("SC_PAGE_SIZE")
+
+# The positions of fields in /proc/<pid>/stat, counted from the field after the command name.
+_USER_TICKS_FIELD = 11
+_SYSTEM_TICKS_FIELD = 12
+_RESIDENT_PAGES_FIELD = 21
+
+_MILLICORES_MAX = 1_000_000
+# Prevents a division by zero if two samples are taken at the same time.
+_ELAPSED_SECS_MIN = 0.001
 
 
 def parse_stat(line: str) -> tuple[int, int]:
-    """CPU ticks (user and system) and resident pages from a line of /proc/<pid>/stat."""
-    # The command's name is in parentheses and may hold spaces and parentheses itself.
+    """Returns the CPU ticks and the resident pages from a line of /proc/<pid>/stat."""
+    # The command name is in parentheses, and may itself contain spaces and parentheses.
     fields = line.rpartition(")")[2].split()
-    return int(fields[11]) + int(fields[12]), int(fields[21])
+    ticks = int(fields[_USER_TICKS_FIELD]) + int(fields[_SYSTEM_TICKS_FIELD])
+    return ticks, int(fields[_RESIDENT_PAGES_FIELD])
 
 
 def _stat_of(pid: int) -> tuple[int, int] | None:
-    """`parse_stat` for a process; None if it has ended or the system does not tell."""
+    """Returns a process's CPU ticks and resident pages, or None if they cannot be read."""
     try:
         with open(f"/proc/{pid}/stat", encoding="ascii", errors="replace") as file:
             return parse_stat(file.read())
@@ -33,34 +45,47 @@ def _stat_of(pid: int) -> tuple[int, int] | None:
 
 
 def resident_size(pid: int) -> int:
-    """Resident memory of a process in bytes; 0 if that is not known."""
+    """Returns the resident memory of a process in bytes, or 0 if it is unknown."""
     stat = _stat_of(pid)
-    return 0 if stat is None else stat[1] * _PAGE_SIZE
+    if stat is None:
+        return 0
+    _, pages = stat
+    return pages * _PAGE_SIZE
 
 
 class Usage:
-    """Measures from one call of `sample` to the next."""
+    """Measures resource use between consecutive calls of `sample`."""
 
     def __init__(self) -> None:
-        self._ticks: dict[int, int] = {}
-        self._at = time.monotonic()
-        self._own_secs = time.process_time()
+        # The readings of the previous sample.
+        self._ticks_by_pid: dict[int, int] = {}
+        self._sampled_at = time.monotonic()
+        self._own_cpu_secs = time.process_time()
 
     def sample(self, child_pids: Iterable[int]) -> tuple[int, int]:
-        """CPU in thousandths of one core since the last call, and resident memory in bytes."""
+        """Returns the CPU use in thousandths of a core, and the resident memory in bytes."""
         now = time.monotonic()
-        elapsed, self._at = max(now - self._at, 1e-3), now
-        if not _PROC:
-            own, before = time.process_time(), self._own_secs
-            self._own_secs = own
-            return min(int((own - before) / elapsed * 1000), 1_000_000), 0
-        used, pages, seen = 0, 0, {}
+        elapsed_secs = max(now - self._sampled_at, _ELAPSED_SECS_MIN)
+        self._sampled_at = now
+        if not _HAS_PROC:
+            previous_secs = self._own_cpu_secs
+            self._own_cpu_secs = time.process_time()
+            return _millicores(self._own_cpu_secs - previous_secs, elapsed_secs), 0
+        used_ticks = 0
+        total_pages = 0
+        ticks_by_pid = {}
         for pid in (os.getpid(), *child_pids):
-            if (stat := _stat_of(pid)) is None:
-                continue  # it has just ended
-            ticks, resident = stat
-            seen[pid] = ticks
-            used += max(0, ticks - self._ticks.get(pid, 0 if self._ticks else ticks))
-            pages += resident
-        self._ticks = seen
-        return min(int(used / _TICKS / elapsed * 1000), 1_000_000), pages * _PAGE_SIZE
+            stat = _stat_of(pid)
+            if stat is None:
+                continue  # the process has just exited
+            ticks, pages = stat
+            ticks_by_pid[pid] = ticks
+            total_pages += pages
+            if self._ticks_by_pid:  # the first sample has nothing to compare with
+                used_ticks += max(0, ticks - self._ticks_by_pid.get(pid, 0))
+        self._ticks_by_pid = ticks_by_pid
+        return _millicores(used_ticks / _TICKS_PER_SEC, elapsed_secs), total_pages * _PAGE_SIZE
+
+
+def _millicores(cpu_secs: float, elapsed_secs: float) -> int:
+    return min(int(cpu_secs / elapsed_secs * 1000), _MILLICORES_MAX)

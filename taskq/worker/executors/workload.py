@@ -1,7 +1,8 @@
-"""What a worker runs: one function for every task, or the functions of an app by task name.
+"""Finds the function that a worker must call for each task.
 
-The parent and each pool process load the same one; neither knows what an app is beyond
-`TaskSource`.
+A workload is either an app, whose functions are selected by task name, or a single function that
+handles every task. The worker and each of its pool processes load the same workload. They access an
+app only through the `TaskSource` protocol.
 """
 
 from __future__ import annotations
@@ -46,38 +47,41 @@ Result = TypeVar("Result")
 
 @runtime_checkable
 class TaskSource(Protocol):
-    """Something that has functions by task name: `taskq.App`.
+    """Provides functions by task name. `taskq.App` implements this protocol.
 
-    It may also have `worker_discover(name) -> bool`, which is asked for a name that is not among
-    its functions. True says that it has such a function now. With `worker_graph() -> Task`, it
-    also runs graphs. With `worker_catalogue(release) -> PublishFunctions`, it is published.
+    These additional methods are optional:
+
+    - `worker_discover(name)` tries to load an unknown task, and returns whether it succeeded.
+    - `worker_graph()` returns the built-in task that runs task graphs.
+    - `worker_catalogue(release)` returns the request that describes the functions to the cluster.
     """
 
     def worker_functions(self) -> Mapping[str, Callable[..., Any]]:
-        """All functions; loads what it was told to include."""
+        """Imports the app's included modules, and returns all functions by task name."""
 
     def worker_rules(self, name: str) -> Rules:
-        """What the task of this name says about its runs."""
+        """Returns the options that control how the named task is run."""
 
     def worker_hooks(self) -> Hooks:
-        """The hooks of all tasks."""
+        """Returns the hooks that apply to all tasks."""
 
     def worker_schedules(self) -> DeclareRelease:
-        """The schedules in code."""
+        """Returns the request that declares the schedules defined in the app's code."""
 
     def worker_queues(self) -> list[str]:
-        """The queues that the tasks name."""
+        """Returns the queues of the app's tasks."""
 
     def worker_url(self) -> str | None:
-        """Where its cluster is, if it says so."""
+        """Returns the cluster's URL, or None if the app does not set one."""
 
 
 class Runnable(NamedTuple):
-    """A function, and whether it is a coroutine function."""
+    """A task's function, with the information needed to call it."""
 
     function: Callable[..., Any]
     is_async: bool
     rules: Rules
+    # The class that decodes the arguments and builds the outcome.
     kind: type[FunctionCall] = FunctionCall
 
     def run(
@@ -97,24 +101,28 @@ class Runnable(NamedTuple):
 
 
 class Workload:
-    """The functions, found by task name. `queues` and `url` are what an app says, else empty.
+    """The functions that a worker can run. Raises WorkerError if `tasks` cannot be used.
 
-    `clean` is what each run begins with. In errors, `title` names the thing, and `advice` says what
-    to try if it is not an app.
+    - `tasks`: an app or a single function.
+    - `title`: the name of `tasks` in error messages.
+    - `advice`: returns a hint for the error message if `tasks` is not an app.
     """
 
-    def __init__(self, thing: object, title: str, advice: Callable[[], str] = str) -> None:
-        self.title, self.advice = title, advice
+    def __init__(self, tasks: object, title: str, advice: Callable[[], str] = str) -> None:
+        self.title = title
+        self.advice = advice
+        # Only an app provides queues and a URL.
         self.queues: list[str] = []
         self.url: str | None = None
-        self._only: Runnable | None = None
+        self._single_function: Runnable | None = None
         self._by_name: dict[str, Runnable] = {}
-        self._source = thing if isinstance(thing, TaskSource) else None
-        self._discover: Callable[[str], bool] | None = getattr(thing, "worker_discover", None)
-        self._variable = _variable_at_prompt(self._source)
+        self._source = tasks if isinstance(tasks, TaskSource) else None
+        self._discover: Callable[[str], bool] | None = getattr(tasks, "worker_discover", None)
+        self._notebook_variable = _find_notebook_variable(self._source)
         self.hooks = ProcessHooks(Hooks())
-        # An app has it, and a task has it in its rules.
-        encryption = getattr(getattr(thing, "rules", thing), "encryption", None)
+        # An app has the attribute `encryption` itself, but a single task has it in its `rules`.
+        options = getattr(tasks, "rules", tasks)
+        encryption = getattr(options, "encryption", None)
         self.encryption = encryption if isinstance(encryption, Encrypted) else None
         if self._source is not None:
             self._source.worker_functions()  # loads the modules that may add hooks
@@ -122,80 +130,99 @@ class Workload:
             self.reload()
             if not self._by_name and self._discover is None:
                 raise WorkerError(f"{title} has no tasks; does it include the modules with them?")
-        elif callable(thing) and getattr(getattr(thing, "rules", None), "workflow", None) is thing:
+        elif callable(tasks) and _is_workflow_task(tasks):
             raise WorkerError(
                 f"Cannot load {title}: it is a workflow; name its app instead.{advice()}"
             )
-        elif callable(thing):
-            rules = Rules(types=Types(thing), encryption=self.encryption)
-            self._only = Runnable(thing, is_coroutine(thing), rules)
+        elif callable(tasks):
+            rules = Rules(types=Types(tasks), encryption=self.encryption)
+            self._single_function = Runnable(tasks, is_coroutine(tasks), rules)
         else:
-            kind = type(thing).__name__
+            kind = type(tasks).__name__
             raise WorkerError(
                 f"Cannot load {title}: expected a function or an app, not {kind}.{advice()}"
             )
-        self._former = _former_names(self._by_name)
-        self.clean = CleanContext()
-        # One for start and stop: a variable can only be reset in the context that has set it.
+        self._by_former_name = _former_names(self._by_name)
+        self.clean = CleanContext()  # the context variables with which each task starts
+        # Start and stop hooks share a context, so that a stop hook can reset a context variable.
         self._hook_context = self.clean.new()
 
     def reload(self) -> None:
-        """Takes the functions that the app has now."""
+        """Reads the app's current functions, queues and URL."""
         assert self._source is not None, "only an app has several functions"
         for name, function in self._source.worker_functions().items():
             self._add(self._source, name, function)
-        self.queues, self.url = self._source.worker_queues(), self._source.worker_url()
+        self.queues = self._source.worker_queues()
+        self.url = self._source.worker_url()
 
     def _add(self, source: TaskSource, name: str, function: Callable[..., Any]) -> Runnable:
         rules = source.worker_rules(name)._replace(hooks=self.hooks)
-        kind = BatchCall if rules.batch else WorkflowCall if rules.workflow else FunctionCall
+        kind: type[FunctionCall]
+        if rules.batch:
+            kind = BatchCall
+        elif rules.workflow:
+            kind = WorkflowCall
+        else:
+            kind = FunctionCall
         self._by_name[name] = Runnable(function, is_coroutine(function), rules, kind)
         return self._by_name[name]
 
-    def _follow(self, variable: str, name: str) -> None:
-        """Takes a task as a notebook has last defined it, perhaps on a new app in the same
-        variable. Whether a worker gathers batches was decided at its start."""
-        app: Any = vars(sys.modules["__main__"]).get(variable)
+    def _reload_from_notebook(self, variable: str, name: str) -> None:
+        """Loads a notebook's latest definition of a task from the app now in `variable`."""
+        app = vars(sys.modules["__main__"]).get(variable)
+        if not isinstance(app, TaskSource):
+            return
         try:
-            function = app.worker_functions().get(name) if isinstance(app, TaskSource) else None
+            function = app.worker_functions().get(name)
         except WorkerError:
             return  # a mistake in the new app's `include` must not end the worker
         known = self._by_name.get(name)
         is_new = known is None or known.function is not function
-        if function and is_new and (self.has_batches or not app.worker_rules(name).batch):
+        if not function or not is_new:
+            return
+        # A worker can run batch functions only if it had one when it started.
+        if self.has_batches or not app.worker_rules(name).batch:
             self._add(app, name, function)
 
     def start(self, loop: FindLoop) -> None:
-        """Prepares the process that runs the functions. Blocks. Raises WorkerError."""
+        """Calls the app's start hooks in this process, and waits for them. Raises WorkerError."""
         with supervision.reporting_failure():
             self._hook_context.run(self.hooks.start, loop)
         self.clean = self._hook_context.run(CleanContext)
 
     def stop(self) -> None:
-        """That process runs nothing more. Blocks."""
+        """Calls the app's stop hooks in this process, and waits for them."""
         self._hook_context.run(self.hooks.stop)
 
     def find(self, name: str) -> Runnable | None:
-        """What runs a task of this name; None for a name that is not registered."""
-        if self._variable is not None:
-            self._follow(self._variable, name)
-        found = self._only or self._by_name.get(name) or self._former.get(name)
-        if found is None and name == GRAPH_NAME:
+        """Returns the function for a task name, or None if the name is unknown."""
+        if self._notebook_variable is not None:
+            self._reload_from_notebook(self._notebook_variable, name)
+        runnable = (
+            self._single_function or self._by_name.get(name) or self._by_former_name.get(name)
+        )
+        if runnable is not None:
+            return runnable
+        if name == GRAPH_NAME:
             return self._graph
-        if found is None and self._source is not None and self._discover and self._discover(name):
+        if self._source is not None and self._discover and self._discover(name):
             return self._add(self._source, name, self._source.worker_functions()[name])
-        return found
+        return None
 
     @cached_property
     def _graph(self) -> Runnable | None:
         if self._source is None or not hasattr(self._source, "worker_graph"):
             return None
         graph = self._source.worker_graph()
-        return Runnable(graph.function, False, graph.rules._replace(hooks=self.hooks), WorkflowCall)
+        rules = graph.rules._replace(hooks=self.hooks)
+        return Runnable(graph.function, is_async=False, rules=rules, kind=WorkflowCall)
 
     def accept(self, task: ClaimedTask, cluster_id: str = "") -> ClaimedTask | None:
-        """A claimed task as its function is to get it; None if there is no such function, or
-        its key is missing. Only a workflow runs a task that has steps."""
+        """Prepares a claimed task for its function. Returns None if this worker cannot run it.
+
+        The names of encrypted tasks and resumed workflows have suffixes, which are removed here. An
+        encrypted task needs its key, and a resumed task needs a workflow function.
+        """
         if task.headers and sealed.is_encrypted(task.headers):
             if lacked_key(self.encryption, task.payload):
                 return None
@@ -206,66 +233,81 @@ class Workload:
         return task if self.is_workflow(task.name) else None
 
     def is_workflow(self, name: str) -> bool:
-        """Whether tasks of this name run as workflows."""
-        found = self.find(name)
-        return found is not None and found.rules.workflow is not None
+        """Returns whether tasks with this name run as workflows."""
+        runnable = self.find(name)
+        return runnable is not None and runnable.rules.workflow is not None
 
     def schedules(self) -> DeclareRelease | None:
-        """What the worker declares; None without an app."""
+        """Returns the request that declares the app's schedules, or None without an app."""
         return None if self._source is None else self._source.worker_schedules()
 
     def catalogue(self, release: DeclareRelease | None) -> PublishFunctions | None:
-        """What the worker publishes; None without an app."""
+        """Returns the request that describes the app's functions, or None without an app."""
         describe = getattr(self._source, "worker_catalogue", None)
-        return None if describe is None or release is None else describe(release)
+        if describe is None or release is None:
+            return None
+        catalogue: PublishFunctions | None = describe(release)
+        return catalogue
 
     def safeguards(self) -> dict[str, frozenset[str]]:
-        """`Rules.safeguards` of the tasks that have any."""
+        """Returns the decorator options that tasks should be submitted with, by task name."""
         return {
-            name: one.rules.safeguards
-            for name, one in self._by_name.items()
-            if one.rules.safeguards
+            name: runnable.rules.safeguards
+            for name, runnable in self._by_name.items()
+            if runnable.rules.safeguards
         }
 
     @property
     def metered_queues(self) -> set[str]:
-        """The queues of the tasks that are defined with a lane or limits."""
-        return {one.rules.metered_in for one in self._by_name.values()} - {""}
+        """The queues of the tasks that are defined with the `lane` or `limits` option."""
+        return {runnable.rules.metered_in for runnable in self._by_name.values()} - {""}
 
     @property
     def has_batches(self) -> bool:
         """Whether any function takes many tasks at once."""
-        return any(one.rules.batch for one in self._by_name.values())
+        return any(runnable.rules.batch for runnable in self._by_name.values())
 
     @property
     def names(self) -> list[str]:
-        """The task names of an app, sorted; empty where one function runs everything."""
+        """The app's task names, sorted. The list is empty for a single function."""
         return sorted(self._by_name)
 
     @property
     def all_async(self) -> bool:
         """Whether every function is a coroutine function."""
-        if self._only is not None:
-            return self._only.is_async
-        return bool(self._by_name) and all(one.is_async for one in self._by_name.values())
+        if self._single_function is not None:
+            return self._single_function.is_async
+        return bool(self._by_name) and all(runnable.is_async for runnable in self._by_name.values())
 
 
-def _variable_at_prompt(app: TaskSource | None) -> str | None:
-    """The variable that holds the app in a notebook or another interactive session."""
+def _is_workflow_task(function: object) -> bool:
+    rules = getattr(function, "rules", None)
+    return getattr(rules, "workflow", None) is function
+
+
+def _find_notebook_variable(app: TaskSource | None) -> str | None:
+    """Returns the name of the app's variable in a notebook or interactive shell, or else None."""
     if app is None or main_file() is not None:
         return None
     variables = vars(sys.modules["__main__"]).copy()
-    # IPython keeps results in variables that begin with an underscore.
-    return next((key for key, one in variables.items() if one is app and key[0] != "_"), None)
+    for name, value in variables.items():
+        # IPython stores earlier results in variables that begin with an underscore.
+        if value is app and not name.startswith("_"):
+            return name
+    return None
 
 
 def _former_names(functions: Mapping[str, Runnable]) -> dict[str, Runnable]:
-    """Version 0.1 named the tasks of a module in a package by the last part of the module, if the
-    module was started by `python -m`: "tasks.add" in place of "shop.tasks.add". Tasks of such
-    programs may still arrive. Up to version 0.2, a task below a decorator without
-    `functools.wraps` had the name of the wrapper."""
-    found: dict[str, Runnable] = {}
-    twice = set()
+    """Maps the task names of earlier versions to their functions, as such tasks may still arrive.
+
+    - Version 0.1 omitted the package of a module that was run with `python -m`. For example, it
+      used "tasks.add" instead of "shop.tasks.add".
+    - Versions up to 0.2 used the wrapper's name if a decorator lacked `functools.wraps`.
+
+    Ambiguous names are left out.
+    """
+    aliases: dict[str, Runnable] = {}
+    ambiguous = set()
     for name, runnable in functions.items():
         qualified = getattr(runnable.function, "__qualname__", "")
         module = name.removesuffix(f".{qualified}")
@@ -275,60 +317,64 @@ def _former_names(functions: Mapping[str, Runnable]) -> dict[str, Runnable]:
             former = import_path(runnable.function)
         else:
             continue
-        if former in found:
-            twice.add(former)
-        found[former] = runnable
-    return {name: runnable for name, runnable in found.items() if name not in twice}
+        if former in aliases:
+            ambiguous.add(former)
+        aliases[former] = runnable
+    return {name: runnable for name, runnable in aliases.items() if name not in ambiguous}
 
 
 def load_workload(target: Target) -> Workload:
-    """The workload that a target names. Raises WorkerError."""
+    """Imports a target, and returns its workload. Raises WorkerError."""
     return Workload(load(target), str(target), partial(app_advice, target))
 
 
 class Work:
-    """A workload and how to find it again elsewhere. `thing` is a function, an app, or the
-    "module:name" of one. Raises WorkerError."""
+    """Holds a workload (`load`), and tells pool processes how to import it (`target`).
 
-    def __init__(self, thing: object) -> None:
-        self._thing = thing
-        self._target = parse_target(thing) if isinstance(thing, str) else None
+    `tasks` is a function, an app, or the "module:name" of either. Raises WorkerError.
+    """
+
+    def __init__(self, tasks: object) -> None:
+        self._tasks = tasks
+        self._target = parse_target(tasks) if isinstance(tasks, str) else None
         if self._target is not None:
             self.load = load_workload(self._target)
         else:
-            self.load = Workload(thing, repr(thing))
+            self.load = Workload(tasks, repr(tasks))
 
     def target(self) -> Target:
-        """For another process. Raises WorkerError if it could not be found there."""
+        """Returns the import path. Raises WorkerError if another process could not import it."""
         if self._target is not None:
             return self._target
-        if isinstance(self._thing, TaskSource):
-            return target_of_object(self._thing, getattr(self._thing, "home", None))
-        assert callable(self._thing)
-        return target_of(self._thing)
+        if isinstance(self._tasks, TaskSource):
+            return target_of_object(self._tasks, getattr(self._tasks, "home", None))
+        assert callable(self._tasks)
+        return target_of(self._tasks)
 
 
 class CleanContext:
-    """The context variables of the moment in which it is made: after the app's modules were loaded.
-    Each run begins with these, and not with those of the run before. The settings of `decimal` are
-    among them."""
+    """A snapshot of the context variables, taken after the app has been loaded.
+
+    Each task starts with a copy, so that it does not see changes made by earlier tasks. This
+    includes the settings of the `decimal` module.
+    """
 
     def __init__(self) -> None:
         self._base = copy_context()
-        self._settings: Any = None
-        # One object holds all settings of `decimal`: a copy of the context alone would share it.
-        # Most modules never touch them. Then each run has its own without our help.
+        self._decimal_settings: Any = None
+        # `decimal` keeps its settings in one mutable object, which must be copied separately. If
+        # the app has not used `decimal` yet, each task creates its own object anyway.
         if any(variable.name == "decimal_context" for variable in self._base):
-            self._decimal: Any = sys.modules["decimal"]
-            self._settings = self._decimal.getcontext().copy()
+            self._decimal = sys.modules["decimal"]
+            self._decimal_settings = self._decimal.getcontext().copy()
 
     def new(self) -> Context:
-        """A context for one run."""
+        """Returns a fresh copy of the snapshot."""
         context = self._base.copy()
-        if self._settings is not None:
-            context.run(self._decimal.setcontext, self._settings.copy())
+        if self._decimal_settings is not None:
+            context.run(self._decimal.setcontext, self._decimal_settings.copy())
         return context
 
-    def run(self, function: Callable[..., Result], *arguments: Any) -> Result:
-        """Calls a function in a context of its own."""
+    def run(self, function: Callable[..., Result], *arguments: object) -> Result:
+        """Calls a function in a fresh copy of the snapshot."""
         return self.new().run(function, *arguments)

@@ -1,1 +1,1 @@
-"""Where the log lines of a worker and of its tasks go."""
+"""Handles the log records and the standard streams of a worker and its tasks."""

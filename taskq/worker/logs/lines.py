@@ -1,4 +1,4 @@
-"""The log of a worker whose app configures none: lines for people on standard error."""
+"""Sets up a worker's default logging, which writes readable lines to standard error."""
 
 from __future__ import annotations
 
@@ -7,31 +7,35 @@ import logging
 from taskq.text.visible import visible
 from taskq.worker.logs.stream import sturdy_stream
 
+_STDERR = 2
+
 
 class TextLines(logging.Formatter):
-    """A record of the log as a line for people, the traceback below it."""
+    """Formats a log record as a line of text, followed by its traceback if it has one."""
 
     def __init__(self) -> None:
         super().__init__("%(asctime)s %(levelname)-7s %(message)s", "%H:%M:%S")
 
     def format(self, record: logging.LogRecord) -> str:
-        """Lines that do not steer a terminal."""
+        """Returns the record's text, with terminal control characters escaped."""
         return visible(super().format(record))
 
 
 def lines_handler() -> logging.Handler:
-    """Writes such lines to standard error."""
-    handler = logging.StreamHandler(sturdy_stream(2))
+    """Returns a handler that writes text lines to standard error."""
+    handler = logging.StreamHandler(sturdy_stream(_STDERR))
     handler.setFormatter(TextLines())
     return handler
 
 
 def configure(handler: logging.Handler | None = None, level: str | None = None) -> None:
-    """Makes records visible, in the app's own logging configuration if there is one.
+    """Enables the worker's logging, and keeps any handlers that the app has configured.
 
-    Called after the app's modules were loaded. `handler` is for apps without a configuration
-    (default: lines on standard error). `level` is what the user has asked for; without one it is
-    INFO for the worker's own lines, and for all if the app has no configuration.
+    Call it after the app has been imported.
+
+    - `handler`: used only if the root logger has no handlers. The default writes to standard error.
+    - `level`: the level that the user has requested. The default is INFO. If the app has its own
+      handlers, this default applies only to taskq's loggers.
     """
     root = logging.getLogger()
     if not root.handlers:
@@ -39,9 +43,9 @@ def configure(handler: logging.Handler | None = None, level: str | None = None) 
         root.setLevel(level or logging.INFO)
     elif level is not None:
         root.setLevel(level)
-    ours = logging.getLogger("taskq")
-    if ours.level == logging.NOTSET:
-        ours.setLevel(level or logging.INFO)
-    # `logging.config.dictConfig` switches off the loggers that were there before, by default.
+    taskq_logger = logging.getLogger("taskq")
+    if taskq_logger.level == logging.NOTSET:
+        taskq_logger.setLevel(level or logging.INFO)
+    # By default, `logging.config.dictConfig` disables all existing loggers.
     for name in ("taskq", "taskq.worker", "taskq.client"):
         logging.getLogger(name).disabled = False

@@ -1,15 +1,14 @@
-"""The way of a log record to its handlers, from the worker's loop and from pool processes.
+"""Delivers log records from the worker's event loop and pool processes to the app's handlers.
 
-    a record of the loop -----------------> queue --> thread --> the app's handlers
-    a record of a pool process --the pipe-----^
+    the worker's loop ----------> queue --> thread --> the app's handlers
+    a pool process -----pipe--------^
 
-A handler may wait for a terminal that is stopped (Ctrl-S), for a reader that hangs, or for the
-network. Heartbeats must go out meanwhile, so handlers run in a thread. Records beyond a limit are
-dropped and counted.
+A handler can block, for example on the network or on a terminal paused with Ctrl-S. That must not
+delay the worker's heartbeats, so handlers run in a separate thread. If the queue is full, records
+are dropped and counted.
 
-An app may configure logging where it is imported. Then a pool process has its handlers, too, and
-uses them. If it configures logging elsewhere (`taskq worker`, or a script below its
-`if __name__ == "__main__"`), only the worker's process has them, and records are sent there.
+If the app configures logging during its import, each pool process has its own handlers and uses
+them. Otherwise only the main process has handlers, and pool processes send their records there.
 """
 
 from __future__ import annotations
@@ -19,26 +18,25 @@ import os
 import queue
 import threading
 from collections.abc import Callable, Mapping
-from typing import Any
 
 from taskq.worker.logs.lines import lines_handler
 
-# Records that wait for their handlers, at most.
+# The maximum number of queued records.
 WAITING_MAX = 10_000
-# How long the end of a worker waits for the last records.
+# How long an exiting worker waits for the queue to empty.
 FLUSH_SECS = 1.0
-# The thread rests so long after the last record that waited. Waking it for each record of a busy
-# worker would cost as much as the record itself.
+# The thread sleeps this long whenever the queue is empty. In a busy worker, waking the thread for
+# each record would cost as much as handling the record.
 REST_SECS = 0.05
-# Loggers whose records come from the worker's loop.
-_NAMES = ("taskq.worker", "taskq.client")
+# The loggers that the worker's loop uses.
+_LOOP_LOGGERS = ("taskq.worker", "taskq.client")
 _FORMATTER = logging.Formatter()
-# Attributes of these types cross the pipe as they are.
-_KEPT = (str, float, bool, type(None))
+# Record attributes of these types, and 64-bit integers, are sent unchanged. Others become strings.
+_SERIALIZABLE_TYPES = (str, float, bool, type(None))
 
 
 class OffLoop(logging.Filter):
-    """Made on the worker's loop. Takes over its records until `close`."""
+    """Diverts the records of the worker's loop to a thread. Create it on that loop."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -48,18 +46,18 @@ class OffLoop(logging.Filter):
         self._closing = threading.Event()
         self._thread = threading.Thread(target=self._serve, name="taskq-log", daemon=True)
         self._thread.start()
-        for name in _NAMES:
+        for name in _LOOP_LOGGERS:
             logging.getLogger(name).addFilter(self)
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """False for a record of the loop: the thread handles it."""
+        """Queues a record from the loop's thread, and lets all other records pass."""
         if threading.get_ident() != self._loop_thread:
             return True
         self._put(lambda: logging.getLogger(record.name).handle(record))
         return False
 
-    def replay(self, fields: Mapping[str, Any]) -> None:
-        """Takes a record of a pool process."""
+    def replay(self, fields: Mapping[str, object]) -> None:
+        """Queues a record that a pool process has sent."""
         self._put(lambda: replay(fields))
 
     def _put(self, handle: Callable[[], None]) -> None:
@@ -67,7 +65,8 @@ class OffLoop(logging.Filter):
             self._dropped += 1
             return
         if self._dropped:
-            count, self._dropped = self._dropped, 0
+            count = self._dropped
+            self._dropped = 0
             self._queue.put(
                 lambda: logging.getLogger("taskq.worker").warning(
                     "%d log records were dropped: their handler was too slow.", count
@@ -79,24 +78,25 @@ class OffLoop(logging.Filter):
         while (handle := self._queue.get()) is not None:
             try:
                 handle()
-            except Exception:  # noqa: BLE001 - a handler of the app's is broken; others may not be
+            except Exception:  # noqa: BLE001 - one broken handler must not end all logging
                 self._dropped += 1
             if self._queue.empty():
                 self._closing.wait(REST_SECS)
 
     def close(self) -> None:
-        """Waits a moment for what is left. Records go to their handlers directly again."""
-        for name in _NAMES:
+        """Stops diverting records, and waits briefly for the queued records to be handled."""
+        for name in _LOOP_LOGGERS:
             logging.getLogger(name).removeFilter(self)
         self._queue.put(None)
         self._closing.set()
         self._thread.join(FLUSH_SECS)
 
 
-def replay(fields: Mapping[str, Any]) -> None:
-    """Gives a record of a pool process to the handlers that it would have met here.
+def replay(fields: Mapping[str, object]) -> None:
+    """Passes a pool process's record to the handlers, as if it had been logged in this process.
 
-    With `handled`, a handler of the same app has had it there already, below the root.
+    The field `handled` means that the handlers of non-root loggers have already run in the pool
+    process. Only the root logger's handlers are called in that case.
     """
     record = logging.makeLogRecord(dict(fields))
     logger: logging.Logger | None = logging.getLogger(record.name)
@@ -105,70 +105,79 @@ def replay(fields: Mapping[str, Any]) -> None:
         return
     if fields.get("handled"):
         logger = logging.getLogger()
-    found = False
+    has_handler = False
     while logger is not None:
         for handler in logger.handlers:
-            found = True
+            has_handler = True
             if record.levelno >= handler.level:
                 handler.handle(record)
         logger = logger.parent if logger.propagate else None
-    if not found and logging.lastResort and record.levelno >= logging.lastResort.level:
+    if not has_handler and logging.lastResort and record.levelno >= logging.lastResort.level:
         logging.lastResort.handle(record)
 
 
-# --- in a pool process ----------------------------------------------------------------------------
+# --- logging in pool processes --------------------------------------------------------------------
 
 
 def levels() -> dict[str, int]:
-    """The levels that were set in this process, by the logger's name; "" is the root."""
-    known = logging.Logger.manager.loggerDict.items()
-    found = {
+    """Returns the levels that are set in this process, by logger name. The root's name is ""."""
+    loggers = logging.Logger.manager.loggerDict.items()
+    levels_by_name = {
         name: logger.level
-        for name, logger in known
+        for name, logger in loggers
         if isinstance(logger, logging.Logger) and logger.level
     }
-    return {"": logging.getLogger().level, **found}
+    return {"": logging.getLogger().level, **levels_by_name}
 
 
-def send_records(send: Callable[[dict[str, Any]], None], wanted: Mapping[str, int]) -> None:
-    """Sends records to the worker unless the app has handlers here. `wanted`: its levels."""
+def send_records(
+    send: Callable[[dict[str, object]], None], worker_levels: Mapping[str, int]
+) -> None:
+    """Makes a pool process send its records to the worker, unless it has its own root handlers.
+
+    `worker_levels` is the result of `levels` in the worker's main process.
+    """
     root = logging.getLogger()
     if root.handlers:
-        root.setLevel(wanted.get("", root.level))
+        root.setLevel(worker_levels.get("", root.level))
         return
     root.addHandler(_ToParent(send))
-    for name, level in wanted.items():
+    for name, level in worker_levels.items():
         logger = logging.getLogger(name or None)
         if not name or logger.level == logging.NOTSET:
             logger.setLevel(level)
 
 
 class _ToParent(logging.Handler):
-    def __init__(self, send: Callable[[dict[str, Any]], None]) -> None:
+    """Sends the records of a pool process to the worker's main process."""
+
+    def __init__(self, send: Callable[[dict[str, object]], None]) -> None:
         super().__init__()
         self._send = send
-        self._process = os.getpid()
+        self._pid = os.getpid()
         # A process that a task has forked must not write into the pipe of its parent.
-        self._forked = lines_handler()
+        self._fork_handler = lines_handler()
 
     def emit(self, record: logging.LogRecord) -> None:
         """Sends the record as plain values."""
-        if os.getpid() != self._process:
-            self._forked.handle(record)
+        if os.getpid() != self._pid:
+            self._fork_handler.handle(record)
             return
         try:
             self._send(_fields(record))
-        except Exception:  # noqa: BLE001 - as other handlers: a bad record breaks no task
+        except Exception:  # noqa: BLE001 - an invalid record must not fail the task
             self.handleError(record)
 
 
-def _fields(record: logging.LogRecord) -> dict[str, Any]:
+def _fields(record: logging.LogRecord) -> dict[str, object]:
+    """Converts a record to a dictionary that msgpack can serialize."""
     message = record.getMessage()
-    fields = {
-        name: value if isinstance(value, _KEPT) or _is_small(value) else str(value)
-        for name, value in vars(record).items()
-        if name not in ("msg", "args", "exc_info", "message")
-    }
+    fields: dict[str, object] = {}
+    for name, value in vars(record).items():
+        if name in ("msg", "args", "exc_info", "message"):
+            continue
+        is_serializable = isinstance(value, _SERIALIZABLE_TYPES) or _is_int64(value)
+        fields[name] = value if is_serializable else str(value)
     if record.exc_info and not record.exc_text:
         fields["exc_text"] = _FORMATTER.formatException(record.exc_info)
     logger: logging.Logger | None = logging.getLogger(record.name)
@@ -179,5 +188,5 @@ def _fields(record: logging.LogRecord) -> dict[str, Any]:
     return {**fields, "msg": message, "args": None, "exc_info": None, "handled": handled}
 
 
-def _is_small(value: object) -> bool:
+def _is_int64(value: object) -> bool:
     return isinstance(value, int) and -(1 << 63) <= value < 1 << 63

@@ -1,7 +1,10 @@
-"""Keeps a workflow's replay from logging the same lines again.
+"""Prevents a workflow from logging the same lines again when it is replayed.
 
-Apps add handlers anywhere and at any time, and `logging` has no filter that applies to all loggers.
-So a record factory adds a filter to each logger that workflow code uses.
+A resumed workflow runs its function from the beginning, using the stored results of its earlier
+steps. This is called a replay, and it repeats the function's logging calls.
+
+Apps can add handlers at any time, and `logging` has no filter that applies to all loggers. So a
+record factory adds a filter to each logger that workflow code uses.
 """
 
 from __future__ import annotations
@@ -12,7 +15,6 @@ import sys
 import traceback
 from collections.abc import Callable
 from functools import partial
-from typing import Any
 
 from taskq.client.runtime.current_run import current_workflow
 from taskq.functions.context import outputs_of
@@ -32,34 +34,41 @@ class _RecordFactory:
     def __init__(self, wrapped: Callable[..., logging.LogRecord]) -> None:
         self._wrapped = wrapped
 
-    def __call__(self, *args: Any, **kwargs: Any) -> logging.LogRecord:
+    def __call__(self, *args: object, **kwargs: object) -> logging.LogRecord:
         record = self._wrapped(*args, **kwargs)
-        if running_workflow() is not None and (logger := _filtered_logger(record)):
-            logger.addFilter(_passes)
+        if running_workflow() is not None:
+            logger = _filtered_logger(record)
+            if logger:
+                logger.addFilter(_passes)
         return record
 
 
 def _filtered_logger(record: logging.LogRecord) -> logging.Logger | None:
-    """Returns the logger of a record, or None if its records always pass. Those of taskq and of
-    `warnings` do, because a replay may be what causes them."""
+    """Returns a record's logger, or None if that logger must not be filtered.
+
+    Records from taskq and `warnings` are never filtered, because the replay itself may cause them.
+    """
     name = record.name
     if not name or name == "py.warnings" or name.partition(".")[0] == "taskq":
         return None
     if name == logging.root.name:
         return logging.root
-    # `getLogger` takes a lock, which RunStopped could leave held.
+    # Avoid `getLogger`. Its lock could stay held if the task is interrupted during the call.
     logger = logging.Logger.manager.loggerDict.get(name)
     return logger if isinstance(logger, logging.Logger) else None
 
 
 def _passes(record: logging.LogRecord) -> bool:
-    """Whether a record is handled now. One that seems repeated is withheld, and is handled later
-    if the replay meets a new error before its next step."""
+    """Returns whether a record should be handled now.
+
+    A record that appears to be a repeat is withheld. If the replay encounters a new error before
+    its next step, the withheld record is logged after all.
+    """
     run = running_workflow()
     # A background task or thread may outlive the run whose context it has inherited.
     if run is None or run.is_direct or run.phase is RunPhase.CONCLUDED:
         return True
-    # A run that has an output stores how far it has come, which its replays need.
+    # This call also makes the run store how far it has come, which later replays need to know.
     (output,) = outputs_of(run.context)
     logger = _filtered_logger(record)
     if logger is None or not run.is_repeating:
@@ -67,7 +76,7 @@ def _passes(record: logging.LogRecord) -> bool:
     if _may_be_new_error(run, record):
         output.release(run.step_count)
         return True
-    if record.args:  # they may change before the record is handled
+    if record.args:  # format now, because the arguments may change while the record is withheld
         try:
             record.msg = record.getMessage()
         except Exception:  # noqa: BLE001 - the handlers report a bad format
@@ -79,18 +88,21 @@ def _passes(record: logging.LogRecord) -> bool:
 
 
 def _may_be_new_error(run: Run, record: logging.LogRecord) -> bool:
-    """Whether a record reports an error other than the stored failure of a step or child."""
+    """Returns whether a record reports an error other than a step's or child's stored failure."""
     return record.levelno >= logging.ERROR and not run.failed_steps(sys.exception())
 
 
 def _handle_withheld(logger: logging.Logger, record: logging.LogRecord) -> None:
     """Handles a record, beginning with the filters that have not seen it yet."""
-    current_workflow.set(None)  # or the handler of kept logs would withhold it again
+    current_workflow.set(None)  # otherwise, the handler that stores task logs withholds it again
     remaining = logging.Filterer()
     try:
-        remaining.filters = logger.filters[logger.filters.index(_passes) + 1 :]
-        result: object = remaining.filter(record)  # a record from Python 3.12 on
+        own_index = logger.filters.index(_passes)
+        remaining.filters = logger.filters[own_index + 1 :]
+        result: object = remaining.filter(record)
+        if isinstance(result, logging.LogRecord):  # since Python 3.12, filters can replace records
+            record = result
         if result:
-            logger.callHandlers(result if isinstance(result, logging.LogRecord) else record)
+            logger.callHandlers(record)
     except Exception:  # noqa: BLE001 - a broken handler must not replace the run's outcome
         traceback.print_exc()

@@ -1,8 +1,8 @@
-"""Standard output and standard error that no task can break, and that break no task.
+"""Provides fault-tolerant replacements for a worker's standard output and standard error.
 
-A reader that has gone, a full disk or a task that closes its standard output must not make a task
-fail whose work is done. What cannot be written is dropped. No line waits in a buffer, where it
-would be lost if the process were killed.
+A task must not fail because of a broken pipe, a full disk, or a stream that another task has
+closed. So these streams drop any data that they cannot write. They also write each line at once,
+because buffered lines would be lost if the process were killed.
 """
 
 from __future__ import annotations
@@ -12,48 +12,52 @@ import ctypes
 import io
 import select
 import sys
-from typing import Any, TextIO
+from typing import TYPE_CHECKING, TextIO
 
-# How long a write waits for a reader that takes nothing, for instance a terminal that was stopped
-# by Ctrl-S. Later writes do not wait until it reads again.
+if TYPE_CHECKING:
+    from _typeshed import ReadableBuffer
+
+# How long a write waits for a stalled reader, such as a terminal paused with Ctrl-S. After one
+# timeout, data is dropped immediately until the reader continues.
 _TIMEOUT_SECS = 5.0
 _WINDOWS = sys.platform == "win32"
-# A pipe that is ready takes so much without waiting.
-_PIECE_SIZE = min(select.PIPE_BUF, 4096) if hasattr(select, "PIPE_BUF") else 1 << 30
+# A writable pipe accepts this many bytes without blocking. Windows has no such guarantee.
+_CHUNK_SIZE = min(select.PIPE_BUF, 4096) if hasattr(select, "PIPE_BUF") else 1 << 30
 
 
-class _Sturdy(io.FileIO):
-    """Writes to a file descriptor, and raises nothing."""
+class _SturdyFile(io.FileIO):
+    """Writes to a file descriptor, and ignores write errors."""
 
-    _hangs = False
+    _is_stalled = False
 
-    def write(self, data: Any, /) -> int:
-        """Writes the data, or drops what the stream does not take."""
-        left = memoryview(data).cast("B")
-        size = len(left)
-        while left and self._is_ready():
+    def write(self, data: ReadableBuffer, /) -> int:
+        """Writes as much data as possible, drops the rest, and returns the full size."""
+        remaining = memoryview(data).cast("B")
+        size = len(remaining)
+        while remaining and self._is_ready():
             try:
-                written = super().write(left[:_PIECE_SIZE])
+                written = super().write(remaining[:_CHUNK_SIZE])
             except OSError:
                 break
-            left = left[written or 0 :]
+            remaining = remaining[written or 0 :]
         return size
 
     def _is_ready(self) -> bool:
         if _WINDOWS:
-            return True  # `select` knows only sockets there
-        timeout_secs = 0.0 if self._hangs else _TIMEOUT_SECS
+            return True  # on Windows, `select` supports only sockets
+        timeout_secs = 0.0 if self._is_stalled else _TIMEOUT_SECS
         try:
-            self._hangs = not select.select([], [self], [], timeout_secs)[1]
+            _, writable, _ = select.select([], [self], [], timeout_secs)
         except (OSError, ValueError):  # a task has closed the file descriptor
             return False
-        return not self._hangs
+        self._is_stalled = not writable
+        return not self._is_stalled
 
 
-class _Lines(io.BufferedWriter):
-    """Writes whole lines. `print` writes a line in parts, between which another process might."""
+class _LineWriter(io.BufferedWriter):
+    """Joins the separate writes of a `print`, so that other processes cannot split the line."""
 
-    def write(self, data: Any, /) -> int:
+    def write(self, data: ReadableBuffer, /) -> int:
         """Flushes at the end of a line. An empty write is the end of a `print(..., end="")`."""
         size = super().write(data)
         written = bytes(data)
@@ -64,26 +68,26 @@ class _Lines(io.BufferedWriter):
 
 class _SturdyText(io.TextIOWrapper):
     def close(self) -> None:
-        """Stays open: the next task writes to it, too."""
+        """Flushes the stream, but leaves it open for the next task."""
         self.flush()
 
 
 def sturdy_stream(number: int, *, line_buffered: bool = False) -> TextIO:
-    """A text stream for a file descriptor. It writes all text at once, or only whole lines."""
-    raw = _Sturdy(number, "wb", closefd=False)
-    binary: Any = _Lines(raw) if line_buffered else raw
+    """Returns a fault-tolerant stream for a file descriptor. By default, it is unbuffered."""
+    raw = _SturdyFile(number, "wb", closefd=False)
+    binary = _LineWriter(raw) if line_buffered else raw
     return _SturdyText(binary, encoding="utf-8", errors="backslashreplace", write_through=True)
 
 
 def make_streams_sturdy() -> None:
-    """Puts such streams in place of this process's own."""
+    """Replaces `sys.stdout` and `sys.stderr` with fault-tolerant streams."""
     for name, number in (("stdout", 1), ("stderr", 2)):
         stream = getattr(sys, name)
         try:
             if stream is None or stream.fileno() != number:
                 continue
             stream.flush()
-        except (OSError, ValueError):  # replaced, as tests do, or closed
+        except (OSError, ValueError):  # the stream is closed, or is not a real file
             continue
         setattr(sys, name, sturdy_stream(number))
 
@@ -91,11 +95,11 @@ def make_streams_sturdy() -> None:
 def write_lines_at_once() -> None:
     """Turns on line buffering for the standard output of Python and of extensions written in C.
 
-    By default, both keep several kilobytes back if the output is a pipe or a file.
+    By default, both buffer several kilobytes if the output is a pipe or a file.
     """
     for stream in (sys.stdout, sys.__stdout__):
         if type(stream) is io.TextIOWrapper and not stream.write_through:
-            with contextlib.suppress(OSError, ValueError):  # closed, or nobody reads it
+            with contextlib.suppress(OSError, ValueError):  # a closed file or a broken pipe
                 stream.reconfigure(line_buffering=True)
     if sys.platform == "linux":
         c_library = ctypes.CDLL(None)
@@ -103,10 +107,10 @@ def write_lines_at_once() -> None:
 
 
 def flush_streams() -> None:
-    """Writes what Python and C have buffered for standard output and standard error."""
+    """Flushes standard output and standard error, in both Python and the C library."""
     for stream in (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__):
         if stream is not None:
-            with contextlib.suppress(OSError, ValueError):  # closed, or nobody reads it
+            with contextlib.suppress(OSError, ValueError):  # a closed file or a broken pipe
                 stream.flush()
     if sys.platform != "win32":
         ctypes.CDLL(None).fflush(None)

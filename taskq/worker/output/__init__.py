@@ -1,1 +1,1 @@
-"""Gathers the output, progress and kept log lines of runs, and sends them to the cluster."""
+"""Collects the output, progress and log lines of running tasks, and sends them to the cluster."""

@@ -1,14 +1,17 @@
-"""Sends what the runs of a worker write, on one event loop.
+"""Sends the output, progress, log lines and values of a worker's tasks to the cluster.
 
     threads --put--> inbox --+
-    pool processes -----add--+--> the backlog of each run --> WriteOutput, or WriteValues
+    pool processes -----add--+--> the backlog of each run --> WriteOutput or WriteValues
 
-One command is under way at a time. It has a write of each run that is due, so load makes commands
-larger. It is repeated unchanged until it is answered, which keeps each run's output in order and
-stores it once.
+A run is one execution of a task, and is identified by its lease token. Its backlog buffers the data
+that is not yet stored.
 
-An older node closes the connection if a command that it does not know has a long list. So until
-the cluster has accepted one, each command follows a short one that changes nothing.
+Only one request is in progress at a time. It contains one write for each run whose data is due, so
+requests grow with the load. A request is retried unchanged until it is answered. This keeps each
+run's output in order, and stores it exactly once.
+
+An older node closes the connection if an unsupported request contains a long list. So each request
+type is first tested with a short probe that changes nothing.
 """
 
 from __future__ import annotations
@@ -42,10 +45,11 @@ from taskq.worker.output.backlog import PIECES_WEIGHT_MAX, Backlog, Done
 
 _log = logging.getLogger("taskq.worker")
 
-# A thread that is so far ahead of the loop pauses. A greenlet would never let it run otherwise.
+# A writing thread pauses if the inbox exceeds this length. Under gevent, the event loop could
+# otherwise never run.
 INBOX_COUNT_MAX = 2_000
 _PAUSE_SECS = 0.001
-# A kind in the inbox, beside those of `Outlet.put`.
+# The `kind` of an inbox item that holds a `when_stored` callback.
 _MARK = -1
 
 _LATE = "A run wrote after it had ended or lost its lease. Such output is discarded."
@@ -63,8 +67,12 @@ _DROPPED = (
 
 
 class OutputSender:
-    """An `Outlet`. `request` sends a command. `task_of` returns the id of the task whose run has a
-    token and goes on, or None."""
+    """The `Outlet` that receives the output of all runs in a worker.
+
+    - `loop`: the worker's event loop.
+    - `request`: sends a request to the cluster.
+    - `task_of`: returns the task id for a token, or None if that run is no longer active.
+    """
 
     def __init__(
         self,
@@ -76,18 +84,21 @@ class OutputSender:
         self._loop = loop
         self._request = request
         self._task_of = task_of
-        # Not that of the run which wakes the loop.
+        # Callbacks use an empty context, so that they do not inherit a run's context variables.
         self._context = contextvars.Context()
+        # The arguments of the `put` calls that the loop has not handled yet.
         self._inbox: deque[tuple[int, int, str, Any]] = deque()
-        self._is_woken = False
-        # By token: the runs that have written anything; those with something to take; those that
-        # have ended.
+        self._is_read_scheduled = False
+        # The backlogs of active runs, by token.
         self._backlogs: dict[int, Backlog] = {}
+        # The backlogs that have data to send, by token.
         self._waiting: dict[int, Backlog] = {}
+        # The backlogs of ended runs whose data is not yet stored, by token.
         self._ended: dict[int, Backlog] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
         self._is_sending = False
+        # The request types whose probe has succeeded.
         self._supported: set[type] = set()
         self._is_hurried = False
         self._is_closed = False
@@ -95,16 +106,16 @@ class OutputSender:
 
     # --- for any thread -------------------------------------------------------------------------
 
-    def put(self, token: int, kind: int, step: str, value: Any) -> None:
-        """See `Outlet`."""
+    def put(self, token: int, kind: int, step: str, value: object) -> None:
+        """Queues an item of a run's output for the event loop."""
         self._inbox.append((token, kind, step, value))
-        if not self._is_woken:
+        if not self._is_read_scheduled:
             self._wake()
         elif len(self._inbox) > INBOX_COUNT_MAX:
             real_sleep(_PAUSE_SECS)
 
     def when_stored(self, token: int, done: Done) -> None:
-        """See `Outlet`."""
+        """Calls `done` once the run's output so far has been stored or dropped."""
         if self._is_closed:
             done()
         else:
@@ -112,16 +123,16 @@ class OutputSender:
 
     def _wake(self) -> None:
         try:
-            self._is_woken = True
+            self._is_read_scheduled = True
             self._loop.call_soon_threadsafe(self._read_inbox, context=self._context)
-        except BaseException:  # RunStopped, too
-            self._is_woken = False
+        except BaseException:  # includes RunStopped, which can interrupt a task's thread anywhere
+            self._is_read_scheduled = False
             if not self._loop.is_closed():
                 raise
-            self._inbox.clear()  # the worker gave this run up
+            self._inbox.clear()  # the worker has exited, and has abandoned this run
 
     def may_have(self, token: int) -> bool:
-        """Whether something that the run has put may not be stored yet."""
+        """Returns whether a run may have output that is not yet stored."""
         if self._inbox:
             return True
         backlog = self._backlogs.get(token)
@@ -130,24 +141,26 @@ class OutputSender:
     # --- on the loop ----------------------------------------------------------------------------
 
     def _read_inbox(self) -> None:
-        self._is_woken = False
+        self._is_read_scheduled = False
         for _ in range(len(self._inbox)):
             token, kind, step, value = self._inbox[0]
             if kind == _MARK:
                 self.mark(token, value)
             else:
                 self.add(token, kind, step, value)
-            self._inbox.popleft()  # only now, for `may_have`
+            self._inbox.popleft()  # removed last, so that `may_have` never misses the item
 
-    def add(self, token: int, kind: int, step: str, value: Any) -> None:
-        """`put` on the loop."""
+    def add(self, token: int, kind: int, step: str, value: object) -> None:
+        """Adds an item to a run's backlog, and schedules a write."""
         backlog = self._backlogs.get(token)
         if backlog is None:
-            if self._is_closed or (task_id := self._task_of(token)) is None:
+            task_id = None if self._is_closed else self._task_of(token)
+            if task_id is None:
                 if kind == PIECE:
                     self._warn_once(_LATE)
                 return
-            backlog = self._backlogs[token] = Backlog(task_id, token)
+            backlog = Backlog(task_id, token)
+            self._backlogs[token] = backlog
         backlog.add(kind, step, value, self._loop.time())
         if token not in self._waiting and backlog.has_waiting:
             self._waiting[token] = backlog
@@ -156,17 +169,19 @@ class OutputSender:
             self._warn_once(_DROPPED, UUID(bytes=backlog.task_id))
 
     def mark(self, token: int, done: Done) -> None:
-        """`when_stored` on the loop."""
-        if (backlog := self._backlogs.get(token)) is None:
+        """Calls `done` once the current contents of a run's backlog are stored or dropped."""
+        backlog = self._backlogs.get(token)
+        if backlog is None:
             done()
         else:
             backlog.when_stored(done, is_urgent=False)
 
     def flush(self, token: int, done: Done) -> None:
-        """As `mark`, but a step or run has ended and waits for it."""
+        """Sends a run's output as soon as possible, and then calls `done`."""
         if self._inbox:
             self._read_inbox()
-        if (backlog := self._backlogs.get(token)) is None:
+        backlog = self._backlogs.get(token)
+        if backlog is None:
             done()
             return
         backlog.when_stored(done, is_urgent=True)
@@ -174,10 +189,11 @@ class OutputSender:
             self._send_at(backlog.due_at)
 
     def end(self, token: int) -> asyncio.Future[None] | None:
-        """A run has ended. Returns what its report must wait for, if anything."""
+        """Flushes an ended run's output. Returns a future to wait for, or None if all is stored."""
         if self._inbox:
             self._read_inbox()
-        if (backlog := self._backlogs.get(token)) is None:
+        backlog = self._backlogs.get(token)
+        if backlog is None:
             return None
         stored: asyncio.Future[None] = self._loop.create_future()
 
@@ -193,21 +209,22 @@ class OutputSender:
 
     @property
     def has_ended_runs(self) -> bool:
-        """Whether a report waits for output."""
+        """Whether any ended run has output that is not yet stored."""
         return bool(self._ended)
 
     def is_behind(self) -> bool:
-        """Whether ended runs have left so much that no more should begin."""
-        ended = self._ended
-        return bool(ended) and sum(one.weight for one in ended.values()) > PIECES_WEIGHT_MAX
+        """Returns whether ended runs have so much unsent output that no new runs should start."""
+        if not self._ended:
+            return False
+        return sum(backlog.weight for backlog in self._ended.values()) > PIECES_WEIGHT_MAX
 
     def hurry(self) -> None:
-        """From now on writes leave as fast as the cluster takes them."""
+        """Removes the interval between writes. The worker calls this during its shutdown."""
         self._is_hurried = True
         self._send_at(0.0)
 
     def close(self) -> None:
-        """Sends nothing more."""
+        """Stops sending, and discards all unsent output."""
         self._is_closed = True
         self._read_inbox()
         for backlog in [*self._backlogs.values(), *self._ended.values()]:
@@ -217,9 +234,11 @@ class OutputSender:
     # --- sending --------------------------------------------------------------------------------
 
     def _send_at(self, due_at: float) -> None:
+        """Schedules the next request, unless one is in progress or is scheduled earlier."""
         if self._is_sending:
             return
-        due_at = 0.0 if self._is_hurried else due_at
+        if self._is_hurried:
+            due_at = 0.0
         if self._timer is not None:
             if self._timer_at <= due_at:
                 return
@@ -228,21 +247,23 @@ class OutputSender:
         self._timer = self._loop.call_at(due_at, self._send_due, due_at, context=self._context)
 
     def _send_due(self, due_at: float = 0.0) -> None:
+        """Sends a request for the backlogs that are due, or waits for the next to become due."""
         self._timer = None
         now = max(self._loop.time(), due_at)  # a timer may be early by the clock's resolution
         taken: dict[bytes, Backlog] = {}
-        room, next_at = COMMAND_WEIGHT_MAX, math.inf
+        capacity = COMMAND_WEIGHT_MAX
+        next_at = math.inf
         for token, backlog in list(self._waiting.items()):
             if backlog.due_at > now and not self._is_hurried:
                 next_at = min(next_at, backlog.due_at)
-            elif room < WRITE_WEIGHT_MAX or len(taken) == BATCH_COUNT_MAX:
+            elif capacity < WRITE_WEIGHT_MAX or len(taken) == BATCH_COUNT_MAX:
                 break
-            elif backlog.task_id not in taken:  # a lost run may go on beside the task's next
+            elif backlog.task_id not in taken:  # after a lost lease, a task can have two runs
                 taken[backlog.task_id] = backlog
-                room -= weight_of(backlog.take(now))
+                capacity -= weight_of(backlog.take(now))
                 del self._waiting[token]
                 if backlog.has_waiting:
-                    self._waiting[token] = backlog  # behind the others
+                    self._waiting[token] = backlog  # moves it to the end, for fairness
         if taken:
             self._is_sending = True
             self._send(list(taken.values()))
@@ -252,45 +273,59 @@ class OutputSender:
     def _send(self, backlogs: list[Backlog]) -> None:
         if self._is_closed:
             return
-        writes = [one.write for one in backlogs if one.write]
-        shape = WriteValues if any(one.values for one in writes) else WriteOutput
-        if shape not in self._supported:  # a write that skips a number is refused by itself
-            writes = [ValueWrite(writes[0].task_id, writes[0].token, writes[0].sequence + 1)]
+        writes = [backlog.write for backlog in backlogs if backlog.write]
+        has_values = any(write.values for write in writes)
+        request_type = WriteValues if has_values else WriteOutput
+        if request_type not in self._supported:
+            # Send a probe instead. It skips a sequence number, so the cluster stores nothing.
+            first = writes[0]
+            writes = [ValueWrite(first.task_id, first.token, first.sequence + 1)]
         try:
-            if shape is WriteValues:
+            if request_type is WriteValues:
                 future = self._request(WriteValues(writes))
             else:
-                future = self._request(WriteOutput([Write(*one[:-1]) for one in writes]))
-        except Exception as error:  # noqa: BLE001 - no run may wait for ever
+                # A `Write` has all the fields of a `ValueWrite` except the last, `values`.
+                future = self._request(WriteOutput([Write(*write[:-1]) for write in writes]))
+        except Exception as error:  # noqa: BLE001 - the caller must always get an answer
             future = self._loop.create_future()
             future.set_exception(error)
-        future.add_done_callback(partial(self._answered, shape, backlogs))
+        future.add_done_callback(partial(self._answered, request_type, backlogs))
 
-    def _answered(self, shape: type, backlogs: list[Backlog], future: asyncio.Future[Any]) -> None:
-        if future.cancelled() or (future.exception() is None and self._is_closed):
+    def _answered(
+        self, request_type: type, backlogs: list[Backlog], future: asyncio.Future[Any]
+    ) -> None:
+        """Handles a reply. Retries the writes that failed temporarily, or sends the next ones."""
+        if future.cancelled():
             return
-        errors: list[BaseException | None] = [future.exception()] * len(backlogs)
-        if errors[0] is None and shape not in self._supported:
-            self._supported.add(shape)
+        request_error = future.exception()
+        if request_error is None and self._is_closed:
+            return
+        if request_error is None and request_type not in self._supported:
+            self._supported.add(request_type)  # the probe has succeeded
             self._send(backlogs)
             return
-        if shape is WriteValues and getattr(errors[0], "code", "") == ErrorCode.UNKNOWN_MESSAGE:
-            self._send_without_values(backlogs, errors[0])
+        is_unsupported = getattr(request_error, "code", "") == ErrorCode.UNKNOWN_MESSAGE
+        if request_type is WriteValues and is_unsupported:
+            self._send_without_values(backlogs, request_error)
             return
-        if errors[0] is None:
+        errors: list[BaseException | None]
+        if request_error is None:
             answers = future.result().answers
             errors = [None if ok else as_exception(Refusal(*fields)) for ok, fields in answers]
-        repeats, pause_secs = [], PAUSE_SECS
+        else:
+            errors = [request_error] * len(backlogs)
+        retries = []
+        pause_secs = PAUSE_SECS
         for backlog, error in zip(backlogs, errors, strict=True):
             if error is None:
                 backlog.answered(is_refused=False)
             elif is_temporary(error):
-                repeats.append(backlog)
+                retries.append(backlog)
                 pause_secs = max(pause_secs, getattr(error, "retry_after", 0.0))
             else:
                 self._refused(backlog, error)
-        if repeats:
-            self._loop.call_later(pause_secs, self._send, repeats)
+        if retries:
+            self._loop.call_later(pause_secs, self._send, retries)
         else:
             self._is_sending = False
             self._send_due()

@@ -1,13 +1,13 @@
-"""The option `preload`: pool processes are forked from a process that has imported the app.
+"""Implements the worker option `preload`, which imports the app once and forks the pool processes.
 
     worker --forks once, before it starts--> template --forks on demand--> pool processes
 
-The worker does not fork pool processes itself, because it has threads, an event loop and
-connections as soon as it runs. The template has none of these, and never changes.
+A running worker cannot fork safely, because it has threads, an event loop and connections. The
+template is a copy of the worker that has none of these, and never changes.
 
-forker       the template, seen from the worker
-template     the program in the template
-transport    the pipes and the exit status of a forked pool process, for asyncio
-inheritance  what a forked process must not take over, and how it exits
-connections  the part of that which concerns databases and other servers
+- `forker`: the worker's handle for the template.
+- `template`: the program that the template runs.
+- `transport`: connects a forked pool process to asyncio.
+- `inheritance`: resets the state that forked processes must not share.
+- `connections`: closes inherited connections to databases and other servers.
 """

@@ -1,10 +1,10 @@
-"""Keeps pool processes from sharing the connections that the app has opened at its import.
+"""Prevents forked pool processes from sharing connections that the app opened during its import.
 
 If several processes send requests over one connection, a reply can reach the wrong one. So the
 pools of Django and SQLAlchemy are emptied before the fork, and connect again at their next use.
 Every other connection looks to a forked process as if the server had closed it.
 
-Libraries are looked up in `sys.modules`: one that the app has not imported has no connections.
+Libraries are looked up in `sys.modules`, because only imported libraries can have connections.
 """
 
 from __future__ import annotations
@@ -16,21 +16,22 @@ import socket
 import stat
 import sys
 from collections.abc import Iterator
-from typing import Any
 
 from taskq.functions.target import WorkerError
 
 assert sys.platform != "win32", "imported only where there is a fork"
 
 _STANDARD_STREAMS = (0, 1, 2)
+# A tuple that starts with a host and a port, or the path of a Unix socket.
+_Address = tuple[object, ...] | str | bytes
 
 
 def close_known() -> None:
     """Closes the connections of Django and SQLAlchemy in the worker. Raises WorkerError.
 
-    This cannot wait until after the fork, when it would end a session that others share.
+    Call it before the fork. Closing a connection later would end a session that others share.
     """
-    django_settings: Any = getattr(sys.modules.get("django.conf"), "settings", None)
+    django_settings = getattr(sys.modules.get("django.conf"), "settings", None)
     if django_settings is not None and django_settings.configured:
         _close_django_databases()
         _close_django_caches()
@@ -42,7 +43,7 @@ def open_connections() -> dict[int, str]:
     """Returns the address of the server for each file descriptor that is connected to one."""
     servers = {}
     for descriptor in _socket_descriptors():
-        with contextlib.suppress(OSError):  # it listens, or another thread has closed it
+        with contextlib.suppress(OSError):  # the socket is listening, or has just been closed
             peer = _peer_of_stream(descriptor)
             # The ends of a socket pair have no address. They are pipes between the app's processes.
             if peer:
@@ -53,8 +54,8 @@ def open_connections() -> dict[int, str]:
 def disconnect_inherited() -> None:
     """Disconnects a forked process from all servers. The parent's connections stay open.
 
-    The descriptors are not closed, because their objects would later use or close whichever file
-    has got the same number. They become sockets whose other end is closed.
+    Each descriptor is replaced with a socket whose other end is closed. Simply closing it would be
+    unsafe, because its number could be reused while a socket object still refers to it.
     """
     descriptors = open_connections()
     disconnected, other_end = socket.socketpair()
@@ -65,7 +66,7 @@ def disconnect_inherited() -> None:
 
 
 def _socket_descriptors() -> Iterator[int]:
-    """The descriptors of all sockets, except for standard streams such as systemd's journal."""
+    """Yields all socket descriptors, except standard streams (which are sockets under systemd)."""
     statuses = {}
     for name in os.listdir("/dev/fd"):
         with contextlib.suppress(OSError):  # the descriptor of the listing itself
@@ -77,8 +78,8 @@ def _socket_descriptors() -> Iterator[int]:
             yield descriptor
 
 
-def _peer_of_stream(descriptor: int) -> Any:
-    """The address of a socket's other end, or None if it sends datagrams. Raises OSError."""
+def _peer_of_stream(descriptor: int) -> _Address | None:
+    """Returns a stream socket's remote address, or None for other sockets. Raises OSError."""
     was_blocking = os.get_blocking(descriptor)
     with socket.socket(fileno=os.dup(descriptor)) as copy:
         # If the app has set a default timeout, making the copy has changed the original's mode.
@@ -86,7 +87,7 @@ def _peer_of_stream(descriptor: int) -> Any:
         return copy.getpeername() if copy.type == socket.SOCK_STREAM else None
 
 
-def _address_text(peer: Any) -> str:
+def _address_text(peer: _Address) -> str:
     if isinstance(peer, tuple):
         host, port, *_ = peer
         return f"{host}:{port}"
@@ -97,11 +98,12 @@ def _close_sqlalchemy_pools() -> None:
     engine_class = sys.modules["sqlalchemy.engine"].Engine
     queue_pool_class = sys.modules["sqlalchemy.pool"].QueuePool
     # SQLAlchemy has no list of its engines. `isinstance` would evaluate the app's lazy proxies.
-    engines = [thing for thing in gc.get_objects() if issubclass(type(thing), engine_class)]
+    engines = [value for value in gc.get_objects() if issubclass(type(value), engine_class)]
     for engine in engines:
-        # The one connection of another kind of pool may hold an SQLite database in memory.
+        # Other pool classes may hold an in-memory SQLite database, which closing would destroy.
         if isinstance(engine.pool, queue_pool_class):
-            engine.dispose(close=not engine.dialect.is_async)  # that would need its event loop
+            # Async connections cannot be closed without their event loop, so they are only dropped.
+            engine.dispose(close=not engine.dialect.is_async)
 
 
 def _close_django_databases() -> None:
@@ -114,7 +116,7 @@ def _close_django_databases() -> None:
                 f"preload cannot be used inside a transaction of the database {connection.alias!r}."
             )
     connections.close_all()
-    # A pool belongs to all threads, so this one may not have used it yet.
+    # Check every database, because another thread may have opened its connection pool.
     for alias, settings in connections.settings.items():
         if settings["OPTIONS"].get("pool") and hasattr(connections[alias], "close_pool"):
             connections[alias].close_pool()

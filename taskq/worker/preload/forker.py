@@ -1,4 +1,8 @@
-"""The template, seen from the worker: a `Launcher` whose pool processes are forks."""
+"""Starts pool processes by forking, for a worker with the option `preload`.
+
+The template (`template.py`) is a copy of the worker, made after the app was imported. `Forker` runs
+in the worker, and asks the template over a socket to fork each new pool process.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +33,7 @@ _TEMPLATE_DIED = "The process that forks the pool's processes (preload) has died
 
 
 class Forker:
-    """Forks the template at once, from the calling process. Raises WorkerError if it cannot."""
+    """A `Launcher` that forks. Creating it forks the template, or raises WorkerError."""
 
     is_forking = True
 
@@ -43,18 +47,18 @@ class Forker:
         self._app_threads = _app_threads()
         self._pid, self._control = _fork_outside_loop(workload)
         self._app_servers = sorted(set(connections.open_connections().values()))
-        # Also called for a worker that is never run, at the latest when Python exits.
+        # The finalizer also ends the template if the worker is never run.
         self._end_template = weakref.finalize(self, _end, self._control, self._pid, os.getpid())
         self._unpacker = pipe.unpacker()
-        # One request at a time, so that a request never waits for space in the socket.
-        self._turn = asyncio.Lock()
+        # Allows only one request at a time, so that sending never blocks on a full socket.
+        self._request_lock = asyncio.Lock()
         # The requests that the template has not answered, oldest first.
         self._requested: deque[tuple[ForkedTransport, asyncio.Future[None]]] = deque()
         self._running: dict[int, ForkedTransport] = {}  # by process id
         self._is_lost = False
 
     def open(self, on_lost: Callable[[WorkerError], None]) -> None:
-        """See `Launcher`."""
+        """Starts reading the template's messages. Calls `on_lost` if the template dies."""
         self._on_lost = on_lost
         self._loop = asyncio.get_running_loop()
         self._loop.add_reader(self._control, self._receive)
@@ -72,9 +76,9 @@ class Forker:
             )
 
     async def launch(self, protocol: asyncio.SubprocessProtocol, mark: str) -> None:
-        """See `Launcher`. The process sets its mark itself."""
+        """Forks a pool process. `mark` is unused, as the process gets it in its first message."""
         transport = ForkedTransport(protocol)
-        async with self._turn:
+        async with self._request_lock:
             with contextlib.ExitStack() as child_ends:
                 commands_reader, commands_writer = os.pipe()
                 child_ends.callback(os.close, commands_reader)
@@ -84,10 +88,11 @@ class Forker:
                     await transport.connect(commands_writer, answers_reader)
                     await self._request(transport, [commands_reader, answers_writer])
                 except BaseException:
-                    transport.close()  # a process that is forked all the same exits then
+                    transport.close()  # if the process was forked anyway, this makes it exit
                     raise
 
     async def _request(self, transport: ForkedTransport, descriptors: list[int]) -> None:
+        """Sends the new process's pipe ends to the template, and waits until it has forked."""
         if self._is_lost:
             raise WorkerError(_TEMPLATE_DIED)
         try:
@@ -99,15 +104,15 @@ class Forker:
         await answered
 
     def child_pids(self) -> list[int]:
-        """See `Launcher`."""
+        """Returns the template's process id in a list."""
         return [self._pid]
 
     async def close(self) -> None:
-        """See `Launcher`."""
+        """Ends the template, and waits for its exit."""
         self._loop.remove_reader(self._control)
         await asyncio.to_thread(self._end_template)
 
-    # --- what the template says -----------------------------------------------------------------
+    # --- messages from the template -------------------------------------------------------------
 
     def _receive(self) -> None:
         try:
@@ -151,15 +156,18 @@ class Forker:
 
 
 def _app_threads() -> list[str]:
-    """The names of the program's threads that a fork leaves behind."""
-    staying = (threading.current_thread(), threading.main_thread())
-    names = [thread.name for thread in threading.enumerate() if thread not in staying]
+    """Returns the names of the app's threads that will not exist in a forked process."""
+    excluded = (threading.current_thread(), threading.main_thread())
+    names = [thread.name for thread in threading.enumerate() if thread not in excluded]
     return [name for name in names if not name.startswith("taskq-")]
 
 
 def _fork_outside_loop(workload: Workload) -> tuple[int, socket.socket]:
-    """Forks the template while asyncio sees no running loop. Pool processes must not seem to run
-    in the caller's loop, and Django would hide this thread's connections in it."""
+    """Forks the template while the caller's event loop, if any, is hidden from asyncio.
+
+    Otherwise, pool processes would appear to run inside that loop. Django would also hide this
+    thread's connections, which must be closed before the fork.
+    """
     callers_loop = OtherLoop()
     callers_loop.suspend()
     try:
@@ -172,10 +180,10 @@ def _fork_outside_loop(workload: Workload) -> tuple[int, socket.socket]:
 
 
 def _end(control: socket.socket, template_pid: int, worker_pid: int) -> None:
-    """Tells the template to exit, and waits until it has: it holds the app's ports and locks."""
+    """Ends the template, and waits for its exit, which frees the app's ports and locks."""
     if os.getpid() != worker_pid:
-        return  # in another fork of the worker
+        return  # this is a fork of the worker, which does not own the template
     with control, contextlib.suppress(OSError):
         control.shutdown(socket.SHUT_RDWR)
-    with contextlib.suppress(ChildProcessError):  # the app's handler of SIGCHLD has collected it
+    with contextlib.suppress(ChildProcessError):  # the app's SIGCHLD handler may have reaped it
         os.waitpid(template_pid, 0)

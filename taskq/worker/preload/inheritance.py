@@ -1,11 +1,14 @@
-"""What a forked process must not take over from the worker, and how it exits.
+"""Resets the state that forked pool processes must not share with the worker.
 
-    prepare_fork   in the worker, before it forks the template
-    leave_worker   in the template
-    reseed         in each pool process, first
-    prepare_exit   in each pool process, last
+The worker forks a template process, and the template forks the pool processes. The functions are
+called in this order:
 
-Libraries are looked up in `sys.modules`: one that the app has not imported has nothing to inherit.
+1. `prepare_fork` in the worker, before it forks the template.
+2. `leave_worker` in the template.
+3. `reseed` when a pool process starts.
+4. `prepare_exit` when a pool process ends.
+
+Libraries are looked up in `sys.modules`, because only imported libraries have state to reset.
 """
 
 from __future__ import annotations
@@ -29,16 +32,16 @@ assert sys.platform != "win32", "imported only where there is a fork"
 def prepare_fork() -> None:
     """Closes the connections that can be opened again, and freezes the heap. Raises WorkerError."""
     connections.close_known()
-    _flush_files()  # or each process would write the buffered text again
-    # The collector writes to each object that it examines, which would copy all shared pages.
+    _flush_files()  # otherwise, every forked process would write the buffered data again
+    # The garbage collector writes to each object that it examines, which would copy shared pages.
     gc.freeze()
 
 
 def leave_worker() -> None:
-    """Gives up the worker's connections, its child processes and its exit handlers.
+    """Detaches the template from the worker's connections, child processes and exit handlers.
 
-    Those handlers remove what all processes share, such as a temporary folder or a lock file. So
-    they must not run whenever a pool process is replaced.
+    Exit handlers may delete shared resources, such as a temporary folder or a lock file. They must
+    not run each time a pool process exits.
     """
     connections.disconnect_inherited()
     atexit._clear()
@@ -55,25 +58,26 @@ def reseed() -> None:
 
 
 def prepare_exit() -> None:
-    """Does what Python does at its exit, which a forked process must not reach."""
+    """Performs Python's normal exit steps, which a forked process skips by calling `os._exit`."""
     threading._shutdown()  # type: ignore[attr-defined]  # waits for threads that are not daemons
     atexit._run_exitfuncs()
-    # The exit handlers of these libraries were registered in the worker.
+    # `leave_worker` has removed the exit handlers of these libraries.
     sentry.flush()
     telemetry.flush()
     logging.shutdown()
-    gc.unfreeze()  # so that the files of the import are found too
+    gc.unfreeze()  # lets `_flush_files` find the files that were opened before the fork
     _flush_files()
 
 
 def _flush_files() -> None:
-    """Writes what open files have buffered."""
+    """Flushes all files that are open for writing."""
     writers = (io.BufferedWriter, io.BufferedRandom)
     # Python has no list of open files. `isinstance` would evaluate the app's lazy proxies.
-    kinds = (io.TextIOWrapper, *writers)
-    for file in [thing for thing in gc.get_objects() if type(thing) in kinds]:
-        with contextlib.suppress(OSError, ValueError):  # closed, or nobody reads it
-            # Not readers: a thread that did not survive the fork may hold their locks.
+    file_types = (io.TextIOWrapper, *writers)
+    files = [value for value in gc.get_objects() if type(value) in file_types]
+    for file in files:
+        with contextlib.suppress(OSError, ValueError):  # a closed file or a broken pipe
+            # Skip readers, because a thread that did not survive the fork may hold their locks.
             if isinstance(getattr(file, "buffer", file), writers):
                 file.flush()
     flush_streams()

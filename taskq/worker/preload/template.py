@@ -1,11 +1,8 @@
-"""The template: a copy of the worker before its start, which forks pool processes on request.
+"""The program of the template process, which forks pool processes for a worker with `preload`.
 
-    worker -> template   one byte with two file descriptors: the pipes of a new pool process
-    template -> worker   [FORKED, process id] or [FAILED, text]     the answer
-                         [EXITED, process id, exit code]            negative for a signal
-
-It has one thread and runs none of the app's code. When the worker has gone, it kills the pool
-processes and exits.
+The template is a copy of the worker, made after the app was imported but before the worker started.
+It has one thread, and runs none of the app's code. When the worker exits, the template kills the
+pool processes and exits too.
 """
 
 from __future__ import annotations
@@ -18,7 +15,7 @@ import socket
 import sys
 import traceback
 from collections.abc import Callable
-from typing import Any, NoReturn
+from typing import NoReturn
 
 from taskq.client.runtime.parent import KILL, send_signal
 from taskq.loading import load_all
@@ -29,11 +26,17 @@ from taskq.worker.preload import inheritance
 
 assert sys.platform != "win32", "imported only where there is a fork"
 
+# The worker's only message. It carries the file descriptors of a new process's two pipes.
 REQUEST = b"."
-FORKED, FAILED, EXITED = range(3)
+_PIPE_COUNT = 2
 
-# How often it checks that the worker is alive. The closed socket normally shows the worker's death
-# at once, but another child of the worker may hold that socket open.
+# The template's messages are msgpack arrays that begin with one of these constants.
+FORKED = 0  # [FORKED, process id] answers a successful request
+FAILED = 1  # [FAILED, error text] answers a failed request
+EXITED = 2  # [EXITED, process id, exit code], where a negative code is a signal number
+
+# The interval between checks that the worker is alive. The socket normally closes when the worker
+# dies, but another child of the worker may hold it open.
 _POLL_MS = 1_000
 
 
@@ -42,7 +45,7 @@ def fork_template(workload: Workload) -> tuple[int, socket.socket]:
     load_all()  # so that the pool processes share these modules
     worker_pid = os.getpid()
     worker_end, template_end = socket.socketpair()
-    # The template must not receive these before it has its own handlers.
+    # Block the stop signals until the template has installed its own handlers.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
 
     def serve() -> None:
@@ -69,7 +72,7 @@ def _fork(program: Callable[[], None]) -> int:
 
 
 def _run_and_exit(program: Callable[[], None]) -> NoReturn:
-    """Never returns, because the callers' frames and `finally` blocks belong to the parent."""
+    """Runs `program`, and exits. Returning would run the parent's `finally` blocks in the child."""
     code = 1
     try:
         program()
@@ -94,7 +97,7 @@ class Template:
         self._app_child_handler = signal.getsignal(signal.SIGCHLD) or signal.SIG_DFL
 
     def serve(self) -> None:
-        """Returns when the worker has gone."""
+        """Answers requests until the worker exits, and then kills the pool processes."""
         os.setsid()  # Ctrl-C at the terminal is for the worker
         self._handle_signals()
         try:
@@ -107,7 +110,7 @@ class Template:
                 os.waitpid(pid, 0)
 
     def _handle_signals(self) -> None:
-        """No signal to stop ends the template: a draining worker still needs it."""
+        """Disables the stop signals, because the worker needs the template during its shutdown."""
         os.set_blocking(self._wakeup_writer, False)
         signal.set_wakeup_fd(self._wakeup_writer, warn_on_full_buffer=False)
         numbers = [*STOP_SIGNALS, signal.SIGCHLD, signal.SIGPIPE]
@@ -122,7 +125,9 @@ class Template:
         while os.getppid() == self._worker_pid:
             readable = dict(poll.poll(_POLL_MS))
             if self._control.fileno() in readable:
-                request, descriptors, _, _ = socket.recv_fds(self._control, len(REQUEST), 2)
+                request, descriptors, _, _ = socket.recv_fds(
+                    self._control, len(REQUEST), _PIPE_COUNT
+                )
                 if not request:
                     return
                 self._fork_pool_process(*descriptors)
@@ -132,7 +137,7 @@ class Template:
 
     def _fork_pool_process(self, commands: int, answers: int) -> None:
         try:
-            pid = _fork(lambda: self._be_pool_process(commands, answers))
+            pid = _fork(lambda: self._run_pool_process(commands, answers))
         except OSError as error:
             self._send([FAILED, str(error)])
             return
@@ -140,12 +145,14 @@ class Template:
             os.close(commands)
             os.close(answers)
         self._children.add(pid)
-        # The worker kills a pool process by its group. Both sides make it, as either may run first.
+        # The worker kills a pool process through its process group. Both the template and the new
+        # process create that group, because either of them may run first.
         with contextlib.suppress(OSError):
             os.setpgid(pid, pid)
         self._send([FORKED, pid])
 
-    def _be_pool_process(self, commands: int, answers: int) -> None:
+    def _run_pool_process(self, commands: int, answers: int) -> None:
+        """Undoes the template's set-up in a newly forked process, and then runs tasks."""
         os.setpgid(0, 0)
         signal.set_wakeup_fd(-1)
         signal.signal(signal.SIGCHLD, self._app_child_handler)
@@ -168,9 +175,9 @@ class Template:
             self._children.discard(pid)
             self._send([EXITED, pid, os.waitstatus_to_exitcode(status)])
 
-    def _send(self, message: list[Any]) -> None:
+    def _send(self, message: list[object]) -> None:
         self._control.sendall(pipe.pack(message))
 
 
 def _do_nothing(*_: object) -> None:
-    """A signal handler. With SIG_IGN, the programs that tasks start would ignore the signal too."""
+    """Ignores a signal. Unlike SIG_IGN, a handler is not inherited by programs that tasks start."""

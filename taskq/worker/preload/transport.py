@@ -1,6 +1,7 @@
-"""A forked pool process as asyncio's subprocess transport, so that the pool treats it as any other.
+"""Makes a forked pool process look like an ordinary asyncio subprocess to the worker.
 
-asyncio's own transport cannot serve: the process is a child of the template, not of the worker.
+With `preload`, pool processes are forked by a helper process, the template. They are not children
+of the worker, so asyncio's own transport cannot manage them.
 """
 
 from __future__ import annotations
@@ -8,11 +9,12 @@ from __future__ import annotations
 import asyncio
 import os
 
-_STDIN, _STDOUT = 0, 1
+_STDIN = 0
+_STDOUT = 1
 
 
 class ForkedTransport(asyncio.SubprocessTransport):
-    """Calls `protocol` as the transport of a subprocess does."""
+    """Reports a forked process's output and exit to `protocol`."""
 
     def __init__(self, protocol: asyncio.SubprocessProtocol) -> None:
         super().__init__()
@@ -31,30 +33,30 @@ class ForkedTransport(asyncio.SubprocessTransport):
         self._pipes[_STDIN], _ = await loop.connect_write_pipe(asyncio.Protocol, writer)
         self._pipes[_STDOUT], _ = await loop.connect_read_pipe(lambda: _Answers(self), reader)
 
-    # --- what becomes of the process ------------------------------------------------------------
+    # --- process events -------------------------------------------------------------------------
 
     def forked(self, pid: int) -> None:
-        """The process exists now."""
+        """Reports that the process has been forked."""
         self._pid = pid
         self._process_protocol.connection_made(self)
 
     def exited(self, returncode: int) -> None:
-        """The template has reported its exit."""
+        """Reports that the process has exited."""
         self._returncode = returncode
         self._process_protocol.process_exited()
 
     def orphaned(self) -> None:
-        """The template has died. From now on, the end of the pipe counts as the exit."""
+        """Records that the template has died. A closed output pipe then counts as the exit."""
         self._is_orphan = True
         if self._has_closed_output:
             self._process_protocol.process_exited()
 
     def output_received(self, data: bytes) -> None:
-        """The process has written to its pipe."""
+        """Forwards data from the process's output pipe."""
         self._process_protocol.pipe_data_received(_STDOUT, data)
 
     def output_closed(self, error: Exception | None) -> None:
-        """That pipe has ended."""
+        """Reports that the process's output pipe has closed."""
         self._has_closed_output = True
         self._process_protocol.pipe_connection_lost(_STDOUT, error)
         if self._is_orphan:
@@ -63,15 +65,15 @@ class ForkedTransport(asyncio.SubprocessTransport):
     # --- see `asyncio.SubprocessTransport` ------------------------------------------------------
 
     def get_pid(self) -> int:
-        """The process id."""
+        """Returns the process id."""
         return self._pid
 
     def get_returncode(self) -> int | None:
-        """The exit code; None while the process runs, and for an orphan."""
+        """Returns the exit code, or None if the template has not reported an exit."""
         return self._returncode
 
     def get_pipe_transport(self, fd: int) -> asyncio.BaseTransport | None:
-        """The pipe to the process (0), or from it (1)."""
+        """Returns the process's input pipe for `fd` 0, and its output pipe for `fd` 1."""
         return self._pipes.get(fd)
 
     def close(self) -> None:

@@ -1,0 +1,250 @@
+"""Passes a worker's claimed tasks to its executor, and gives back the tasks that cannot start.
+
+The keeper claims tasks from the cluster, and the executor runs their functions. A token identifies
+each claim. A task is metered if it has a lane (a tenant's share of a queue) or a named limit. Such
+a task must start soon after its claim, or be given back (see `metering.py`).
+
+The cluster enforces a task's time limit by ending its lease. This module stops the function
+slightly earlier, so that its `finally` blocks have run when others see the failure.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Mapping
+from functools import partial
+
+from taskq.client.leases.contact import FAILURES, is_temporary
+from taskq.client.leases.keeper import Keeper
+from taskq.client.leases.link import SessionLink, Unstarted
+from taskq.client.runtime.real_sleep import real_sleep_async
+from taskq.client.worker_session import is_metered
+from taskq.commands import Nack
+from taskq.messages.flow import ReturnTasks
+from taskq.results import ClaimedTask
+from taskq.worker.declaration import warn_of_lacking
+from taskq.worker.executors.batches import Batches
+from taskq.worker.executors.executor import Executor, TaskRun
+from taskq.worker.executors.pace import Pace
+from taskq.worker.executors.workload import Workload
+from taskq.worker.extra_slots import ExtraSlots
+from taskq.worker.lingering_runs import LingeringRuns
+from taskq.worker.metering import Metering
+from taskq.worker.outcomes import unknown_release
+from taskq.worker.output.sender import OutputSender
+from taskq.worker.uplink import Uplink
+from taskq.worker.weights import Weights
+
+# The interval between checks for tasks that have waited too long in the worker.
+OVERDUE_POLL_SECS = 0.1
+# The interval between checks whether an older cluster has been upgraded.
+UPGRADE_POLL_SECS = 60.0
+# The delay before such a check is retried after a temporary error.
+UPGRADE_RETRY_SECS = 0.5
+# A function is stopped early by this fraction of its time limit.
+LIMIT_MARGIN_FRACTION = 0.1
+LIMIT_MARGIN_SECS_MAX = 1.0
+
+
+class Intake:
+    """Tracks each task from its claim until it leaves the executor. Use it on the worker's loop.
+
+    - `workload`: the functions that the worker can run.
+    - `queues`: the queues that the worker serves.
+    - `weights`: the weight of each queue. It is empty if the queues are served in order.
+    - `concurrency`: how many tasks can run at a time.
+    - `pace`: decides how many tasks to prefetch.
+
+    Raises WorkerError for an invalid weight.
+    """
+
+    def __init__(
+        self,
+        workload: Workload,
+        queues: list[str],
+        weights: Mapping[str, int],
+        concurrency: int,
+        pace: Pace,
+    ) -> None:
+        self._workload = workload
+        self._concurrency = concurrency
+        self._pace = pace
+        self.weights: Weights | None = None
+        if weights:
+            self.weights = Weights(weights, concurrency, lambda name: self._batch_size(name) or 1)
+        self.metering = Metering(pace, expected=bool(workload.metered_queues & set(queues)))
+        self.extra_slots: ExtraSlots | None = None
+        # The timers that stop functions at their time limits, by token.
+        self._limit_timers: dict[int, asyncio.TimerHandle] = {}
+        # The decorator options that tasks should arrive with, by task name. A name is removed
+        # after its first warning.
+        self._safeguards = workload.safeguards()
+        # The report that gives back an unstarted task. Older clusters support only `Nack`.
+        self._unstarted_report: type[Nack | Unstarted] = Nack
+
+    def open(
+        self,
+        uplink: Uplink,
+        keeper: Keeper,
+        executor: Executor,
+        output: OutputSender,
+        lingering: LingeringRuns,
+    ) -> None:
+        """Connects the intake to the other parts of a started worker. Call it before any claim."""
+        self._loop = asyncio.get_running_loop()
+        self._uplink = uplink
+        self._keeper = keeper
+        self._executor = executor
+        self._output = output
+        self._lingering = lingering
+        # Whether `_probe_return_support` may still be started.
+        self._may_probe = uplink.client is not None
+
+    def capacity(self) -> int:
+        """Returns how many more tasks the worker can take."""
+        return 0 if self._output.is_behind() else self._executor.claimable()
+
+    def needs_tasks_now(self, requested_count: int) -> bool:
+        """Returns whether a small claim should be sent now, without waiting for more capacity.
+
+        `requested_count` is the number of tasks that unanswered claims have asked for.
+        """
+        if not requested_count and isinstance(self._executor, Batches):
+            # All claimed tasks may be waiting in incomplete batches, so capacity might not grow.
+            return True
+        return self._keeper.held.unfinished_count() + requested_count <= self._concurrency
+
+    def take(self, tasks: list[ClaimedTask], *, is_extra: bool = False) -> None:
+        """Passes claimed tasks to the executor. With `is_extra`, they need no free slot."""
+        now = self._loop.time()
+        client = self._uplink.client
+        cluster_id = "" if client is None else client.channel.cluster_id
+        workload = self._workload
+        metering = self.metering
+        metering.claimed(tasks)
+        if self._may_probe and (metering.is_expected or any(map(is_metered, tasks))):
+            self._may_probe = False
+            self._unstarted_report = Unstarted
+            self._keeper.spawn(self._probe_return_support())
+        for claimed in tasks:
+            task = workload.accept(claimed, cluster_id)
+            if task is None:
+                self._keeper.report(unknown_release(claimed, workload.names, workload.encryption))
+                self._free_extra_slot(claimed.token)
+                continue
+            if task is not claimed:
+                self._keeper.held[task.token].task = task
+            if task.name in self._safeguards and warn_of_lacking(task, self._safeguards[task.name]):
+                del self._safeguards[task.name]
+            if self.weights:
+                self.weights.taken(task)
+            if metering.is_expected and not is_extra and not self._may_keep(task):
+                self.give_back(task.token)
+                continue
+            deadline_wall = None
+            if task.timeout_ms is not None:
+                limit_secs = task.timeout_ms / 1000
+                deadline_wall = time.time() + limit_secs
+                self._start_limit_timer(task.token, limit_secs)
+            start_by = None if is_extra else metering.deadline(task)
+            self._executor.run(TaskRun(task, now, deadline_wall, start_by, is_extra))
+        self._lingering.yield_slots()
+
+    def task_left(self, token: int, secs: float = 0.0) -> None:
+        """Records that a task has left the executor. `secs` is its run time, or 0 if unstarted."""
+        if holding := self._keeper.held.get(token):
+            metered_secs = 0.0 if self._batch_size(holding.task.name) else secs
+            self.metering.ended(token, metered_secs)
+            if self.weights:
+                self.weights.ended(holding.task, secs)
+        if token in self._limit_timers:
+            self._limit_timers.pop(token).cancel()
+        self._free_extra_slot(token)
+
+    def give_back(self, token: int) -> None:
+        """Gives an unstarted task back to the cluster.
+
+        If the task had a start deadline, the tasks that wait behind it are given back too.
+        """
+        if self.metering.is_of_round(token):
+            self.give_back_all()
+        self.release(token, self._unstarted_report)
+
+    def give_back_all(self) -> None:
+        """Gives all unstarted tasks back to the cluster."""
+        self.metering.end_round()
+        self._executor.give_back()
+
+    def release(self, token: int, report_class: type[Nack | Unstarted]) -> None:
+        """Ends a task's lease without an outcome, once its output has been stored."""
+        self.task_left(token)
+        holding = self._keeper.held.get(token)
+        if holding is not None:
+            self._keeper.report(report_class(holding.task.task_id, token), self._output.end(token))
+
+    async def release_overdue_tasks(self) -> None:
+        """Gives back prefetched tasks whenever they have waited too long. Runs until cancelled."""
+        while True:
+            await real_sleep_async(OVERDUE_POLL_SECS)
+            self._keeper.withdraw_if_full()
+            if not self._pace.is_fixed and self._executor.has_overdue():
+                self.give_back_all()
+
+    async def serve_extra_slots(self, queues: list[str]) -> None:
+        """Starts awaited tasks whenever all running tasks are blocked. Runs until cancelled."""
+        if self._uplink.client is None:
+            return  # a link that the program has supplied cannot claim tasks by id
+        link = self._uplink.link
+        assert isinstance(link, SessionLink), "the worker has made its own link"
+        take = partial(self.take, is_extra=True)
+        self.extra_slots = ExtraSlots(
+            self._keeper, link, self._executor, self._pace, queues, take, self.give_back_all
+        )
+        await self.extra_slots.serve()
+
+    def _may_keep(self, task: ClaimedTask) -> bool:
+        """Returns whether a claimed task may stay in a worker that expects metered tasks."""
+        if self._batch_size(task.name):
+            if is_metered(task):
+                self.metering.close_window()  # a batch has no start deadline, so stop prefetching
+        elif self.metering.can_return and self._keeper.is_releasing:
+            # The task's limit may be paused, or it would overtake the tasks being given back.
+            return False
+        if self._pace.ahead_max or not is_metered(task):
+            return True  # the task may wait for a slot
+        return bool(self._executor.claimable())
+
+    async def _probe_return_support(self) -> None:
+        """Sends an empty `ReturnTasks` until the cluster accepts it, and then watches for stalls.
+
+        Probing is necessary because a worker's API key cannot read the cluster's feature level.
+        """
+        while not self.metering.can_return:
+            try:
+                await self._uplink.link.request(ReturnTasks(self._uplink.worker_id, []))
+                self.metering.can_return = True
+                self._unstarted_report = Unstarted
+            except FAILURES as error:
+                self._unstarted_report = Nack
+                delay_secs = UPGRADE_RETRY_SECS if is_temporary(error) else UPGRADE_POLL_SECS
+                await real_sleep_async(delay_secs)
+        await self.metering.keep_time()
+
+    def _batch_size(self, name: str) -> int:
+        """Returns the batch size for tasks with this name, or 0 if they are not batched."""
+        if not isinstance(self._executor, Batches):
+            return 0
+        runnable = self._workload.find(name)
+        return runnable.rules.batch if runnable else 0
+
+    def _start_limit_timer(self, token: int, limit_secs: float) -> None:
+        margin_secs = min(limit_secs * LIMIT_MARGIN_FRACTION, LIMIT_MARGIN_SECS_MAX)
+        reason = f"the time limit of {limit_secs:g} s was exceeded"
+        self._limit_timers[token] = self._loop.call_later(
+            limit_secs - margin_secs, self._executor.stop, token, reason
+        )
+
+    def _free_extra_slot(self, token: int) -> None:
+        if self.extra_slots is not None:
+            self.extra_slots.left(token)
