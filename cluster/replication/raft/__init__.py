@@ -1,1 +1,1 @@
-"""Raft as the members speak it: terms, votes, the leader's log sent to the others, the commit."""
+"""Implements the Raft algorithm: elections, log replication, commits and membership changes."""

@@ -1,17 +1,18 @@
-"""Decides for how long the bytes of incomplete messages show that a peer is alive (A5, A6). Pure.
+"""Decides for how long partly received messages count as a sign that a peer is alive.
 
-Two nodes have one connection for each direction, so heartbeats and their answers wait behind a
-large entry, a forwarded value or a chunk of a snapshot. On a slow link that takes longer than the
-election time-out. `chaos/models/arrivals.py` has the rule.
+Two nodes have one connection for each direction, so heartbeats and their replies can be queued
+behind a large message. On a slow link, that message may take longer than the election timeout.
+Counting its parts prevents a needless election (rule A5 in `cluster/DESIGN.md`).
+`chaos/models/arrivals.py` models this rule.
 """
 
 from __future__ import annotations
 
 from math import inf
 
-# Parts of messages count for this many election time-outs, unless a whole Raft message arrives. A
-# leader whose links are slower than that commits nothing, and another member may do better. With
-# the default settings it is replaced before /livez reports a stall.
+# Parts count for this many election timeouts after the first part. A complete Raft message restarts
+# that period. A leader with even slower links commits nothing, so another member should take over.
+# With the default settings, that happens before /livez reports a stall.
 PATIENCE = 25
 
 
@@ -30,11 +31,11 @@ class Arrivals:
         self._sign_sent_at = -inf
 
     def note_message(self, peer_id: str) -> None:
-        """Records that a whole Raft message of a leader, or an answer to one, has arrived."""
+        """Records that a complete Raft message has arrived from the peer."""
         self._first_part_at.pop(peer_id, None)
 
     def note_part(self, peer_id: str, now: float) -> bool:
-        """Records that a part of a message has arrived. Returns whether it shows life."""
+        """Records that part of a message has arrived. Returns whether the peer counts as alive."""
         first_part_at = self._first_part_at.setdefault(peer_id, now)
         return now - first_part_at <= self._patience_secs
 

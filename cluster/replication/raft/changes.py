@@ -1,13 +1,20 @@
-"""Adding and removing members, at the leader (A10).
+"""Adds and removes cluster members. This code runs on the leader.
 
-    add     connecting --reached--> catching up --holds the log--> changing --applied--> done
-    remove                                                         changing --applied--> done
+A node is added in three stages:
 
-A node that is to be added is first given the log, and has no vote. The entry that adds it is
-proposed when the node has caught up, and has said that it runs the cluster's feature level (A14).
-An entry adds or removes one node, and only one change is under way at a time. Nothing here outlives
-the leader's term, except what is in the log. So the client repeats its request until the change is
-done.
+1. *Connecting*: the leader dials the node.
+2. *Catching up*: the node receives the log as a *learner*, without a vote. It must also report a
+   version that supports the cluster's feature level.
+3. *Changing*: the leader proposes a log entry with the new member list, and waits until it is
+   applied.
+
+A removal has only the last stage. It may include a *grace* period, during which the removed node
+still receives the log and serves clients.
+
+Only one node is added or removed at a time. A new leader knows only what is in the log, so the
+client repeats its request until the change is done.
+
+See rule A10 in `cluster/DESIGN.md`.
 """
 
 from __future__ import annotations
@@ -33,33 +40,33 @@ from taskq.results import ChangeStage, MemberChange
 
 log = structlog.get_logger(__name__)
 
-# A node has caught up when it lacked at most `LAG_MAX` entries for `HELD_SECS` seconds.
+# A learner has caught up once it has stayed within `LAG_MAX` entries of the leader for `HELD_SECS`.
 LAG_MAX = 256
 HELD_SECS = 0.5
-# Adding a node that cannot be reached is given up after this time. Seconds.
+# The request to add a node fails if the node is unreachable for this long.
 REACH_SECS = 10.0
 RETRY_MS = 300
 
 
 @dataclass
 class Learner:
-    """A node that is to be added. Times are loop seconds."""
+    """A node that is being added. Times are those of the event loop."""
 
     node_id: str
     address: str  # HOST:PORT of its Raft port
-    unreached_since: float | None  # since when it is out of reach or unfit
-    caught_up_since: float | None = None  # since when it has lacked at most `LAG_MAX` entries
-    unfit: str = ""  # why the version that it runs cannot be a member's
+    unreached_since: float | None  # when it became unreachable or was found incompatible
+    caught_up_since: float | None = None  # when it came within `LAG_MAX` entries of the leader
+    unfit: str = ""  # why its version is incompatible with the cluster, or ""
 
 
 class Changes:
-    """Carries out one change of the members at a time.
+    """Carries out one membership change at a time.
 
-    `on_learner()`: `learner` or `graces` has changed.
-    `unfit(node_id)`: why the version that a node runs cannot be a member's. Empty if it can, None
-    if the node was not heard from.
-    `announced(node_id)`: the address of the Raft port that the node tells; empty if it told none.
-    `failure(node_id)`: why the last connection to the node failed; empty if that is not known.
+    - `on_learner`: called when `learner` changes or a grace period starts.
+    - `unfit`: returns why a node's version is incompatible. It returns "" if the version is
+      compatible, and None if it is unknown.
+    - `announced`: returns the Raft address that a node has reported, or "".
+    - `failure`: returns why the last connection to a node failed, or "".
     """
 
     def __init__(
@@ -78,33 +85,33 @@ class Changes:
         self._announced = announced
         self._failure = failure
         self.learner: Learner | None = None
-        # Removed nodes that are still served -> the end of their grace (`members/departure.py`).
+        # The end of each removed node's grace period (see `members/departure.py`).
         self.graces: dict[str, float] = {}
-        # The term in which this leader was to be removed, and no other member could take over.
+        # The term in which this leader must remove itself because no member could take over, or 0.
         self._remove_itself = 0
 
     def learners(self) -> Iterable[str]:
-        """Nodes that the leader sends its log to beside the members."""
+        """Returns the non-members that receive the log: the learner and nodes with a grace."""
         return self.graces if self.learner is None else (*self.graces, self.learner.node_id)
 
     def addresses(self) -> dict[str, str]:
-        """Their addresses."""
+        """Returns {node id: address} for the node that is being added, if there is one."""
         return {} if self.learner is None else {self.learner.node_id: self.learner.address}
 
-    def _learn(self, learner: Learner | None) -> None:
+    def _set_learner(self, learner: Learner | None) -> None:
         self.learner = learner
         self._on_learner()
 
     def end(self) -> None:
-        """This node does not lead any more. The client repeats its request at the next leader."""
+        """Abandons the current change, because this node is no longer the leader."""
         self.graces.clear()
         if self.learner is not None:
-            self._learn(None)
+            self._set_learner(None)
 
     def take(
         self, change: AddMember | RemoveMember, leading: Leading, now: float
     ) -> MemberChange | Refusal:
-        """Begins a change, or tells how far it is. Only for a leader that is ready."""
+        """Starts a change, or reports its progress. Call this only on a leader that is ready."""
         if not self._raft.in_group:
             text = "a single broker has no members to change: this requires raft.enabled: true"
             return refuse(ErrorCode.WRONG_STATE, text)
@@ -117,7 +124,7 @@ class Changes:
     def _add(
         self, node_id: str, address: str, leading: Leading, now: float
     ) -> MemberChange | Refusal:
-        """Begins to add a node, or tells how far that is."""
+        """Starts adding a node, or reports the progress."""
         newest = self._raft.roster.newest
         voter = newest.members.get(node_id)
         if voter is not None:
@@ -128,7 +135,7 @@ class Changes:
                     " move it, remove it first and add it at its new address",
                 )
             settled = self._raft.members_settled
-            return self._told(node_id, ChangeStage.DONE if settled else ChangeStage.CHANGING)
+            return self._report(node_id, ChangeStage.DONE if settled else ChangeStage.CHANGING)
         learner = self.learner
         if learner is None or learner.node_id != node_id:
             obstacle = self._cannot_add(node_id, address)
@@ -140,15 +147,16 @@ class Changes:
                 address=address,
             )
             self.graces.pop(node_id, None)
-            self._learn(Learner(node_id, address, now))
+            self._set_learner(Learner(node_id, address, now))
             leading.follow_members(now)
-            return self._told(node_id, ChangeStage.CONNECTING)
+            return self._report(node_id, ChangeStage.CONNECTING)
         if learner.address != address:
             text = f"{node_id} is being added at {learner.address}; remove it to start again"
             return refuse(ErrorCode.WRONG_STATE, text)
         return self._progress(learner, leading, now)
 
     def _cannot_add(self, node_id: str, address: str) -> Refusal | None:
+        """Returns a refusal if the node cannot be added now, or else None."""
         try:
             parse_address(address)
         except ValueError as error:
@@ -166,7 +174,7 @@ class Changes:
         return _refused(unfit) if unfit else self._busy()
 
     def _busy(self) -> Refusal | None:
-        """Why no other change may begin now."""
+        """Returns a refusal if another change or a leadership transfer is in progress."""
         if self.learner is not None:
             text = (
                 f"{self.learner.node_id} is being added; only one membership change can run at a"
@@ -181,21 +189,23 @@ class Changes:
         return None
 
     def _progress(self, learner: Learner, leading: Leading, now: float) -> MemberChange | Refusal:
+        """Reports the learner's progress, or gives up if it is incompatible or unreachable."""
         peer = leading.peers[learner.node_id]
         if learner.unfit:
-            self._learn(None)
+            self._set_learner(None)
             return _refused(learner.unfit)
         if not peer.connected:
             if self._out_of_reach(learner, now):
-                self._learn(None)
+                self._set_learner(None)
                 return self._unreached(learner)
-            return self._told(learner.node_id, ChangeStage.CONNECTING)
+            return self._report(learner.node_id, ChangeStage.CONNECTING)
         lag = max(self._raft.last_index - peer.match, 0)
-        return self._told(learner.node_id, ChangeStage.CATCHING_UP, lag)
+        return self._report(learner.node_id, ChangeStage.CATCHING_UP, lag)
 
     def _unreached(self, learner: Learner) -> Refusal:
         """Returns the refusal for a new node that the leader cannot reach."""
-        node_id, address = learner.node_id, learner.address
+        node_id = learner.node_id
+        address = learner.address
         hint = unreached_text(address, self._announced(node_id), self._failure(node_id))
         text = unreachable_text(node_id, address, hint)
         return refuse(ErrorCode.WRONG_STATE, text)
@@ -204,15 +214,22 @@ class Changes:
         since = learner.unreached_since
         return since is not None and now - since > REACH_SECS
 
-    def _told(self, node_id: str, stage: ChangeStage, lag: int | None = None) -> MemberChange:
-        rows = [[one, voter.address] for one, voter in self._raft.roster.newest.members.items()]
+    def _report(self, node_id: str, stage: ChangeStage, lag: int | None = None) -> MemberChange:
+        rows = [
+            [member_id, voter.address]
+            for member_id, voter in self._raft.roster.newest.members.items()
+        ]
         return MemberChange(node_id, stage.value, lag, rows)
 
     def turn(self, leading: Leading, now: float) -> None:
-        """Once per round of the driver."""
-        raft, learner = self._raft, self.learner
+        """Advances the current change and expires grace periods.
+
+        The driver calls this regularly.
+        """
+        raft = self._raft
+        learner = self.learner
         if self.graces:
-            self.graces = {one: end for one, end in self.graces.items() if end > now}
+            self.graces = {member_id: end for member_id, end in self.graces.items() if end > now}
         may_propose = raft.members_settled and not self._transfer.holding
         if self._remove_itself == raft.term and may_propose:
             self._remove_itself = 0
@@ -223,27 +240,29 @@ class Changes:
             return
         node_id = learner.node_id
         if node_id in raft.others:
-            self._learn(None)  # it is a member; whether that is committed, the roster tells
+            self._set_learner(None)  # the entry that adds the learner is in the log
             return
-        peer, unfit = leading.peers[node_id], self._unfit(node_id)
+        peer = leading.peers[node_id]
+        unfit = self._unfit(node_id)
         if unfit is not None:
             learner.unfit = unfit
         if not peer.connected or learner.unfit:
             learner.caught_up_since = None
             if learner.unreached_since is None:
                 learner.unreached_since = now
-            elif now - learner.unreached_since > 2 * REACH_SECS:  # no client asks any more
+            elif now - learner.unreached_since > 2 * REACH_SECS:
+                # The client has stopped asking, or `_progress` would have given up already.
                 log.warning(
                     "a node was not added. Start it and repeat the command",
                     member=node_id,
                     command=add_command(node_id, learner.address),
                     reason=learner.unfit or "it cannot be reached",
                 )
-                self._learn(None)
+                self._set_learner(None)
             return
         learner.unreached_since = None
-        near = peer.stage is Stage.REPLICATE and raft.last_index - peer.match <= LAG_MAX
-        if not near or unfit is None:
+        is_caught_up = peer.stage is Stage.REPLICATE and raft.last_index - peer.match <= LAG_MAX
+        if not is_caught_up or unfit is None:
             learner.caught_up_since = None
         elif learner.caught_up_since is None:
             learner.caught_up_since = now
@@ -252,7 +271,7 @@ class Changes:
             self._propose({**raft.roster.newest.members, node_id: voter}, leading, now)
 
     def _propose(self, members: dict[str, Voter], leading: Leading, now: float) -> None:
-        members = {one: members[one] for one in sorted(members)}
+        members = {member_id: members[member_id] for member_id in sorted(members)}
         index = self._raft.propose_members(members)
         leading.follow_members(now)
         log.info("the cluster's membership changed", entry=index, members=", ".join(members))
@@ -260,27 +279,32 @@ class Changes:
     # --- removing ---------------------------------------------------------------------------------
 
     def _remove(self, change: RemoveMember, leading: Leading, now: float) -> MemberChange | Refusal:
-        """Removes a node, or tells how far that is. If the node is still being added, that ends."""
-        raft, members, node_id = self._raft, self._raft.roster.newest.members, change.node_id
+        """Starts removing a node, or reports the progress.
+
+        Removing a learner cancels its addition.
+        """
+        raft = self._raft
+        members = self._raft.roster.newest.members
+        node_id = change.node_id
         if not change.grace_ms:
             self.graces.pop(node_id, None)
         if self.learner is not None and self.learner.node_id == node_id:
             log.info("adding a node was cancelled", member=node_id)
-            self._learn(None)
+            self._set_learner(None)
             leading.follow_members(now)
-            return self._told(node_id, ChangeStage.DONE)
+            return self._report(node_id, ChangeStage.DONE)
         if node_id not in members:
             if not raft.roster.was_member(node_id):
                 text = f"{node_id} is not a member; the members are {', '.join(members)}"
                 return refuse(ErrorCode.NOT_FOUND, text)
             settled = raft.members_settled
-            return self._told(node_id, ChangeStage.DONE if settled else ChangeStage.CHANGING)
+            return self._report(node_id, ChangeStage.DONE if settled else ChangeStage.CHANGING)
         obstacle = self._busy() or self._loses_quorum(node_id, leading)
         if obstacle is not None:
             return obstacle
         if node_id == raft.node_id:
-            # The next leader removes it when the client repeats the request. That interrupts the
-            # cluster only for a moment.
+            # Transfer leadership first, which interrupts the cluster only briefly. The next leader
+            # removes this node when the client repeats the request.
             done = partial(self._handed_over, raft.term)
             self._transfer.begin("", leading, now, done)
         else:
@@ -288,37 +312,43 @@ class Changes:
                 self.graces[node_id] = now + change.grace_ms / 1000
                 self._on_learner()
             self._take_out(node_id, leading, now)
-        return self._told(node_id, ChangeStage.CHANGING)
+        return self._report(node_id, ChangeStage.CHANGING)
 
     def _take_out(self, node_id: str, leading: Leading, now: float) -> None:
         members = self._raft.roster.newest.members
-        rest = {one: voter for one, voter in members.items() if one != node_id}
-        self._propose(rest, leading, now)
+        remaining = {
+            member_id: voter for member_id, voter in members.items() if member_id != node_id
+        }
+        self._propose(remaining, leading, now)
 
-    def _handed_over(self, term: int, why_not: Refusal | None) -> None:
-        """If no other member could take over, this leader removes itself, and steps down when that
-        is committed. If its term is over, it does nothing."""
-        if why_not is not None:
+    def _handed_over(self, term: int, refusal: Refusal | None) -> None:
+        """Schedules this leader's own removal if its leadership transfer has failed.
+
+        The removal is proposed only if `term` is still current. The leader steps down once the
+        removal is committed.
+        """
+        if refusal is not None:
             self._remove_itself = term
 
     def _loses_quorum(self, node_id: str, leading: Leading) -> Refusal | None:
-        """Refuses if the remaining members would have no majority that can be reached and votes. A
-        node that is down may always be removed, because that raises the chance of a majority."""
+        """Returns a refusal unless a majority of the remaining members is available to vote."""
         raft = self._raft
-        rest = [one for one in raft.roster.newest.members if one != node_id]
-        if not rest:
+        remaining = [member_id for member_id in raft.roster.newest.members if member_id != node_id]
+        if not remaining:
             text = f"{node_id} is the only member and cannot be removed"
             return refuse(ErrorCode.WRONG_STATE, text)
-        voting = {*leading.voting(), *([raft.node_id] if raft.own_disk_counts else [])}
-        there = [one for one in rest if one in voting]
-        needed = len(rest) // 2 + 1
-        if len(there) >= needed:
+        voting = set(leading.voting())
+        if raft.own_disk_counts:
+            voting.add(raft.node_id)
+        available = [member_id for member_id in remaining if member_id in voting]
+        needed = len(remaining) // 2 + 1
+        if len(available) >= needed:
             return None
-        gone = ", ".join(one for one in rest if one not in voting)
+        unavailable = ", ".join(member_id for member_id in remaining if member_id not in voting)
         return refuse(
             ErrorCode.WRONG_STATE,
-            f"without {node_id}, {len(there)} of the {len(rest)} remaining members would be"
-            f" available, and {needed} are needed: first restart or remove {gone}",
+            f"without {node_id}, {len(available)} of the {len(remaining)} remaining members"
+            f" would be available, and {needed} are needed: first restart or remove {unavailable}",
         )
 
 

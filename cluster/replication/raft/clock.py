@@ -1,18 +1,20 @@
-"""The two times that the leader stamps on entries. It reads the clocks that it is given.
+"""Computes the two timestamps that the leader puts on each log entry.
 
-Cluster time (`elapsed_ms`) advances by the leader's monotonic clock, at most 500 ms per driver
-round. So no lease ends because a machine was suspended. Cluster time never goes back.
+*Cluster time* (`elapsed_ms`) measures durations such as leases, and never goes back. It follows the
+leader's monotonic clock, but advances by at most 500 ms per call of `advance`. So no lease expires
+merely because a machine was suspended.
 
-Wall time (`wall_ms`) advances by the monotonic clock, too, and follows the clocks of a majority of
-the members. If all clocks jump, nothing shows whether they were right before the jump or are right
-after it (`chaos/models/wall_time.py`). So:
+*Wall time* (`wall_ms`) is the cluster's date and time. It also advances with the monotonic clock,
+and is corrected towards the time that a majority of the members' system clocks have reached. If
+those clocks jump, it is unknown whether they were right before the jump or after it. The correction
+therefore depends on the difference (see `chaos/models/wall_time.py`):
 
-- Wall time never passes what a majority of the clocks show. If they show much less, it goes back to
-  them at once: a task that waits too long can still be run, but one that ran early cannot be
-  undone. At feature level 1 it stops instead, because nodes of that level assert that it never goes
-  back.
-- If the clocks show much more, wall time follows when they have run evenly for `HOLD_MS`.
-- A small difference is made up by at most a tenth, or at once by a new leader.
+- If the clocks are far behind, wall time goes back immediately. A late task can still run, but an
+  early run cannot be undone. At feature level 1, wall time pauses instead, because older nodes
+  assert that it never goes back.
+- If the clocks are far ahead, wall time follows once they have been stable for `HOLD_MS`.
+- A small difference is corrected by running up to 10% faster or slower, without overtaking the
+  clocks. A new leader corrects it immediately.
 """
 
 from __future__ import annotations
@@ -23,15 +25,16 @@ from math import inf
 
 import structlog
 
+# The most that cluster time advances in one step.
 ROUND_MAX_MS = 500
-# One part in ten: how fast a small difference is made up.
+# A small difference is corrected by 1 ms for every `SLEW` ms that pass.
 SLEW = 10
-# Clocks that differ by less have not jumped. A tenth makes up for it within a minute.
+# A difference up to this size counts as small. It is corrected within a minute.
 NEAR_MS = 5_000
-# A new leader makes up for this much at once: no node counted time while all nodes were down.
+# A new leader corrects this much immediately, because no time was counted if all nodes were down.
 RESTART_MS = 60_000
-# How long clocks that have jumped forward must run evenly before they are followed. Schedules have
-# to follow a corrected clock within a minute.
+# How long clocks that have jumped forward must be stable before wall time follows. This must be
+# short enough for schedules to follow a corrected clock within a minute.
 HOLD_MS = 30_000
 
 _JUMP = (
@@ -48,42 +51,46 @@ log = structlog.get_logger(__name__)
 
 @dataclass
 class Jump:
-    """The clocks of most members have jumped ahead of the log's wall time by `by_ms`, and have run
-    evenly since then for `held_ms`."""
+    """A forward jump of most members' clocks, which wall time has not followed yet."""
 
-    by_ms: float
-    held_ms: float = 0.0
-    # It was there at the election: perhaps no node has counted the time since the last entry.
+    by_ms: float  # how far the clocks are ahead of wall time
+    held_ms: float = 0.0  # how long they have been stable since the jump
+    # Whether the difference existed at the election. The cluster may then simply have been down.
     is_gap: bool = False
 
 
 class ClusterClock:
-    """The times of the next entry. `monotonic()` and `wall()` give seconds."""
+    """Provides the timestamps for the next log entry.
+
+    `monotonic` and `wall` return this machine's monotonic time and system time, in seconds.
+    """
 
     def __init__(self, monotonic: Callable[[], float], wall: Callable[[], float]) -> None:
         self._monotonic = monotonic
         self._wall = wall
-        self._last = monotonic()
-        self._elapsed = 0.0
+        self._last = monotonic()  # the monotonic time of the last `advance`
+        self._elapsed = 0.0  # cluster time, in ms
         self._wall_ms = 0.0
-        # The latest wall time so far: below it only where `may_go_back`.
+        # The highest wall time so far. It is used instead of `_wall_ms` unless `may_go_back`.
         self._latest_ms = 0.0
         # Whether the cluster's feature level lets the log's wall time go back.
         self.may_go_back = False
         # Whether this node stamps entries. Only then does it follow the members' clocks.
         self._leads = False
-        # Time since `_wall_ms` was last compared with them, ms.
+        # The time that has passed since `_wall_ms` was last updated.
         self._passed_ms = 0.0
-        # Whether a new leader has yet to compare it.
-        self._new = False
-        self._compared = False  # whether it has compared it since its election
-        # The newest applied entry: its cluster time, and when it was applied here, in seconds.
-        self._applied = (-1, 0.0)
-        # Clocks that are not believed yet.
+        # Whether this leader was just elected or suspended, which allows a larger correction.
+        self._has_just_resumed = False
+        # Whether this leader has compared wall time with the members' clocks since its election.
+        self._compared = False
+        # The cluster time of the newest applied entry.
+        self._applied_elapsed_ms = -1
+        # The monotonic time at which this node applied that entry.
+        self._applied_at = 0.0
         self.jump: Jump | None = None
-        # Takes this node's wall time, returns the time that a majority of all clocks have reached.
-        # In ms. `Leading` sets it.
-        self.reached: Callable[[float], float] = _own
+        # Takes this node's system time, and returns the time that a majority of the members'
+        # clocks have reached. Both are in ms. `Leading` replaces this function.
+        self.reached: Callable[[float], float] = _own_time
 
     @property
     def elapsed_ms(self) -> int:
@@ -97,91 +104,107 @@ class ClusterClock:
 
     @property
     def ahead_ms(self) -> int:
-        """How far the log's wall time is ahead of the members' clocks and cannot go back, because
-        the feature level is 1. Less than `NEAR_MS` is 0."""
+        """How far wall time is ahead of the members' clocks, at feature level 1.
+
+        It is 0 for a small difference. It is also 0 at higher levels, where wall time is set back.
+        """
         ahead = int(self._latest_ms - self._wall_ms)
         return ahead if ahead > NEAR_MS and not self.may_go_back else 0
 
     def own_wall_ms(self) -> int:
-        """This machine's own clock."""
+        """Returns this machine's system time."""
         return max(int(self._wall() * 1000), 0)
 
     def applied(self, elapsed_ms: int) -> None:
-        """Once per driver round: the cluster time of the newest applied entry."""
-        if elapsed_ms != self._applied[0]:
-            self._applied = elapsed_ms, self._last
+        """Records the cluster time of the newest applied entry."""
+        if elapsed_ms != self._applied_elapsed_ms:
+            self._applied_elapsed_ms = elapsed_ms
+            self._applied_at = self._last
 
     def lead(self, elapsed_ms: int, wall_ms: int) -> None:
-        """This node was elected. The time that it counted before is discarded, and these stamps are
-        used until all of its log is applied. `goes_on` then tells the last stamps."""
+        """Resets the clock to provisional timestamps, because this node was elected.
+
+        They are used until the node has applied its whole log and calls `goes_on`.
+        """
         self._last = self._monotonic()
         self._elapsed = float(elapsed_ms)
-        self._wall_ms = self._latest_ms = float(wall_ms)
+        self._wall_ms = float(wall_ms)
+        self._latest_ms = float(wall_ms)
         self._leads = False
 
     def goes_on(self, elapsed_ms: int, wall_ms: int) -> None:
-        """The new leader has applied its whole log. These are the last stamps in it. The time since
-        then is what this node counted, or what it heard from the last leader."""
-        applied_ms, applied_at = self._applied
-        since = (self._last - applied_at) * 1000 if applied_ms == elapsed_ms else 0.0
-        self._passed_ms = max(since, self._elapsed - elapsed_ms, 0.0)
+        """Resumes from the last timestamps in the log, once the new leader has applied all of it.
+
+        The time since that last entry is added to wall time. This node has either measured it, or
+        learned it from the previous leader's heartbeats.
+        """
+        measured_ms = 0.0
+        if self._applied_elapsed_ms == elapsed_ms:
+            measured_ms = (self._last - self._applied_at) * 1000
+        self._passed_ms = max(measured_ms, self._elapsed - elapsed_ms, 0.0)
         self._elapsed = max(self._elapsed, float(elapsed_ms))
-        self._wall_ms = self._latest_ms = float(wall_ms)
-        self._leads = self._new = True
+        self._wall_ms = float(wall_ms)
+        self._latest_ms = float(wall_ms)
+        self._leads = True
+        self._has_just_resumed = True
         self._compared = False
         self.jump = None
         self._follow(0.0)
 
     def ends(self) -> None:
-        """This node does not lead any more."""
+        """Stops following the members' clocks, because this node is no longer the leader."""
         self._leads = False
         self.jump = None
 
     def advance(self) -> None:
-        """Once per driver round."""
+        """Advances cluster time to the present. A leader also advances wall time."""
         now = self._monotonic()
-        passed = max(now - self._last, 0.0) * 1000
+        passed_ms = max(now - self._last, 0.0) * 1000
         self._last = now
-        counted = min(passed, ROUND_MAX_MS)
-        self._elapsed += counted
+        step_ms = min(passed_ms, ROUND_MAX_MS)
+        self._elapsed += step_ms
         if self._leads:
-            self._passed_ms += passed
-            self._new = self._new or passed > ROUND_MAX_MS
-            self._follow(counted)
+            self._passed_ms += passed_ms
+            self._has_just_resumed = self._has_just_resumed or passed_ms > ROUND_MAX_MS
+            self._follow(step_ms)
 
-    def _at_once_ms(self, counted: float) -> float:
-        """The largest difference that is made up at once. `counted`: cluster time of the round."""
+    def _at_once_ms(self, step_ms: float) -> float:
+        """Returns the largest correction that wall time may get in a step of `step_ms`."""
         if not self._latest_ms:
-            return inf  # a new cluster has nothing but the clocks to go by
-        return RESTART_MS if self._new else counted / SLEW
+            return inf  # a new cluster takes its first wall time from the clocks
+        return RESTART_MS if self._has_just_resumed else step_ms / SLEW
 
-    def _follow(self, counted: float) -> None:
-        """Brings the wall time to now. `counted`: what the round adds to cluster time, ms."""
-        reached = self.reached(self._wall() * 1000)
-        if reached == -inf:
+    def _follow(self, step_ms: float) -> None:
+        """Advances and corrects wall time, after cluster time has advanced by `step_ms`."""
+        majority_ms = self.reached(self._wall() * 1000)
+        if majority_ms == -inf:
             return  # too few clocks are known
-        at_once_ms = self._at_once_ms(counted)
+        correction_max_ms = self._at_once_ms(step_ms)
         now = self._wall_ms + self._passed_ms
-        self._passed_ms, self._new = 0.0, False
-        is_first, self._compared = not self._compared, True
-        ahead = reached - now
-        if ahead < -NEAR_MS:
-            self._go_back(reached, -ahead)
-        elif ahead <= max(NEAR_MS, at_once_ms):
+        self._passed_ms = 0.0
+        self._has_just_resumed = False
+        is_first = not self._compared
+        self._compared = True
+        ahead_ms = majority_ms - now
+        if ahead_ms < -NEAR_MS:
+            self._go_back(majority_ms, -ahead_ms)
+        elif ahead_ms <= max(NEAR_MS, correction_max_ms):
             self.jump = None
-            now += max(min(ahead, at_once_ms), -at_once_ms)
-            self._wall_ms = max(self._wall_ms, min(now, reached))
+            now += max(min(ahead_ms, correction_max_ms), -correction_max_ms)
+            # A small correction neither overtakes the clocks nor moves wall time back.
+            self._wall_ms = max(self._wall_ms, min(now, majority_ms))
         else:
             self._wall_ms = now
-            self._hold(ahead, counted, is_first)
+            self._hold(ahead_ms, step_ms, is_first)
         self._latest_ms = max(self._latest_ms, self._wall_ms)
 
-    def _go_back(self, reached: float, by_ms: float) -> None:
-        """The clocks show much less than the log's wall time."""
+    def _go_back(self, majority_ms: float, by_ms: float) -> None:
+        """Sets wall time back to the members' clocks, which are far behind it."""
         self.jump = None
-        before_ms, self._wall_ms = self._wall_ms, reached
-        if before_ms - reached < NEAR_MS - ROUND_MAX_MS:
-            return  # this leader was frozen, and has not heard the other clocks since
+        before_ms = self._wall_ms
+        self._wall_ms = majority_ms
+        if before_ms - majority_ms < NEAR_MS - ROUND_MAX_MS:
+            return  # no warning: this leader was suspended, and its readings are merely outdated
         by_secs = round(by_ms / 1000)
         if self.may_go_back:
             log.warning(
@@ -197,24 +220,25 @@ class ClusterClock:
                 by_secs=by_secs,
             )
 
-    def _hold(self, ahead: float, counted: float, is_first: bool) -> None:
-        """The clocks show much more than the log's wall time: follows them when they have run
-        evenly for long enough."""
-        if self.jump is None or abs(ahead - self.jump.by_ms) > NEAR_MS:
-            self.jump = Jump(ahead, is_gap=is_first)
-            say, text = (log.info, _GAP) if is_first else (log.warning, _JUMP)
-            say(text, ahead_secs=round(ahead / 1000), wait_secs=HOLD_MS // 1000)
+    def _hold(self, ahead_ms: float, step_ms: float, is_first: bool) -> None:
+        """Tracks clocks that are far ahead, and follows them once they have been stable."""
+        if self.jump is None or abs(ahead_ms - self.jump.by_ms) > NEAR_MS:
+            self.jump = Jump(ahead_ms, is_gap=is_first)
+            write_log = log.info if is_first else log.warning
+            text = _GAP if is_first else _JUMP
+            write_log(text, ahead_secs=round(ahead_ms / 1000), wait_secs=HOLD_MS // 1000)
             return
-        self.jump.held_ms += counted
+        self.jump.held_ms += step_ms
         if self.jump.held_ms >= HOLD_MS:
-            say = log.info if self.jump.is_gap else log.warning
+            write_log = log.info if self.jump.is_gap else log.warning
             self.jump = None
-            self._wall_ms += ahead
-            say(
+            self._wall_ms += ahead_ms
+            write_log(
                 "the clocks are stable: the cluster's wall time follows them again",
-                ahead_secs=round(ahead / 1000),
+                ahead_secs=round(ahead_ms / 1000),
             )
 
 
-def _own(wall_ms: float) -> float:
+def _own_time(wall_ms: float) -> float:
+    """Returns this node's time unchanged. This is the default for `ClusterClock.reached`."""
     return wall_ms

@@ -1,8 +1,10 @@
-"""Replaces `pickle` inside PySyncObj. It reads only the bytes of one of our entries.
+"""A safe replacement for the `pickle` module inside PySyncObj, the Raft library.
 
-PySyncObj unpickles what it reads from its log and its sockets. One frame from an attacker would run
-code (rule A1: nothing unpickles). So its module global `pickle` is replaced by this module. A
-regular command is always method 0 (`Raft.apply`) with the entry's bytes as argument.
+PySyncObj unpickles the commands in its log, which would let a crafted entry run arbitrary code.
+`raft.py` therefore replaces PySyncObj's `pickle` with this module (rule A1 in `cluster/DESIGN.md`).
+
+No decoding is needed, because every command is a call of method 0 (`Raft.apply`) with the entry's
+bytes as its only argument.
 """
 
 from __future__ import annotations
@@ -11,14 +13,16 @@ from typing import Any, NoReturn
 
 
 def loads(data: bytes) -> tuple[int, tuple[bytes]]:
-    """The call that a regular command means: (method id, arguments)."""
+    """Returns the call that a command stands for, as (method id, arguments)."""
     return 0, (data,)
 
 
 def dumps(value: Any, protocol: int | None = None) -> NoReturn:
-    """We pickle nothing: a call is a bug."""
+    """Raises `AssertionError`, because nothing may ever be pickled."""
     raise AssertionError(f"PySyncObj wants to pickle {type(value).__name__}")
 
 
+# The other functions of PySyncObj's `pickle` module.
 to_bytes = loads
-load = dump = dumps
+load = dumps
+dump = dumps

@@ -1,10 +1,14 @@
-"""One member of the group: receives messages of the other members and answers them.
+"""Receives Raft messages from other nodes, and routes them to the part that handles them.
 
-    receive --term first (A4)--> Following | Leading | Elections --> Raft (term, vote, log)
-                                                             \\--> Outbox (waits for the disk)
+Each message's term is checked first (rule A4 in `cluster/DESIGN.md`). The message then goes to
+`Following`, `Leading` or `Elections`. Those update the term, the vote and the log in `Raft`. They
+send their replies through the `Outbox`, which waits for the disk where necessary.
 
-The driver calls it, once per round: `receive` for each message, `turn`, `send`; `release` when a
-flush returned.
+Nothing here has its own timer. In each *round* of work, the driver (`driver.py`) calls `receive`
+for every message, and then `turn`, `send`, `release` and `applied`.
+
+A node that is new or may have lost log entries has a *flag*, and normally may not vote until the
+flag is cleared. `raft.py` explains the details.
 """
 
 from __future__ import annotations
@@ -46,26 +50,25 @@ from taskq.errors import ErrorCode
 
 log = structlog.get_logger(__name__)
 
-# A6: a leader that does not hear a majority steps down after this many election time-outs.
+# A leader steps down after this many election timeouts without hearing from a majority (rule A6).
 FALLBACK = 1.5
-# A4: an election raises the term by one. A message that is further ahead than this comes from a bug
-# or an intruder. It would have to be accepted 2**31 times to use up all terms, which have 63 bits.
+# An election raises the term by one, so a term that is further ahead than this comes from a bug or
+# an intruder. Terms have 63 bits, so using them up would take 2**31 accepted messages.
 TERM_LEAP_MAX = 2**32
+# The messages that followers send to a leader.
 _ANSWERS = (AppendAck, Reject, HeartbeatReply, Newer)
 
 
 class Consensus:
-    """Checks the term of each message, and passes it to the role that it is for.
+    """Checks the term of each message, and passes the message to the role that handles it.
 
-    `leading` is None while this node does not lead.
-
-    `stamps()`: the times (elapsed, wall) of the last applied entry.
-    `transmit(peer_id, bytes)`: sends a message; returns whether there was a connection.
-    `flush()`: makes the network write what it was given.
-    `now()`: loop time.
-    `on_lagging(peer_id)`: a follower needs a snapshot.
-    `on_members()`: the members or the node to be added changed, or the newest set was committed.
-    `unfit(peer_id)`, `announced(peer_id)`, `failure(peer_id)`: see `Changes`.
+    - `stamps`: returns the (cluster time, wall time) of the last applied entry.
+    - `transmit`: sends bytes to a peer, and returns whether there was a connection.
+    - `now`: returns the event loop's time.
+    - `on_lagging`: called with the id of a follower that needs a snapshot.
+    - `flush`: makes the network write its queued messages.
+    - `on_members`: called when a membership change starts, advances or is applied.
+    - `unfit`, `announced`, `failure`: see `Changes`.
     """
 
     def __init__(
@@ -102,19 +105,23 @@ class Consensus:
         self.elections = Elections(
             raft, self.outbox, rng, election_timeout_secs, now, self._elected
         )
-        self.leading: Leading | None = None
+        self.leading: Leading | None = None  # None unless this node is the leader
         self.on_leading_ended: Callable[[], None] = lambda: None
         self.on_term: Callable[[int], None] = lambda term: None
         self.transfer = Transfer(raft, self.outbox, election_timeout_secs)
         self.changes = Changes(raft, self.transfer, on_members, unfit, announced, failure)
         self._on_members = on_members
-        self._told = (0, False)  # the number of the newest set, and whether it was applied
+        # As of the last call of `on_members`: (version of the member list, whether it was applied).
+        self._reported_roster = (0, False)
 
     # --- the inbox --------------------------------------------------------------------------------
 
     def receive(self, peer_id: str, data: bytes | memoryview) -> bool:
-        """A message of an authenticated node of this cluster. True if it was only an append, a
-        heartbeat or an answer to one that shows nothing amiss, in the present term."""
+        """Handles a message from an authenticated peer. Returns whether the message was routine.
+
+        A routine message is an append, a heartbeat or a successful reply in the current term. After
+        such messages, the driver can skip its checks of timers and leadership.
+        """
         try:
             message = decode(data)
         except ValueError as error:
@@ -141,12 +148,14 @@ class Consensus:
         elif message.term < raft.term:
             self._answer_older(peer_id, message)
             return False
-        self._take(peer_id, message)
+        self._dispatch(peer_id, message)
         return is_routine and (self.leading is None or not self.leading.probes(peer_id))
 
     def receive_part(self, peer_id: str) -> None:
-        """Takes a part of a message for a sign that its sender is alive (A5, A6). It confirms no
-        entry and no read."""
+        """Treats a partly received message as a sign that its sender is alive (rule A5).
+
+        This resets timeouts, but does not confirm any entry or read.
+        """
         now = self._now()
         if self.leading is not None:
             if peer_id in self.leading.peers and self._arrivals.note_part(peer_id, now):
@@ -170,17 +179,22 @@ class Consensus:
         self.on_term(self.raft.term)
 
     def _answer_older(self, peer_id: str, message: Message) -> None:
-        """A4: a request of a lower term is answered with the higher term. An answer is dropped."""
+        """Answers a request from an older term with the current term. Old replies are dropped."""
         raft = self.raft
         if isinstance(message, Append | LeaderHeartbeat | TimeoutNow | Diverged):
             self.outbox.send(peer_id, Newer(raft.term, raft.flag))
         elif isinstance(message, Vote):
-            self.outbox.send(peer_id, VoteReply(raft.term, raft.flag, False, raft.uncertain))
+            self.outbox.send(
+                peer_id, VoteReply(raft.term, raft.flag, granted=False, uncertain=raft.uncertain)
+            )
         elif isinstance(message, PreVote):
-            reply = PreVoteReply(raft.term, raft.flag, message.proposed, False, raft.uncertain)
+            reply = PreVoteReply(
+                raft.term, raft.flag, message.proposed, granted=False, uncertain=raft.uncertain
+            )
             self.outbox.send(peer_id, reply)
 
-    def _take(self, peer_id: str, message: Message) -> None:
+    def _dispatch(self, peer_id: str, message: Message) -> None:
+        """Passes a message of the current term to its handler."""
         elections = self.elections
         if isinstance(message, Append):
             self._follow(peer_id)
@@ -219,17 +233,18 @@ class Consensus:
         self.elections.heard_leader()
 
     def leader_lives(self) -> None:
-        """The leader was heard without a Raft message: it sent a part of a snapshot."""
+        """Resets the election timer, because the leader has sent part of a snapshot."""
         if self.raft.leader:
             self.elections.heard_leader()
 
     # --- leadership -------------------------------------------------------------------------------
 
     def _elected(self, uncertain: dict[str, int] | None) -> None:
+        """Makes this node the leader. See `Leading` for `uncertain`."""
         raft = self.raft
         raft.lead()
         elapsed_ms, wall_ms = self._stamps()
-        # What this node counted by itself before is discarded (DESIGN.md, "Time").
+        # Continue from the previous leader's time (see "Time" in `cluster/DESIGN.md`).
         self._clock.lead(max(elapsed_ms, self.following.heard.elapsed_ms), wall_ms)
         self.leading = Leading(
             raft,
@@ -249,22 +264,25 @@ class Consensus:
 
     def _end_leading(self) -> None:
         if self.leading is not None:
-            leading, self.leading = self.leading, None
+            leading = self.leading
+            self.leading = None
             self.transfer.deposed()
             self.on_leading_ended()
             leading.end()
             self.changes.end()
-            self.elections.heard_leader()  # the other members have time to elect a leader first
+            self.elections.heard_leader()  # reset the timer, so that the others campaign first
 
     def step_down(self) -> None:
-        """No majority answers. Clients must not take this node for the leader any more (A6)."""
+        """Gives up leadership, and fails any leadership transfer that is in progress."""
         self.transfer.give_up(ErrorCode.NO_LEADER, "this node cannot reach a majority")
         self.raft.step_down()
         self._end_leading()
 
     def judge_disk(self, stuck_secs: float) -> None:
-        """A leader whose disk does not answer gives up its leadership. The other members still hear
-        it, and yet nothing would be acknowledged while it leads."""
+        """Steps down if this leader's disk has been stuck for longer than the election timeout.
+
+        Otherwise its heartbeats would prevent an election, although it cannot answer any command.
+        """
         if self.leading is not None and self.raft.others and stuck_secs > self._timeout_secs:
             log.warning(
                 "this leader's disk is not responding: it steps down so that another member can"
@@ -275,27 +293,27 @@ class Consensus:
             self.step_down()
 
     def _resign(self) -> None:
-        """Tells the other members, so that they need not wait for the election time-out."""
+        """Announces that this leader is stepping down, so that an election starts immediately."""
         if self.leading is not None:
             for peer_id in self.raft.others:
                 self.outbox.send(peer_id, Resigned(self.raft.term, self.raft.flag))
             self.outbox.flush()
 
     def end(self) -> None:
-        """The driver stopped."""
+        """Gives up any leadership, because the driver has stopped."""
         self._resign()
         self.transfer.give_up(ErrorCode.UNAVAILABLE, "this node stopped")
         self._end_leading()
 
     def _campaign_now(self, leader: str, message: TimeoutNow) -> None:
-        """A7: the leader hands over to this node, if its log is the leader's."""
+        """Starts an election at the leader's request, if this node has the whole log (rule A7)."""
         raft = self.raft
-        alike = leader == raft.leader and message.last_index == raft.last_index
-        if alike and raft.is_member and not raft.loss:
+        has_leaders_log = leader == raft.leader and message.last_index == raft.last_index
+        if has_leaders_log and raft.is_member and not raft.loss:
             self.elections.campaign()
 
     def read(self, reader: Read) -> None:
-        """See `Leading.read`."""
+        """Calls `reader(True)` once the state is up to date. A non-leader passes False."""
         if self.leading is None:
             reader(False)
         else:
@@ -304,26 +322,26 @@ class Consensus:
     # --- links ------------------------------------------------------------------------------------
 
     def link_up(self, peer_id: str) -> None:
-        """Messages to the peer arrive from now on."""
+        """Handles a new outgoing connection to a peer."""
         self._connected.add(peer_id)
         if self.leading is not None:
             self.leading.link_up(peer_id)
 
     def link_down(self, peer_id: str) -> None:
-        """Messages to the peer do not arrive any more."""
+        """Handles the loss of the outgoing connection to a peer."""
         self._connected.discard(peer_id)
         if self.leading is not None:
             self.leading.link_down(peer_id)
         self.elections.lost_sight(peer_id)
 
     def silence(self, peer_id: str) -> None:
-        """The peer closed the connection on which it speaks."""
+        """Handles the loss of the incoming connection from a peer."""
         self.elections.lost_sight(peer_id)
 
     # --- rounds -----------------------------------------------------------------------------------
 
     def turn(self) -> None:
-        """Timers, after the inbox."""
+        """Runs the timers. Call this after all waiting messages have been received."""
         now = self._now()
         self.transfer.turn(now)
         self.elections.turn()
@@ -352,8 +370,11 @@ class Consensus:
         self.changes.turn(leading, now)
 
     def _become_whole(self) -> None:
-        """L4: a majority of certain members, or all members, voted for this log, and its no-op is
-        committed. This node did not count for that, unless all members voted."""
+        """Clears this leader's uncertainty about its log, once its term has a committed entry.
+
+        The log is then known to be complete. Either a majority of members with intact logs has
+        voted for it, or all members have (rule L4).
+        """
         raft = self.raft
         if raft.uncertain and raft.is_leader:
             self.following.clear_flag()
@@ -366,23 +387,27 @@ class Consensus:
             self.leading.send_appends()
 
     def applied(self) -> None:
-        """After entries were applied."""
+        """Does the work that was waiting for entries to be applied."""
         self._follow_members()
         if self.leading is not None:
             self.leading.answer_reads(self._now())
             self.transfer.tell(self.leading, self._now())
 
     def _follow_members(self) -> None:
-        """A10: a leader whose removal is committed steps down. A node whose addition is committed
-        votes. It keeps the flag that it was added with, but only as the name of its disk."""
+        """Reacts to changes of the member list (rule A10).
+
+        A node whose addition is committed clears its non-voting flag. A leader whose removal is
+        committed steps down.
+        """
         raft = self.raft
         newest = raft.roster.newest
-        now = raft.roster.number, newest.entry <= raft.applied_index
-        if now != self._told:
-            self._told = now
+        is_applied = newest.entry <= raft.applied_index
+        roster_state = (raft.roster.number, is_applied)
+        if roster_state != self._reported_roster:
+            self._reported_roster = roster_state
             self._on_members()
-            if now[1] and raft.leader in raft.roster.left():
-                self.elections.lost_sight(raft.leader)  # it is not heard any more
+            if is_applied and raft.leader in raft.roster.left():
+                self.elections.lost_sight(raft.leader)  # a removed leader's messages are ignored
         if newest.entry > raft.commit_index:
             return
         if raft.journal.flag and not raft.loss:
@@ -397,19 +422,19 @@ class Consensus:
             self.step_down()
 
     def release(self) -> None:
-        """Sends the messages that waited for the disk, and acknowledges the entries on it."""
+        """Sends the messages and acknowledgements whose data has reached the disk."""
         self.outbox.release()
         self.following.acknowledge()
 
     def is_steady(self) -> bool:
-        """Whether the members are settled and up to date, and no leader is about to hand over."""
+        """Returns whether the members are settled and up to date, and leadership is stable."""
         if self.leading is not None and self.leading.is_catching_up():
             return False
         settled = self.raft.roster.newest.entry <= self.raft.applied_index
         return settled and not self.transfer.holding and self.outbox.is_empty
 
     def due(self) -> float:
-        """When `turn` has something to do, in loop time."""
+        """Returns the loop time at which `turn` next has work to do."""
         timer = self.elections.deadline if self.leading is None else self.leading.due()
         return min(timer, self.transfer.due())
 
@@ -420,13 +445,15 @@ class Consensus:
 
 
 def _plausible(message: Message, own_term: int) -> bool:
-    """A4: whether the message's terms are near this node's, and those of its entries in order (Raft
-    5.3). A term that was accepted lasts, and after the highest possible term there could be no more
-    elections."""
+    """Returns whether the message's term is within reach, and its entries' terms are in order.
+
+    A node never lowers its term. So one message with the highest possible term would make all
+    future elections impossible (rule A4).
+    """
     if message.term > own_term + TERM_LEAP_MAX:
         return False
     if not isinstance(message, Append):
         return True
-    entries: list[Any] = message.entries  # lists, as they came
+    entries: list[Any] = message.entries  # msgpack decodes each entry as a list: [term, command]
     terms = [message.prev_term, *[entry[0] for entry in entries], message.term]
     return terms == sorted(terms)

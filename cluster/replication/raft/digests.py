@@ -1,10 +1,13 @@
-"""A running digest of everything that entries wrote, which shows when the states of nodes differ
-(A14). Pure.
+"""Keeps a running checksum of all state changes, to detect nodes whose states differ.
 
-The digest belongs to the state at one index and covers every entry from the first on. It is stored
-with the state and sent with a snapshot. If two nodes differed once, their digests differ at every
-later index, also after restarts. CRC-32 always shows a difference in a single entry, and misses one
-in four thousand million of all other differences.
+The checksum, or *digest*, covers everything that the log entries have written since the first
+entry. It is stored with the state and sent with a snapshot. So once two nodes differ, their digests
+differ at every later index, even after a restart.
+
+The digest is a CRC-32. It always reveals a single entry whose checksum differs. It misses about one
+in four billion other differences.
+
+See rule A14 in `cluster/DESIGN.md`.
 """
 
 from __future__ import annotations
@@ -18,18 +21,18 @@ KEPT = 256
 
 
 class Digests:
-    """The digests of one node, whose state is at `index` and has `digest`. `latest`: index and
-    value of the newest digest that can be compared; (0, 0) if there is none."""
+    """The current and recent digests of one node, starting with `digest` at log index `index`."""
 
     def __init__(self, index: int, digest: int) -> None:
-        self._kept: dict[int, int] = {}
+        self._kept: dict[int, int] = {}  # log index -> digest
         self.digest = digest
+        # (log index, digest) of the newest digest that is kept, or (0, 0) if there is none.
         self.latest = (0, 0)
         if index and index % WINDOW == 0:
             self._keep(index)
 
     def add(self, index: int, written: int) -> None:
-        """Entry `index`, the next, was applied; `written`: the digest of what it wrote."""
+        """Adds the next applied entry. `written` is the checksum of the data that it wrote."""
         self.digest = crc32(written.to_bytes(4, "big"), self.digest)
         if index % WINDOW == 0:
             self._keep(index)
@@ -40,5 +43,5 @@ class Digests:
         self.latest = (index, self.digest)
 
     def of(self, index: int) -> int | None:
-        """The digest at an index; None if it is not kept."""
+        """Returns the digest at an index; None if it is not kept."""
         return self._kept.get(index)

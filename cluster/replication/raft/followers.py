@@ -1,6 +1,12 @@
-"""The nodes that a leader sends its log to (A10): all members, and a few nodes without a vote.
+"""Tracks the nodes to which a Raft leader sends its log.
 
-learner --added--> member --removed--> leaving --knows of it, or cannot be told--> gone
+These are the other members, and two kinds of nodes without a vote:
+
+- A *learner* is being added, or was removed but still serves clients for a grace period.
+- A *leaving* node was removed. It receives the log until it has applied its removal, or is
+  disconnected.
+
+See rule A10 in `cluster/DESIGN.md`.
 """
 
 from __future__ import annotations
@@ -12,12 +18,12 @@ from cluster.replication.raft.raft import Raft
 
 
 class Followers:
-    """Keeps a `Progress` for each node that gets the log, as members come and go.
+    """Keeps a `Progress` record in `peers` for each node that receives the log.
 
     It exists only while this node leads.
 
-    `peers`: node id -> its progress.
-    `learners()`: nodes that are to be added, or were removed with a grace.
+    - `learners`: returns the ids of the current learners.
+    - `connected`: the ids of the peers that are connected at the start.
     """
 
     def __init__(
@@ -29,52 +35,60 @@ class Followers:
     ) -> None:
         self._raft = raft
         self._learners = learners
-        self._up = set(connected)
-        self._number = raft.roster.number  # the set that `peers` are of
-        self._leaving: dict[str, int] = {}  # removed node -> the entry that removed it
-        self.peers = {one: self._new(raft.noop_index, one, now) for one in raft.others}
+        self._connected = set(connected)
+        # The version of the member list that `peers` reflects.
+        self._roster_number = raft.roster.number
+        self._leaving: dict[str, int] = {}  # node id -> index of the entry that removed the node
+        self.peers = {
+            peer_id: self._new_progress(raft.noop_index, peer_id, now) for peer_id in raft.others
+        }
 
-    def _new(self, next_index: int, peer_id: str, now: float) -> Progress:
-        return Progress(next_index, now, connected=peer_id in self._up)
+    def _new_progress(self, next_index: int, peer_id: str, now: float) -> Progress:
+        return Progress(next_index, now, connected=peer_id in self._connected)
 
     def follow(self, now: float) -> list[str]:
-        """Once per round, and after every change of members: brings `peers` up to date. Returns the
-        nodes that were dropped."""
+        """Updates `peers` to match the current membership. Returns the ids that were dropped."""
         raft = self._raft
-        if raft.roster.number != self._number:
-            self._number = raft.roster.number
+        if raft.roster.number != self._roster_number:
+            self._roster_number = raft.roster.number
             index = raft.roster.newest.entry
-            self._leaving |= {one: index for one in self.peers if one not in raft.others}
-        for one in [one for one, index in self._leaving.items() if self._has_left(one, index)]:
-            del self._leaving[one]
+            self._leaving |= {
+                peer_id: index for peer_id in self.peers if peer_id not in raft.others
+            }
+        departed = [
+            peer_id for peer_id, index in self._leaving.items() if self._has_left(peer_id, index)
+        ]
+        for peer_id in departed:
+            del self._leaving[peer_id]
         wanted = {*raft.others, *self._learners(), *self._leaving}
         if wanted == self.peers.keys():
             return []
-        gone = sorted(set(self.peers) - wanted)
-        for one in gone:
-            del self.peers[one]
-        for one in sorted(wanted - set(self.peers)):
-            self.peers[one] = self._new(raft.last_index, one, now)
-        return gone
+        dropped = sorted(set(self.peers) - wanted)
+        for peer_id in dropped:
+            del self.peers[peer_id]
+        for peer_id in sorted(wanted - set(self.peers)):
+            self.peers[peer_id] = self._new_progress(raft.last_index, peer_id, now)
+        return dropped
 
     def _has_left(self, peer_id: str, index: int) -> bool:
-        """Whether a removed node has applied its removal, or cannot be reached."""
-        peer, raft = self.peers[peer_id], self._raft
+        """Returns whether a leaving node has applied its removal, disconnected or rejoined."""
+        peer = self.peers[peer_id]
+        raft = self._raft
         if peer_id in raft.others or not peer.connected:
             return True
         return raft.commit_index >= index and peer.applied >= index
 
     def link_up(self, peer_id: str) -> None:
-        """Messages reach the peer from now on; what was sent before may be lost."""
-        self._up.add(peer_id)
+        """Marks a peer as connected. Entries sent on an earlier connection may have been lost."""
+        self._connected.add(peer_id)
         peer = self.peers.get(peer_id)
         if peer is not None:
             peer.lost()
             peer.connected = True
 
     def link_down(self, peer_id: str) -> None:
-        """What is on its way may be lost."""
-        self._up.discard(peer_id)
+        """Marks a peer as disconnected. Entries that were in flight may have been lost."""
+        self._connected.discard(peer_id)
         peer = self.peers.get(peer_id)
         if peer is not None:
             peer.connected = False

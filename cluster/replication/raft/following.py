@@ -1,4 +1,11 @@
-"""What a follower does with the leader's log (A3; Raft figure 2, AppendEntries receiver)."""
+"""Implements the follower's side of log replication.
+
+This is the receiver of AppendEntries in figure 2 of the Raft paper. An entry is *verified* once it
+is known to match the current leader's log. A follower commits and acknowledges only verified
+entries.
+
+See rule A3 in `cluster/DESIGN.md`.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +26,7 @@ from cluster.storage.log.flags import MEMBER_FLAG, NON_VOTING_FLAG, UNCERTAIN_FL
 
 
 class Heard(NamedTuple):
-    """The leader's cluster time as last heard, and in which term."""
+    """The latest timestamp that was received from a leader, and that leader's term."""
 
     term: int
     elapsed_ms: int
@@ -28,11 +35,7 @@ class Heard(NamedTuple):
 class Following:
     """Appends the leader's entries, and acknowledges them once they are on disk.
 
-    `wall_ms()`: this machine's clock, which every answer tells the leader.
-
-    `verified`: up to this index the log agrees with that of the current term's leader. It is 0
-    until that leader was heard. An acknowledgement says how much of this is on disk, so each one
-    includes all earlier ones.
+    `wall_ms` returns this machine's system time, which is reported to the leader in replies.
     """
 
     def __init__(
@@ -43,90 +46,97 @@ class Following:
         self._outbox = outbox
         self._digests = digests
         self._wall_ms = wall_ms
-        self._term = 0  # of the leader whose log was verified
+        self._term = 0  # the term for which `_verified` is valid
         self._verified = 0
         self.heard = Heard(0, 0)
-        self.told_commit = 0  # a leader's commit index: this node may hold less
-        self._ack_due = False
-        self._acked = 0
-        self._clearing = False
+        self.told_commit = 0  # the highest commit index from a leader; it may be beyond this log
+        self._ack_due = False  # whether the leader is still owed an acknowledgement
+        self._acked = 0  # the index in the last acknowledgement
+        self._clearing = False  # whether `clear_flag` has already run
 
     @property
     def verified(self) -> int:
-        """See the class."""
+        """The index up to which this log matches the current leader's log, or 0 if unknown."""
         return self._verified if self._term == self._raft.term else 0
 
-    def _listen(self, term: int) -> None:
-        """The leader of `term`, the current one, speaks."""
+    def _enter_term(self, term: int) -> None:
+        """Resets the verified index if `term` is new."""
         if self._term != term:
             self._term = term
-            self._verified = self._acked = 0
+            self._verified = 0
+            self._acked = 0
             self._ack_due = False
 
     def append(self, leader: str, append: Append) -> None:
         """Appends the entries that this log lacks. They are acknowledged when they are on disk."""
-        self._listen(append.term)
-        self._hear(append.term, append.elapsed_ms)
+        self._enter_term(append.term)
+        self._note_leader_time(append.term, append.elapsed_ms)
         self.told_commit = max(self.told_commit, append.commit)
-        prev = append.prev_index
-        if prev > self._journal.last_index:
-            self._reject(leader, prev, self._journal.last_index)
+        prev_index = append.prev_index
+        if prev_index > self._journal.last_index:
+            self._reject(leader, prev_index, self._journal.last_index)
             return
         committed = self._raft.commit_index
-        if not self._holds(prev, append.prev_term, committed):
-            self._reject(leader, prev, committed)
+        if not self._holds(prev_index, append.prev_term, committed):
+            self._reject(leader, prev_index, committed)
             return
-        self._take(prev, append.entries, committed)
-        self._verified = max(self._verified, prev + len(append.entries))
+        self._store_entries(prev_index, append.entries, committed)
+        self._verified = max(self._verified, prev_index + len(append.entries))
         self._ack_due = True
         self._commit(append.commit)
 
     def _holds(self, index: int, term: int, committed: int) -> bool:
-        """Whether this log has the leader's entry at `index`. The leader has every committed entry
-        (Raft 5.4, leader completeness), also those before the beginning of this log. If a committed
-        entry differs, one of the two nodes has a bug, and this node stops."""
+        """Returns whether this log's entry at `index` has the term `term`.
+
+        An entry before the start of this log was committed, so it must match the leader's (Raft
+        paper, 5.4). Raises `AssertionError` if a committed entry differs, because that can only be
+        a bug.
+        """
         if index < self._journal.first_index:
             return True
-        held = self._raft.term_at(index)
-        if held != term and index <= committed:
-            text = f"entry {index} is committed with term {held}, and the leader has term {term}"
+        own_term = self._raft.term_at(index)
+        if own_term != term and index <= committed:
+            text = (
+                f"entry {index} is committed with term {own_term}, and the leader has term {term}"
+            )
             raise AssertionError(text)
-        return held == term
+        return own_term == term
 
-    def _take(self, prev: int, entries: list[Any], committed: int) -> None:
+    def _store_entries(self, prev_index: int, entries: list[Any], committed: int) -> None:
+        """Skips the entries that the log already has, and appends the rest."""
         journal = self._journal
-        held = 0
+        present_count = 0
         for position in range(len(entries)):
-            index, term = prev + 1 + position, entries[position][0]
+            index = prev_index + 1 + position
+            term = entries[position][0]
             if index > journal.last_index:
                 break
             if not self._holds(index, term, committed):
-                # A conflict: truncated in the same batch as the new entries, never below the commit
-                # index; the journal asserts it.
+                # Drop the conflicting entries. This is written in one batch with the new entries.
                 journal.deleteEntriesFrom(index - journal.first_index)
                 break
-            held = position + 1
-        for position in range(held, len(entries)):
+            present_count = position + 1
+        for position in range(present_count, len(entries)):
             term, command = entries[position]
-            journal.add(command, prev + 1 + position, term)
+            journal.add(command, prev_index + 1 + position, term)
 
-    def _reject(self, leader: str, prev: int, hint: int) -> None:
+    def _reject(self, leader: str, prev_index: int, hint: int) -> None:
         raft = self._raft
-        self._outbox.send(leader, Reject(raft.term, raft.flag, prev, hint))
+        self._outbox.send(leader, Reject(raft.term, raft.flag, prev_index, hint))
 
-    def _hear(self, term: int, elapsed_ms: int) -> None:
+    def _note_leader_time(self, term: int, elapsed_ms: int) -> None:
         if term > self.heard.term or elapsed_ms > self.heard.elapsed_ms:
             self.heard = Heard(term, elapsed_ms)
 
     def _commit(self, committed: int) -> None:
-        """Never beyond what was verified in this term."""
+        """Adopts the leader's commit index, but not beyond the verified entries."""
         self._raft.commit_to(min(committed, self.verified))
 
     def heartbeat(self, leader: str, beat: LeaderHeartbeat) -> None:
-        """Answers a heartbeat. It may clear the non-voting flag (A8)."""
+        """Answers a heartbeat, and clears this node's non-voting flag if the leader allows it."""
         raft = self._raft
-        self._listen(beat.term)
-        self._hear(beat.term, beat.elapsed_ms)
+        self._enter_term(beat.term)
+        self._note_leader_time(beat.term, beat.elapsed_ms)
         self.told_commit = max(self.told_commit, beat.commit)
         self._commit(beat.commit)
         if beat.clear and beat.clear == self._journal.flag and self.verified >= beat.clear_index:
@@ -148,38 +158,44 @@ class Following:
         self._outbox.send(leader, reply)
 
     def show_life(self, leader: str) -> None:
-        """Tells the leader that this node is alive, while heartbeats wait behind a large message.
-        The sign is an acknowledgement of no entry, which leaders of every version understand."""
+        """Tells the leader that this node is alive, while a large message delays its heartbeats.
+
+        It sends an acknowledgement of index 0, which leaders of every version understand.
+        """
         raft = self._raft
         self._outbox.send(leader, AppendAck(raft.term, raft.flag, 0, self._wall_ms()))
 
     def clear_flag(self) -> None:
-        """The batch is written after the entry that the leader named, so the log then holds that
-        entry. From now on the members know this node by this disk (A10)."""
+        """Clears the flag that keeps a node with an incomplete log from voting (rule A8).
+
+        The change is written after all entries so far, so the flag stays on disk until the log is
+        complete. If the member list identifies this node's disk by a flag number, that number is
+        stored as `MEMBER_FLAG` (rule A10).
+        """
         if self._clearing:
             return
         flags = dict(self._journal.flags)
-        for one in (NON_VOTING_FLAG, UNCERTAIN_FLAG, MEMBER_FLAG):
-            flags.pop(one, None)
-        known = self._raft.roster.newest.members.get(self._raft.node_id)
-        if known is not None and is_kept(known.flag):
-            flags[MEMBER_FLAG] = known.flag
+        for flag_name in (NON_VOTING_FLAG, UNCERTAIN_FLAG, MEMBER_FLAG):
+            flags.pop(flag_name, None)
+        voter = self._raft.roster.newest.members.get(self._raft.node_id)
+        if voter is not None and is_kept(voter.flag):
+            flags[MEMBER_FLAG] = voter.flag
         self._journal.set_flags(flags)
         self._clearing = True
 
     @property
     def match(self) -> int:
-        """Verified and on disk."""
+        """The index of the last entry that is both verified and on disk."""
         return min(self.verified, self._journal.flushed_index)
 
     def acknowledge(self) -> None:
-        """Once per round of the driver: tells the leader which entries have reached the disk."""
+        """Tells the leader up to which index the verified entries have reached the disk."""
         raft = self._raft
         if not self._ack_due or not raft.leader or raft.leader == raft.node_id:
             return
         match = self.match
         if match < self.verified and match == self._acked:
-            return  # the flush is under way
+            return  # the flush is in progress
         self._ack_due = match < self.verified
         self._acked = match
         self._outbox.send(raft.leader, AppendAck(raft.term, raft.flag, match, self._wall_ms()))

@@ -1,9 +1,15 @@
-"""What a leader does: sends entries and heartbeats, counts what the others hold (A3, A6, A8).
+"""Implements the Raft leader: it sends entries and heartbeats, and processes the replies.
 
-    propose --> append to each peer (each entry once) --> acknowledgements --> commit (Raft)
-    heartbeat n --> answers n: still the leader (reads), clocks, non-voting flags, digests
+Each entry is sent to each peer once, and the acknowledgements decide when it is committed (rule A3
+in `cluster/DESIGN.md`).
 
-Exists only while this node leads; a new term makes a new one.
+Heartbeats are sent in numbered *rounds*. When a majority answers a round, this node knows that it
+still leads, and can answer reads (rule A6). The replies also carry each peer's clock and a
+checksum, or *digest*, of its state.
+
+A peer that has lost log entries reports a numbered *flag*, and its `loss` is then not 0. Such a
+peer does not count towards a majority until it has caught up (rule A8). An *uncertain* peer has a
+flag because it may have lost the end of its log.
 """
 
 from __future__ import annotations
@@ -35,11 +41,11 @@ from taskq.limits import MIB
 
 log = structlog.get_logger(__name__)
 
-# One append, at most (a single entry may be larger).
+# The limits of one append message. A single entry may exceed the size limit.
 APPEND_SIZE_MAX = 4 * MIB
 APPEND_COUNT_MAX = 512
-# The next append tells what was committed. If there is none, a heartbeat does after this time.
-# Seconds.
+# Followers learn of a commit from the next append. If none follows within this time, a heartbeat
+# is sent instead.
 TELL_SECS = 0.05
 
 # Called with true when the state may be read, with false if this node does not lead any more.
@@ -47,18 +53,18 @@ Read = Callable[[bool], None]
 
 
 class StateDiverged(Exception):
-    """This node's state differs from that of the other members (A14)."""
+    """This node's state differs from that of the other members (rule A14)."""
 
 
 class Leading:
     """The state of a leader for one term: its peers, its heartbeats and its waiting reads.
 
-    `peers`: the other members of the newest set, by id, and nodes without a vote (A10): those of
-    `learners()`, which are to be added, and removed nodes until they have applied their removal.
-    `connected`: peers with a connection.
-    `uncertain`: None unless all members voted for this node. If all did: the flags of uncertain
-    members, by id. Their acknowledgements count in this term although they have a flag (L4).
-    `on_lagging(peer_id)`: the log no longer has the entries that the peer needs.
+    - `fallback_secs`: the leader steps down after this long without hearing from a majority.
+    - `uncertain`: if all members voted for this node, the flags of the uncertain members by id.
+      Otherwise it is None.
+    - `connected`: the peers that are connected at the start.
+    - `on_lagging`: called with the id of a peer that needs entries which the log no longer has.
+    - `learners`: returns the non-members that should also receive the log.
     """
 
     def __init__(
@@ -86,74 +92,92 @@ class Leading:
         self._uncertain = uncertain or {}
         self._on_lagging = on_lagging
         self._followers = Followers(raft, learners, connected, now)
-        self.peers = self._followers.peers
-        self._heard_at = now
-        self._round = 0
+        self.peers = self._followers.peers  # the progress of every node that receives the log
+        self._last_turn_at = now  # when `turn` last ran
+        self._round = 0  # the number of the last heartbeat round
         self._round_of_all = 0  # the last round that went to every peer
         self._beat_at = now  # when the next heartbeat is due
-        self._committed = (raft.commit_index, now)  # and when it was found so
-        self._reads: deque[tuple[int, int, Read]] = deque()  # (round, commit index, reader)
-        self._confirmed: deque[tuple[int, Read]] = deque()  # (commit index, reader)
+        # (commit index, time at which it was reached)
+        self._committed = (raft.commit_index, now)
+        # Reads that wait for a majority to answer a round: (round, commit index, reader).
+        self._reads: deque[tuple[int, int, Read]] = deque()
+        # Reads that only wait for their commit index to be applied: (commit index, reader).
+        self._confirmed: deque[tuple[int, Read]] = deque()
         self.differing: dict[str, int] = {}  # peer -> the index at which its state first differed
         self._agreeing: set[str] = set()  # peers whose state is the same as this node's
         raft.own_disk_counts = uncertain is not None or not raft.loss
-        raft.held_by_others = self._held
+        raft.held_by_others = self._match_indexes
         clock.reached = self._wall_reached
 
     # --- which peers count ------------------------------------------------------------------------
 
     def _counts(self, peer_id: str) -> bool:
-        """Whether the peer's acknowledgements count. A10: only a member's do. A8: not those of a
-        member with a flag. L4: if all members voted for this leader, its log has every entry that
-        any of them had, so those of uncertain members count, too."""
+        """Returns whether the peer's acknowledgements count towards a majority.
+
+        Normally only members without a flag count. If all members voted for this leader, its log
+        has every entry that any of them had. Then the uncertain members count too (rule L4).
+        """
         if peer_id not in self._raft.others:
             return False
         loss = self.peers[peer_id].loss
         return not loss or loss == self._uncertain.get(peer_id)
 
     def _is_just_added(self, peer_id: str) -> bool:
-        """Whether the peer has become a member since its last answer. It counts from its next one
-        on, and a leader that needs it for a majority must wait for that."""
-        raft, peer = self._raft, self.peers[peer_id]
+        """Returns whether the peer is a member that will count as soon as it replies again.
+
+        Such a peer was added after its last reply. The leader must not step down while it waits.
+        """
+        raft = self._raft
+        peer = self.peers[peer_id]
         return peer_id in raft.others and not raft.roster.loss_of(peer_id, peer.flag)
 
     def _counting(self) -> list[Progress]:
-        return [peer for one, peer in self.peers.items() if self._counts(one)]
+        return [peer for peer_id, peer in self.peers.items() if self._counts(peer_id)]
 
-    def _held(self) -> list[int]:
+    def _match_indexes(self) -> list[int]:
         return [peer.match for peer in self._counting()]
 
     def may_advance(self) -> bool:
-        """False if a tick would do nothing, because no other member has the next entry."""
+        """Returns false if no further entry can be committed or applied yet."""
         applied: int = self._raft.applied_index
         if self._raft.majority == 1 and applied < self._journal.flushed_index:
             return True
         return any(peer.match > applied for peer in self.peers.values())
 
     def voting(self) -> list[str]:
-        """Other members that count and were heard lately."""
-        now = self._heard_at
-        near = [one for one, peer in self.peers.items() if peer.connected and self._counts(one)]
-        return [one for one in near if now - self.peers[one].heard_at <= self._fallback_secs]
+        """Returns the other members that are connected, count, and were heard from recently."""
+        now = self._last_turn_at
+        connected = [
+            peer_id
+            for peer_id, peer in self.peers.items()
+            if peer.connected and self._counts(peer_id)
+        ]
+        return [
+            peer_id
+            for peer_id in connected
+            if now - self.peers[peer_id].heard_at <= self._fallback_secs
+        ]
 
     def _wall_reached(self, own_ms: float) -> float:
-        """The wall time that the clocks of a majority of all members have reached."""
+        """Returns the wall time that the clocks of a majority of all members have reached."""
         raft = self._raft
-        walls = [self.peers[one].wall_ms for one in raft.others]
-        reached = [float(one) for one in walls if one is not None]
-        return reached_by(raft.majority, [*reached, own_ms] if raft.is_member else reached, -inf)
+        readings = [self.peers[peer_id].wall_ms for peer_id in raft.others]
+        times = [float(wall_ms) for wall_ms in readings if wall_ms is not None]
+        if raft.is_member:
+            times.append(own_ms)
+        return reached_by(raft.majority, times, -inf)
 
     def follow_members(self, now: float) -> None:
-        """Once per round, and after every change: `peers` are those of the newest set."""
-        for one in self._followers.follow(now):
-            self._forget(one)
+        """Updates `peers` to match the current membership."""
+        for peer_id in self._followers.follow(now):
+            self._forget_comparison(peer_id)
 
-    def _forget(self, peer_id: str) -> None:
+    def _forget_comparison(self, peer_id: str) -> None:
         self.differing.pop(peer_id, None)
         self._agreeing.discard(peer_id)
 
-    def _answered(self) -> int:
-        """The newest round that a majority has answered, this node included."""
+    def _confirmed_round(self) -> int:
+        """Returns the newest round that a majority has answered, this node included."""
         rounds = [peer.round for peer in self._counting()]
         if self._raft.own_disk_counts and self._raft.is_member:
             rounds.append(self._round)
@@ -166,24 +190,28 @@ class Leading:
         self._send_to(list(self.peers))
 
     def send_to_majority(self) -> None:
-        """The same for just enough members to commit."""
+        """Sends missing entries to just enough members for a commit."""
         self._send_to(self._fastest())
 
     def _fastest(self) -> list[str]:
-        """Just enough members for a majority: those that were first to answer."""
+        """Returns just enough members for a majority, preferring those that answered first."""
         ranked = [
-            (-peer.match, -peer.round, peer.heard_at, one)
-            for one, peer in self.peers.items()
-            if peer.connected and peer.stage is Stage.REPLICATE and self._counts(one)
+            (-peer.match, -peer.round, peer.heard_at, peer_id)
+            for peer_id, peer in self.peers.items()
+            if peer.connected and peer.stage is Stage.REPLICATE and self._counts(peer_id)
         ]
         ranked.sort()
-        needed = self._raft.majority - self._raft.own_disk_counts
-        return [one for _, _, _, one in ranked[:needed]]
+        needed = self._raft.majority
+        if self._raft.own_disk_counts:
+            needed -= 1
+        return [peer_id for _, _, _, peer_id in ranked[:needed]]
 
     def _send_to(self, peer_ids: list[str]) -> None:
+        """Sends these peers their missing entries, or starts a snapshot if the log lacks them."""
         if not self._outbox.clear:
             return
         last = self._raft.tellable_index
+        # Results of `_encode` by first index, because peers usually need the same entries.
         encoded: dict[int, tuple[bytes, int, int]] = {}
         for peer_id in peer_ids:
             peer = self.peers[peer_id]
@@ -202,12 +230,12 @@ class Leading:
                 peer.told_commit = self._raft.commit_index
 
     def probes(self, peer_id: str) -> bool:
-        """Whether it is still to be found where that peer's log agrees with this one."""
+        """Returns whether the leader is still searching for where the two logs match."""
         peer = self.peers.get(peer_id)
         return peer is not None and peer.stage is Stage.PROBE
 
     def is_catching_up(self) -> bool:
-        """Whether a peer is to get more of the log as soon as it acknowledges."""
+        """Returns whether a connected peer is being probed, or has not been sent the whole log."""
         last = self._journal.last_index
         return any(
             peer.connected and (peer.stage is Stage.PROBE or peer.next_index <= last)
@@ -215,22 +243,30 @@ class Leading:
         )
 
     def _encode(self, start: int, last: int) -> tuple[bytes, int, int]:
+        """Builds an append with entries from `start` to at most `last`.
+
+        Returns (the encoded message, the index of its last entry, the total size of its entries).
+        """
         raft = self._raft
         count = min(APPEND_COUNT_MAX, last + 1 - start)
-        held = self._journal.entries(start - 1, count + 1, APPEND_SIZE_MAX)
-        (_, prev, prev_term), *found = held
-        if count and not found:  # the entry before it fills an append by itself
-            found = self._journal.entries(start, 1)
+        with_previous = self._journal.entries(start - 1, count + 1, APPEND_SIZE_MAX)
+        (_, prev_index, prev_term), *entries = with_previous
+        if count and not entries:  # the previous entry alone has used up the size limit
+            entries = self._journal.entries(start, 1)
         append = Append(
             term=raft.term,
             loss=raft.flag,
-            prev_index=prev,
+            prev_index=prev_index,
             prev_term=prev_term,
             commit=raft.commit_index,
             elapsed_ms=self._clock.elapsed_ms,
-            entries=[(term, command) for command, _, term in found],
+            entries=[(term, command) for command, _, term in entries],
         )
-        return encode(append), prev + len(found), sum(len(command) for command, _, _ in found)
+        return (
+            encode(append),
+            prev_index + len(entries),
+            sum(len(command) for command, _, _ in entries),
+        )
 
     def beat(self, now: float) -> None:
         """Sends a heartbeat to every peer with a connection."""
@@ -239,8 +275,10 @@ class Leading:
         self._round_of_all = self._round
 
     def beat_majority(self) -> None:
-        """The same for just enough members to confirm reads. If one of them does not answer, the
-        next `turn` asks all."""
+        """Sends a heartbeat to just enough members to confirm reads.
+
+        If one of them does not answer, the next `turn` sends a heartbeat to all members.
+        """
         self._beat_to(self._fastest())
 
     def _beat_to(self, peer_ids: list[str]) -> None:
@@ -250,9 +288,12 @@ class Leading:
             peer = self.peers[peer_id]
             if not peer.connected:
                 continue
-            named = peer.named if peer.loss and raft.commit_index >= peer.named else 0
+            # A flagged member may clear its flag once the entry `peer.named` is committed.
+            clear_index = 0
+            if peer.loss and raft.commit_index >= peer.named:
+                clear_index = peer.named
             if peer_id not in raft.others:
-                named = 0
+                clear_index = 0
             beat = LeaderHeartbeat(
                 term=raft.term,
                 loss=raft.flag,
@@ -260,46 +301,51 @@ class Leading:
                 sent=peer.sent_index,
                 commit=raft.commit_index,
                 elapsed_ms=self._clock.elapsed_ms,
-                clear=peer.loss if named else 0,
-                clear_index=named,
+                clear=peer.loss if clear_index else 0,
+                clear_index=clear_index,
             )
             self._outbox.send(peer_id, beat)
             peer.asked(self._round)
             peer.told_commit = raft.commit_index
 
     def turn(self, now: float) -> bool:
-        """Once per round of the driver, after the inbox: sends heartbeats that are due. Returns
-        false if no majority was heard for too long: this node must then step down (A6)."""
-        self._heard_at = now
+        """Sends heartbeats if they are due. Call this after processing the waiting messages.
+
+        Returns false if no majority was heard from for too long. This node must then step down.
+        """
+        self._last_turn_at = now
         self.follow_members(now)
         if now >= self.due() or self._reads_wait_beyond(self._round_of_all):
             self.beat(now)
-        heard = [
+        heard_times = [
             peer.heard_at
-            for one, peer in self.peers.items()
-            if self._counts(one) or self._is_just_added(one)
+            for peer_id, peer in self.peers.items()
+            if self._counts(peer_id) or self._is_just_added(peer_id)
         ]
         if self._raft.is_member:
-            heard.append(now)
-        return now - reached_by(self._raft.majority, heard, 0.0) <= self._fallback_secs
+            heard_times.append(now)
+        return now - reached_by(self._raft.majority, heard_times, 0.0) <= self._fallback_secs
 
     def due(self) -> float:
-        """When `turn` has something to do, in loop time."""
-        commit, since = self._committed
-        told = min(
-            (one.told_commit for one in self.peers.values() if one.connected), default=commit
+        """Returns the loop time at which the next heartbeat is due."""
+        commit, committed_at = self._committed
+        lowest_sent_commit = min(
+            (peer.told_commit for peer in self.peers.values() if peer.connected), default=commit
         )
-        if told < self._raft.noop_index <= commit:
-            return since  # at once: from now on the others may send it their requests
-        return min(since + TELL_SECS, self._beat_at) if told < commit else self._beat_at
+        if lowest_sent_commit < self._raft.noop_index <= commit:
+            # Announce the term's first commit immediately. Peers forward no requests before it.
+            return committed_at
+        if lowest_sent_commit < commit:
+            return min(committed_at + TELL_SECS, self._beat_at)
+        return self._beat_at
 
     # --- answers ----------------------------------------------------------------------------------
 
     def receive(self, peer_id: str, message: Message, now: float) -> None:
-        """An answer of the current term."""
+        """Handles a peer's reply from the current term."""
         peer = self.peers.get(peer_id)
         if peer is None:
-            return  # not followed: it was answered (A4), and does not count
+            return  # the sender does not receive this leader's log, so its reply is irrelevant
         peer.heard_at = now
         self._note_loss(peer_id, peer, message.loss)
         if isinstance(message, AppendAck):
@@ -322,16 +368,22 @@ class Leading:
         self.peers[peer_id].heard_at = now
 
     def _note_loss(self, peer_id: str, peer: Progress, flag: int) -> None:
-        """A8: a peer with a new flag lost its log. Its earlier acknowledgements do not count any
-        more. It counts again when it holds an entry that is proposed now. An older disk of a member
-        (A10) never counts again, because it has no flag that could be cleared."""
+        """Handles the flag in a peer's reply.
+
+        A new flag means that the peer has lost its log, so its earlier acknowledgements are void.
+        The leader appends a no-op entry, and the peer counts again once it has that entry (rule
+        A8).
+
+        A member that runs on an outdated disk has a loss but no flag to clear. It never counts
+        again with that disk (rule A10).
+        """
         peer.flag = flag
         loss = self._raft.roster.loss_of(peer_id, flag)
         if loss == peer.loss:
             return
         peer.loss = loss
         if peer_id not in self._raft.others:
-            # Not a member: only its log has to be sent again (A10).
+            # A non-member has no vote to lose, so it only needs the log again.
             if loss:
                 peer.forget(self._journal.last_index + 1)
         elif loss and not flag:
@@ -350,13 +402,16 @@ class Leading:
             )
             peer.forget(self._journal.last_index + 1)
             peer.named = self._raft.propose_no_op()
-        elif peer.named:  # else it has just been added, or has its newer disk again
+        elif peer.named:  # otherwise the peer was just added, or is back on its current disk
             log.info("a member that had lost its log has caught up and votes again", member=peer_id)
 
     def _note_end(self, peer_id: str, peer: Progress, last: int) -> None:
-        """Messages of a peer come in order. So a log that ends before an acknowledged entry has
-        lost that entry, and the node did not notice: the end of its log went bad at rest, and then
-        a power cut made its witness older (L4). All of it is sent again."""
+        """Resends entries that a peer has acknowledged but no longer has.
+
+        A peer's messages arrive in order, so a log that ends at `last` has really lost any later
+        entries. The peer cannot always detect this itself, for example after disk corruption
+        followed by a power cut (rule L4).
+        """
         if last < peer.match:
             log.critical(
                 "a member's disk lost entries that it had synced. They are sent again. Check that"
@@ -368,15 +423,17 @@ class Leading:
             peer.forget(last + 1)
 
     def _compare(self, peer_id: str, reply: HeartbeatReply) -> None:
-        """A14: the same entries must have written the same data on every node. If the states
-        differ, it may be this node that is wrong. So a node is told to stop only if a majority
-        agrees against it. A node that stops gives up its state, so only members that count are
-        asked: they can go on without it."""
+        """Compares the peer's state digest with this node's, and stops the node that is wrong.
+
+        Either side may be wrong, so a node is stopped only if a majority disagrees with it (rule
+        A14). Only members that count are considered, because they must be able to continue without
+        the stopped node. Raises `StateDiverged` if this node is the wrong one.
+        """
         index = reply.digest_index
-        own = self._digests.of(index)
-        if own is None:
+        own_digest = self._digests.of(index)
+        if own_digest is None:
             return
-        if own == reply.digest:
+        if own_digest == reply.digest:
             self._agreeing.add(peer_id)
             self.differing.pop(peer_id, None)
             return
@@ -389,34 +446,40 @@ class Leading:
                 member=peer_id,
                 index=index,
             )
-        if sum(map(self._counts, self.differing)) >= self._raft.majority:
+        differing_count = sum(1 for other_id in self.differing if self._counts(other_id))
+        if differing_count >= self._raft.majority:
             text = f"this node's state at entry {index} differs from that of most members"
             raise StateDiverged(text)
-        if self._raft.is_member + sum(map(self._counts, self._agreeing)) >= self._raft.majority:
+        agreeing_count = sum(1 for other_id in self._agreeing if self._counts(other_id))
+        if self._raft.is_member:
+            agreeing_count += 1
+        if agreeing_count >= self._raft.majority:
             self._outbox.send(peer_id, Diverged(self._raft.term, self._raft.flag, index))
 
     # --- links ------------------------------------------------------------------------------------
 
     def link_up(self, peer_id: str) -> None:
-        """Messages reach the peer from now on; what was sent before may be lost."""
+        """Handles a new connection to a peer. Earlier messages may have been lost."""
         self._followers.link_up(peer_id)
-        self._forget(peer_id)
+        self._forget_comparison(peer_id)
 
     def link_down(self, peer_id: str) -> None:
-        """Messages on their way may be lost. The peer may come back as another process, with a
-        state that it was given meanwhile."""
+        """Handles a lost connection. The peer may return with a different state."""
         self._followers.link_down(peer_id)
-        self._forget(peer_id)
+        self._forget_comparison(peer_id)
 
     # --- snapshots --------------------------------------------------------------------------------
 
     def installed(self, peer_id: str, index: int) -> None:
-        """The peer has a state at `index`. 0: it was given none, and its log is compared again."""
+        """Resumes sending entries after a snapshot transfer.
+
+        `index` is the last entry that the peer's state includes, or 0 if that is unknown.
+        """
         peer = self.peers.get(peer_id)
         if peer is not None and peer.stage is Stage.SNAPSHOT:
             peer.probe(index + 1 if index else peer.match + 1)
 
-    # --- reads (A6) -------------------------------------------------------------------------------
+    # --- reads ------------------------------------------------------------------------------------
 
     def read(self, reader: Read) -> None:
         """Calls the reader when the state shows everything that was acknowledged before now."""
@@ -436,20 +499,21 @@ class Leading:
         return bool(self._reads) and self._reads[-1][0] > number
 
     def answer_reads(self, now: float) -> None:
-        """After a tick: calls the readers that may read the state now."""
+        """Calls the readers whose heartbeat round is confirmed and whose entries are applied."""
         if self._raft.commit_index > self._committed[0]:
             self._committed = (self._raft.commit_index, now)
         if self._reads:
-            answered = self._answered()
+            answered = self._confirmed_round()
             while self._reads and self._reads[0][0] <= answered:
                 _, index, reader = self._reads.popleft()
                 self._confirmed.append((index, reader))
         while self._confirmed and self._confirmed[0][0] <= self._raft.applied_index:
-            self._confirmed.popleft()[1](True)
+            _, reader = self._confirmed.popleft()
+            reader(True)
 
     def end(self) -> None:
-        """This node does not lead any more."""
-        self._raft.held_by_others = list
+        """Ends this node's leadership, and fails all waiting reads."""
+        self._raft.held_by_others = list  # calling it returns an empty list
         self._clock.reached = lambda own_ms: -inf
         readers = [reader for _, reader in self._confirmed]
         readers += [reader for _, _, reader in self._reads]

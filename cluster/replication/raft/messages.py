@@ -1,10 +1,14 @@
-"""The Raft messages between members, and their form on the wire. Pure.
+"""Defines the Raft messages that members exchange, and encodes and decodes them.
 
-    msgpack [kind, field, ...]
+On the wire, a message is a msgpack array with the number of its kind, followed by its fields. It
+does not name its sender, because the connection is authenticated.
 
-Every message has the sender's term, and `loss`: the number of the sender's non-voting flag (A4,
-A8), else of the flag that it was added with (A10), or 0. The connection has proved the cluster and
-the sender (`peers`). Times are in milliseconds.
+Every message starts with the same two fields:
+
+- `term`: the sender's current term.
+- `loss`: the number of the sender's non-voting *flag*. A node has such a flag while it is new or
+  may have lost log entries (rule A8 in `cluster/DESIGN.md`). Otherwise the field is the number of
+  the flag that the node had when it was added, or 0 (rule A10).
 """
 
 from __future__ import annotations
@@ -13,77 +17,74 @@ from typing import Any, NamedTuple, get_type_hints
 
 import msgpack
 
-# Entries of an append are (term, command); the first has the index after `prev_index`.
+# An entry's term and command.
 LogEntry = tuple[int, bytes]
 
 
 class Append(NamedTuple):
-    """The leader's entries after (prev_index, prev_term). The same for every peer that needs them,
-    so that it is encoded once."""
+    """Carries log entries from the leader to a follower.
+
+    No field depends on the recipient, so the message is encoded only once for all peers.
+    """
 
     term: int
     loss: int
-    prev_index: int
-    prev_term: int
-    commit: int
-    elapsed_ms: int
+    prev_index: int  # the index of the entry just before `entries`
+    prev_term: int  # the term of that entry
+    commit: int  # the leader's commit index
+    elapsed_ms: int  # the cluster's monotonic time
     entries: list[LogEntry]
 
 
 class AppendAck(NamedTuple):
-    """The sender's disk holds the leader's log up to `match`; its clock says `wall_ms`. With a
-    `match` of 0 it is only a sign of life (A5)."""
+    """Acknowledges entries. With a `match` of 0, it only shows that the follower is alive."""
 
     term: int
     loss: int
-    match: int
-    wall_ms: int
+    match: int  # the follower's disk has the leader's log up to this index
+    wall_ms: int  # the follower's system time
 
 
 class Reject(NamedTuple):
-    """The append after `prev_index` does not fit; `hint` may be the last index that does."""
+    """Rejects an `Append` that does not continue the follower's log."""
 
     term: int
     loss: int
-    prev_index: int
-    hint: int
+    prev_index: int  # copied from the `Append`
+    hint: int  # the follower's guess at the last index where the logs match
 
 
 class LeaderHeartbeat(NamedTuple):
-    """Shows a follower that the leader is alive. `round` grows by one each time (A6). `sent`: the
-    last index that was sent to this peer. The follower may clear its flag `clear` when it holds the
-    entry `clear_index` (A8)."""
+    """Shows a follower that the leader is alive."""
 
     term: int
     loss: int
-    round: int
-    sent: int
-    commit: int
-    elapsed_ms: int
-    clear: int
-    clear_index: int
+    round: int  # increases by one with each round of heartbeats
+    sent: int  # the last index that was sent to this follower
+    commit: int  # the leader's commit index
+    elapsed_ms: int  # the cluster's monotonic time
+    clear: int  # the number of a flag that the follower may clear, or 0
+    clear_index: int  # the entry that the follower must have before it clears that flag
 
 
 class HeartbeatReply(NamedTuple):
-    """The answer. `round` and `sent` are the heartbeat's. `verified`: the sender's log agrees with
-    the leader's up to this index; `match`: up to this one it is also on disk; `last`: the end of
-    the log. `digest` is that of the sender's state at `digest_index` (A14)."""
+    """Answers a `LeaderHeartbeat` with the follower's progress."""
 
     term: int
     loss: int
-    round: int
-    sent: int
-    verified: int
-    match: int
-    last: int
-    applied: int
-    wall_ms: int
+    round: int  # copied from the heartbeat
+    sent: int  # copied from the heartbeat
+    verified: int  # the follower's log matches the leader's up to this index
+    match: int  # the last verified entry that is on disk
+    last: int  # the last index in the follower's log
+    applied: int  # the last index that the follower has applied
+    wall_ms: int  # the follower's system time
     digest_index: int
-    digest: int
+    digest: int  # the checksum of the follower's state at `digest_index`
 
 
 class PreVote(NamedTuple):
-    """Would you vote for me in term `proposed`? No node adopts that term (A4)."""
+    """Asks whether the sender would get a vote in the term `proposed`, without starting it."""
 
     term: int
     loss: int
@@ -93,7 +94,7 @@ class PreVote(NamedTuple):
 
 
 class PreVoteReply(NamedTuple):
-    """The answer; `uncertain` as in `VoteReply`."""
+    """Answers a `PreVote`. `uncertain` has the same meaning as in `VoteReply`."""
 
     term: int
     loss: int
@@ -103,7 +104,7 @@ class PreVoteReply(NamedTuple):
 
 
 class Vote(NamedTuple):
-    """Vote for me in `term`."""
+    """Requests a vote for the sender, whose log ends with `last_index` and `last_term`."""
 
     term: int
     loss: int
@@ -112,7 +113,11 @@ class Vote(NamedTuple):
 
 
 class VoteReply(NamedTuple):
-    """The answer. The vote of an `uncertain` sender counts only if all members vote alike (L4)."""
+    """Answers a `Vote`.
+
+    An `uncertain` sender may have lost the end of its log. Its vote counts only if all members vote
+    for the same candidate (rule L4).
+    """
 
     term: int
     loss: int
@@ -121,7 +126,7 @@ class VoteReply(NamedTuple):
 
 
 class TimeoutNow(NamedTuple):
-    """Campaign at once, if your log ends at `last_index` (A7)."""
+    """Asks a follower to start an election immediately, if its log ends at `last_index`."""
 
     term: int
     loss: int
@@ -129,14 +134,14 @@ class TimeoutNow(NamedTuple):
 
 
 class Newer(NamedTuple):
-    """The answer to a message of a lower term that asks for no other answer (A4)."""
+    """Tells the leader of an older term about the current term."""
 
     term: int
     loss: int
 
 
 class Diverged(NamedTuple):
-    """Your state at this index differs from that of the others: stop (A14)."""
+    """Orders a follower to stop, because its state at index `at` differs from the majority's."""
 
     term: int
     loss: int
@@ -144,8 +149,7 @@ class Diverged(NamedTuple):
 
 
 class Resigned(NamedTuple):
-    """The sender does not lead any more, because its disk fails or it stops. Elect another leader
-    without waiting for the election time-out."""
+    """Announces that the leader has stepped down, so that an election can start immediately."""
 
     term: int
     loss: int
@@ -167,7 +171,7 @@ Message = (
     | Resigned
 )
 
-# Numbers on the wire: never given to another shape.
+# The number of each kind on the wire. A number must never be reused.
 KINDS: dict[int, type[Message]] = {
     1: Append,
     2: AppendAck,
@@ -183,43 +187,48 @@ KINDS: dict[int, type[Message]] = {
     12: Diverged,
     13: Resigned,
 }
-_NUMBER = {shape: number for number, shape in KINDS.items()}
-# The type of each field; entries are the only ones that are lists.
+_NUMBER = {message_class: number for number, message_class in KINDS.items()}
+# The types of each message's fields. `Append.entries` is the only field that is a list.
 _TYPES: dict[type[Message], tuple[type, ...]] = {
-    shape: tuple(one if one in (int, bool) else list for one in get_type_hints(shape).values())
-    for shape in KINDS.values()
+    message_class: tuple(
+        hint if hint in (int, bool) else list for hint in get_type_hints(message_class).values()
+    )
+    for message_class in KINDS.values()
 }
 _NUMBER_MAX = 2**63 - 1
 _packer = msgpack.Packer(use_bin_type=True, autoreset=True)
 
 
 def encode(message: Message) -> bytes:
-    """The bytes of a message."""
+    """Encodes a message for sending."""
     data: bytes = _packer.pack((_NUMBER[type(message)], *message))
     return data
 
 
 def decode(data: bytes | memoryview) -> Message:
-    """The message in `data`. Raises ValueError for anything that `encode` does not make."""
+    """Decodes a message. Raises `ValueError` if `data` is not a valid message."""
     try:
         kind, *fields = msgpack.unpackb(data, use_list=True, strict_map_key=True)
-        if type(kind) is not int:  # true and 1.0 would find the shape of 1
+        if type(kind) is not int:  # as dictionary keys, True and 1.0 would be equal to 1
             raise TypeError(f"{kind!r:.40} is not a kind of message")
-        shape = KINDS[kind]
-        types = _TYPES[shape]
+        message_class = KINDS[kind]
+        types = _TYPES[message_class]
     except Exception as error:
         raise ValueError(f"invalid Raft message: {error}") from error
     if len(fields) != len(types):
-        raise ValueError(f"{shape.__name__} with {len(fields)} fields instead of {len(types)}")
+        raise ValueError(
+            f"{message_class.__name__} with {len(fields)} fields instead of {len(types)}"
+        )
     for position, value in enumerate(fields):
         if type(value) is not types[position] or (
             type(value) is int and not 0 <= value <= _NUMBER_MAX
         ):
-            raise ValueError(f"{shape.__name__} with the field {value!r:.40}")
-    if shape is Append:
+            raise ValueError(f"{message_class.__name__} with the field {value!r:.40}")
+    if message_class is Append:
         _check_entries(fields[-1])
-    made: Any = tuple.__new__(shape, fields)  # the call of a `NamedTuple` takes twice as long
-    return made  # type: ignore[no-any-return]
+    # This is twice as fast as calling the `NamedTuple` class.
+    message: Any = tuple.__new__(message_class, fields)
+    return message  # type: ignore[no-any-return]
 
 
 def _check_entries(entries: list[Any]) -> None:

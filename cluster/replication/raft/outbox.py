@@ -1,4 +1,10 @@
-"""Raft messages on their way out. Each waits until the data that it tells is on disk (A2)."""
+"""Holds outgoing Raft messages back until the data that they report is on disk.
+
+For example, a node must not send a vote that it could forget in a crash. The journal writes its
+changes in numbered batches. Each message waits for one batch number, which is called its *mark*.
+
+See rule A2 in `cluster/DESIGN.md`.
+"""
 
 from __future__ import annotations
 
@@ -9,13 +15,13 @@ from cluster.replication.raft.messages import Message, encode
 
 
 class Outbox:
-    """Sends a message at once, or keeps it until the flush that it depends on.
+    """Sends a message immediately, or keeps it until the batch that it depends on is written.
 
-    Messages wait in order, but a message that depends on less data may overtake others.
+    Waiting messages keep their order, except that a message with a lower mark may be sent first.
 
-    `transmit(peer_id, bytes)`: hands a message to the network, which may lose it. Returns whether
-    there was a connection.
-    `flush()`: makes the network write what it was given.
+    - `transmit`: hands bytes for a peer to the network, which may lose them. It returns whether
+      there was a connection.
+    - `flush`: makes the network write its queued messages.
     """
 
     def __init__(
@@ -27,12 +33,11 @@ class Outbox:
         self._journal = journal
         self._transmit = transmit
         self._flush = flush
-        self._is_unflushed = False
-        self._waiting: list[tuple[int, str, Message]] = []
+        self._is_unflushed = False  # whether anything was transmitted since the last `flush`
+        self._waiting: list[tuple[int, str, Message]] = []  # (mark, peer id, message)
 
     def send(self, peer_id: str, message: Message) -> None:
-        """Sends the message when term and vote are on disk, because every message tells the
-        term."""
+        """Sends the message once the current term and vote are on disk."""
         self._send(self._journal.term_mark, peer_id, message)
 
     def send_after_all(self, peer_id: str, message: Message) -> None:
@@ -41,24 +46,28 @@ class Outbox:
 
     def _send(self, mark: int, peer_id: str, message: Message) -> None:
         if mark <= self._journal.flushed_mark:
-            self.release()  # the leader takes an older answer after a newer one for a lost log
+            # Send older messages first. If replies arrived out of order, the leader would conclude
+            # that this node has lost entries.
+            self.release()
             self.send_encoded(peer_id, encode(message))
         else:
             self._waiting.append((mark, peer_id, message))
 
     @property
     def clear(self) -> bool:
-        """Whether a message that tells the term could go out now."""
+        """Whether the current term and vote are on disk, so that `send` would not wait."""
         return self._journal.term_mark <= self._journal.flushed_mark
 
     def send_encoded(self, peer_id: str, data: bytes) -> bool:
-        """Hands encoded bytes over now. Call it only while `clear`. Returns whether there was a
-        connection."""
+        """Sends an encoded message immediately. Returns whether there was a connection.
+
+        Call this only while `clear` is true.
+        """
         self._is_unflushed = True
         return self._transmit(peer_id, data)
 
     def flush(self) -> None:
-        """Makes the network write now what was sent."""
+        """Makes the network write the transmitted messages now."""
         if self._is_unflushed:
             self._is_unflushed = False
             self._flush()
@@ -69,11 +78,12 @@ class Outbox:
         return not self._waiting
 
     def release(self) -> None:
-        """A flush returned."""
+        """Sends the waiting messages whose batch has been written."""
         if not self._waiting:
             return
         flushed = self._journal.flushed_mark
-        waiting, self._waiting = self._waiting, []
+        waiting = self._waiting
+        self._waiting = []
         for mark, peer_id, message in waiting:
             if mark <= flushed:
                 self.send_encoded(peer_id, encode(message))

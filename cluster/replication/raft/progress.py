@@ -1,9 +1,14 @@
-"""What a leader knows about one peer's log, and what it has sent to that peer (A3). Pure.
+"""Tracks what a Raft leader knows about one peer's log, and what it has sent.
 
-PROBE --the peer agrees--> REPLICATE        one append at a time, to find where the logs agree;
-  ^                            |            then as many as fit, each entry once
-  +--rejected, link lost-------+
-  +--> SNAPSHOT                             the log does not reach back far enough (A11)
+A peer is in one of three stages:
+
+- PROBE: the leader sends one append at a time, to find where the two logs match.
+- REPLICATE: the peer has accepted a probe, so the leader streams entries, sending each once. A
+  rejection or a lost connection returns the peer to PROBE.
+- SNAPSHOT: the log no longer has the entries that the peer needs, so the peer receives the whole
+  state (rule A11).
+
+See rule A3 in `cluster/DESIGN.md`.
 """
 
 from __future__ import annotations
@@ -32,9 +37,9 @@ class Progress:
     """
 
     __slots__ = (
-        "_asked",
         "_goal",
-        "_since",
+        "_probe_round",
+        "_sent_round",
         "applied",
         "connected",
         "flag",
@@ -60,7 +65,7 @@ class Progress:
         self.next_index = next_index
         # The peer holds the leader's entries up to this index on disk.
         self.match = 0
-        # In PROBE: the index before the one append that is on its way. None: no append is.
+        # The `prev_index` of the probe that is in flight, or None if there is no such probe.
         self.probe_prev: int | None = None
         # Appends without an acknowledgement: (last index, bytes).
         self.in_flight: deque[tuple[int, int]] = deque()
@@ -68,48 +73,52 @@ class Progress:
         # How many entries were ever handed to the peer's connection.
         self.sent_count = 0
         self.connected = connected
-        # The last heartbeat that the peer answered.
+        # The number of the last heartbeat that the peer answered.
         self.round = 0
-        # The last heartbeat that was sent.
-        self._asked = 0
-        # The first heartbeat after the last probe began. Answers to earlier ones say nothing about
-        # what was sent since.
-        self._since = 0
+        # The number of the last heartbeat that was sent.
+        self._sent_round = 0
+        # The number of the first heartbeat after probing began. Earlier replies are outdated.
+        self._probe_round = 0
         # When any message of the peer arrived last.
         self.heard_at = now
         # The peer has applied every entry that was committed at this time.
         self.level_at = now
-        # A commit index, and when it was reached.
+        # (commit index, time at which it was noted). Once the peer has applied that index,
+        # `level_at` advances to that time.
         self._goal = (0, now)
-        # The flag in the peer's last answer, and the loss that it meant then; 0 for none (A8).
+        # The flag number in the peer's last reply. A node sets a flag when it loses entries (rule
+        # A8).
         self.flag = 0
+        # Identifies the loss that keeps the peer from voting, or 0. See `Roster.loss_of`.
         self.loss = 0
-        # The peer may clear that flag when it holds this entry (A8).
+        # The index of the entry that the peer must have before it may clear its flag.
         self.named = 0
         # Index of the last entry that the peer has applied.
         self.applied = 0
         # The commit index that the peer was last told.
         self.told_commit = 0
-        # The peer's wall clock, as it last told it.
+        # The system time that the peer last reported.
         self.wall_ms: int | None = None
 
     def may_send(self, last_index: int) -> bool:
-        """Whether an append may go out now, to a log that ends at `last_index`."""
+        """Returns whether an append may be sent now.
+
+        `last_index` is the end of the leader's log.
+        """
         if not self.connected or self.stage is Stage.SNAPSHOT:
             return False
-        if self.stage is Stage.PROBE:  # an empty one, too: to see that the logs agree
+        if self.stage is Stage.PROBE:  # a probe is sent even if it has no entries
             return self.probe_prev is None
         return self.next_index <= last_index and self.in_flight_size < IN_FLIGHT_SIZE_MAX
 
     @property
     def sent_index(self) -> int:
-        """The last entry that was sent since the logs were last compared; 0 if none was. A peer
-        that has verified less has missed some of it."""
-        waits = self.stage is Stage.PROBE and self.probe_prev is None
-        return 0 if waits or self.stage is Stage.SNAPSHOT else self.next_index - 1
+        """The index of the last entry that was sent since probing began, or 0 if there is none."""
+        awaits_probe = self.stage is Stage.PROBE and self.probe_prev is None
+        return 0 if awaits_probe or self.stage is Stage.SNAPSHOT else self.next_index - 1
 
     def sent(self, last_index: int, size: int) -> None:
-        """Entries up to `last_index` are on their way."""
+        """Records that the entries up to `last_index` were sent, with `size` bytes in total."""
         if self.stage is Stage.PROBE:
             self.probe_prev = self.next_index - 1
         self.sent_count += last_index + 1 - self.next_index
@@ -118,8 +127,7 @@ class Progress:
         self.in_flight_size += size
 
     def acknowledged(self, match: int) -> bool:
-        """The peer's disk agrees with the leader's log up to `match`. Returns whether that is more
-        than before."""
+        """Records that the peer has stored the log up to `match`. Returns whether that is new."""
         if self.stage is Stage.PROBE and self.probe_prev is not None and match >= self.probe_prev:
             self.stage = Stage.REPLICATE
             self.probe_prev = None
@@ -128,20 +136,22 @@ class Progress:
         if match <= self.match:
             return False
         self.match = match
-        # A3: never back on success.
+        # An acknowledgement never lowers `next_index`, because later entries may be in flight.
         self.next_index = max(self.next_index, match + 1)
         return True
 
     def keeps_up(self, commit_index: int, now: float) -> None:
-        """The peer told which entries it has applied. `commit_index` is the leader's."""
+        """Updates `level_at` after `applied` has changed. `commit_index` is the leader's."""
         index, moment = self._goal
         if self.applied >= index:
             self.level_at = moment
             self._goal = (commit_index, now)
 
     def rejected(self, prev_index: int, hint: int) -> None:
-        """The append after `prev_index` did not fit. Acknowledged entries are never sent again. A
-        late answer to an append that was given up is ignored (A3)."""
+        """Probes further back, because the peer has rejected the append after `prev_index`.
+
+        The rejection is ignored if it concerns acknowledged entries or an abandoned probe.
+        """
         if prev_index <= self.match or self.stage is Stage.SNAPSHOT:
             return
         if self.stage is Stage.PROBE and prev_index != self.probe_prev:
@@ -149,39 +159,46 @@ class Progress:
         self.probe(min(hint, prev_index - 1) + 1)
 
     def asked(self, number: int) -> None:
-        """A heartbeat goes out."""
-        self._asked = number
+        """Records the number of a heartbeat that was sent."""
+        self._sent_round = number
 
     def missed(self, sent: int, verified: int, last: int, *, answers: int) -> None:
-        """The peer answered heartbeat number `answers`, which was sent after the append up to
-        `sent`. It agrees only up to `verified`, and its log ends at `last`. So the append was lost,
-        unless it was sent again since, or the peer has reopened its folder. What it acknowledged
-        earlier is no proof: it applies only what it has verified since."""
+        """Probes again if a heartbeat reply shows that the peer has missed entries.
+
+        - `sent`: the last entry that was sent before the heartbeat.
+        - `verified`: the index up to which the peer knows that its log matches.
+        - `last`: the end of the peer's log.
+        - `answers`: the number of the heartbeat.
+
+        If `verified` is below `sent`, an append was lost or the peer has reopened its data folder.
+        After reopening, the peer applies nothing until its log is verified again.
+        """
         if verified >= sent or self.stage is Stage.SNAPSHOT:
             return
-        if answers < self._since or sent >= self.next_index:
-            return
+        if answers < self._probe_round or sent >= self.next_index:
+            return  # the reply is outdated, because probing has restarted since
         start = self.next_index - 1 if self.probe_prev is None else self.probe_prev
-        self.probe((verified or min(start, last)) + 1)
+        prev_index = verified or min(start, last)
+        self.probe(prev_index + 1)
 
     def lost(self) -> None:
-        """Appends on their way may be lost."""
+        """Probes again, because the appends in flight may have been lost."""
         if self.stage is Stage.SNAPSHOT:
             return
         start = self.next_index if self.probe_prev is None else self.probe_prev + 1
         self.probe(self.match + 1 if self.match else start)
 
     def probe(self, next_index: int) -> None:
-        """Starts again to find the last entry in which the logs agree. Entry 1 is the same in all
-        logs."""
+        """Restarts the search for the last matching entry, beginning at `next_index`."""
         self.stage = Stage.PROBE
+        # Entry 1 is the same in all logs, so it is never sent.
         self.next_index = max(next_index, self.match + 1, 2)
         self.probe_prev = None
-        self._since = self._asked + 1
+        self._probe_round = self._sent_round + 1
         self.in_flight.clear()
         self.in_flight_size = 0
 
     def forget(self, next_index: int) -> None:
-        """The peer lost its log (A8): its acknowledgements do not count any more."""
+        """Discards the peer's acknowledgements and probes again, because it has lost entries."""
         self.match = 0
         self.probe(next_index)

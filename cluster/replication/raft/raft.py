@@ -1,16 +1,18 @@
-"""PySyncObj as our Raft engine, with the parts overridden that would lose acknowledged data.
+"""Adapts the PySyncObj library as the Raft engine, overriding the parts that could lose data.
 
-Each override names the rule it restores (`DESIGN.md`, rules A1-A14) and replaces a whole method of
-PySyncObj 0.3.17, pinned; a unit test compares the sources of everything touched here. The class is
-driven from outside (`driver.py`): it has no timer, no thread and no queue of its own. It knows
-term, vote and log, and what is committed and applied. Messages between members are
-`consensus.py`'s.
+`Raft` holds the term, the vote and the log, and commits and applies entries. It has no timer,
+thread or queue. `driver.py` calls it, and `consensus.py` handles the messages between members.
 
-    driver --propose--> log (journal) --flush--> commit --> apply (Applier) --> callback
+Each override replaces a whole method of PySyncObj 0.3.17. That version is pinned, and a unit test
+checks the sources that this module relies on. Names that start with `_SyncObj__` are PySyncObj's
+private attributes. The rules cited here are in `cluster/DESIGN.md`.
 
-An entry's command is one type byte (PySyncObj's) and our entry (`taskq.machine.records.entry`), or
-a set of members (`voters.py`). The members in force are always those of the newest set in the log
-(A10).
+An entry starts with a type byte. It holds a batch of commands (`taskq.machine.records.entry`), a
+member list (`members/voters.py`), or nothing. The newest member list in the log is always in force
+(rule A10).
+
+A node that is new or has lost its log stores a non-voting *flag* with a random number, until it has
+caught up (rule A8). A node that may have lost only the end of its log is flagged as *uncertain*.
 """
 
 from __future__ import annotations
@@ -33,18 +35,24 @@ from cluster.replication.raft.majority import reached_by
 from cluster.storage.log.flags import MEMBER_FLAG, NON_VOTING_FLAG, UNCERTAIN_FLAG
 from taskq.limits import FRAME_SIZE_MAX, MIB
 
-syncobj.pickle = command_codec  # A1: nothing unpickles
+syncobj.pickle = command_codec  # so that no log entry is ever unpickled (rule A1)
 
-FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
-REGULAR, NO_OP = b"\0", b"\1"
+# PySyncObj's numbers for the roles.
+FOLLOWER = 0
+CANDIDATE = 1
+LEADER = 2
+# PySyncObj's type bytes for log entries.
+REGULAR = b"\0"
+NO_OP = b"\1"
 
-# A5: PySyncObj's own timers never ring; the driver has timers of its own. Seconds.
+# A timeout, in seconds, that keeps PySyncObj's timers from firing. The driver has its own timers.
 _NEVER = 1e9
-# A1: larger than any entry, because an entry near a multiple of it is sent cut.
+# PySyncObj truncates entries whose size is near a multiple of this, so it must exceed every entry.
 _BATCH_SIZE = FRAME_SIZE_MAX + MIB
 # A tick applies entries for about this time, and at least one entry. Then answers go out and
-# sockets are read, so that clients work while the next entries are applied. Seconds.
+# sockets are read, so that clients work while the next entries are applied.
 _APPLY_SECS = 0.002
+# At most this many entries and bytes are read from the log at once to be applied.
 _APPLY_COUNT = 64
 _APPLY_SIZE = 4 * MIB
 
@@ -53,34 +61,35 @@ Callback = Callable[[Any, bool], None]
 
 
 def _view(path: str) -> Any:
-    """A property that reads this attribute without running a function in Python."""
+    """Returns a read-only property for a dotted attribute path. It is faster than a method."""
     return property(attrgetter(path))
 
 
 def _alias(name: str) -> Any:
-    """A second name for an attribute."""
+    """Returns a property that reads and writes the attribute `name`."""
     return property(attrgetter(name), lambda self, value: setattr(self, name, value))
 
 
 class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
-    """Term, vote, role and log of one member, and what is committed and applied.
+    """Holds one member's term, vote, role and log, and commits and applies entries.
 
-    `applied_index`: the last entry that the state on disk includes.
-    `applied_terms`: the terms of the entry before that one, and of that entry.
-    `on_entry(entry)`: applies our part of a regular entry and returns the result.
-    `on_voters(voters)`: applies a membership entry.
-    `on_applied(index, term, result)`: follows every entry, after the callback of its proposal.
-    `roster`: the members in the state. It reads those in the log by itself.
-    `in_group`: false for a group of one, which is never given a state by another node.
-    `clock()`: seconds.
+    - `applied_index`: the last entry that the state on disk includes.
+    - `applied_terms`: the terms of the entries `applied_index - 1` and `applied_index`.
+    - `on_entry`: applies a batch of commands, and returns the result.
+    - `on_applied`: called with (index, term, result) for every entry, after its proposal's
+      callback.
+    - `roster`: the member list from the state. Newer lists are read from the log.
+    - `on_voters`: applies a member list.
+    - `in_group`: false for a single broker.
+    - `clock`: returns a monotonic time in seconds.
 
-    Raises LogConflict.
+    Raises `LogConflict` if a single broker's log and state do not belong together.
     """
 
-    # Each entry reads these some dozen times, so they are plain attributes. PySyncObj reads and
-    # writes them by its own names.
+    # These are read dozens of times per entry, so they are plain attributes. PySyncObj reaches them
+    # through the aliases below.
     term: int
-    role: int  # FOLLOWER, CANDIDATE or LEADER. A leader may not be ready yet: `is_leader`
+    role: int  # FOLLOWER, CANDIDATE or LEADER; see also `is_leader`
     commit_index: int  # the last entry that is known to be committed
     applied_index: int
     _SyncObj__raftCurrentTerm = _alias("term")
@@ -90,10 +99,17 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
 
     last_index: int = _view("journal.last_index")  # flushed or not
     last_term: int = _view("journal.last_term")
-    # Of the newest set of members in the log (A10). A node that is not in it has no vote.
+    # These three describe the newest member list in the log.
     others: tuple[str, ...] = _view("roster.others")
     majority: int = _view("roster.majority")
     is_member: bool = _view("roster.is_member")
+
+    # Whether this leader counts towards a majority. An uncertain leader counts only if all members
+    # voted for it (rule A8).
+    own_disk_counts = True
+    # False if the state is damaged and the other members still need this log. The node then votes
+    # and stores entries, but applies none (see `keeper.py`).
+    applies = True
 
     def __init__(
         self,
@@ -118,12 +134,12 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
         self.roster = roster
         self.noop_index = 0  # the entry with which this leader's term began
         self.leader = ""  # node id of the leader of the current term, or empty
-        self.journal = journal  # before the constructor, which looks at every attribute
-        # Indices that other members hold on disk, for `_advance_commit`; `leading.py` sets it.
+        self.journal = journal  # must be set now, because `SyncObj.__init__` reads every property
+        # Returns the last index that each other voting member has on disk. `Leading` sets it.
         self.held_by_others: Callable[[], list[int]] = list
         conf = SyncObjConf(
             autoTick=False,
-            appendEntriesUseBatch=True,  # no pipe, no send per command: the driver decides
+            appendEntriesUseBatch=True,  # keeps PySyncObj from sending after each command
             appendEntriesBatchSizeBytes=_BATCH_SIZE,
             raftMinTimeout=_NEVER,
             raftMaxTimeout=2 * _NEVER,
@@ -131,36 +147,44 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
             commandsWaitLeader=False,
             dynamicMembershipChange=False,
         )
-        # PySyncObj is told of no other nodes: we count the members and send the messages.
+        # PySyncObj gets an empty list of peers, because taskq tracks and contacts them itself.
         super().__init__(Node(node_id), [], conf, transportClass=_NoTransport)
         self._adopt(journal, applied_index, applied_terms)
         roster.read(journal, applied_index)
 
     def _adopt(self, journal: LogJournal, applied_index: int, terms: tuple[int, int]) -> None:
-        """A12: the log on disk replaces the one that the constructor made. Entries that the state
-        includes count as applied and committed. No dump file is ever read."""
+        """Replaces PySyncObj's empty log with the log on disk (rule A12).
+
+        Entries that the state includes count as committed and applied. PySyncObj's dump file is
+        never read.
+        """
         self._SyncObj__raftLog = journal
         if not self._continues(journal, applied_index, terms[1]):
-            # The state has all that the log held; entries above would be numbered twice.
+            # Restart the log at the state's index, so that no index is used twice. Two empty
+            # placeholders stand in for the state's last entries.
             indices = zip((applied_index - 1, applied_index), terms, strict=True)
             journal.rebase([(STAND_IN, index, term) for index, term in indices], terms[1])
         elif len(journal) == 0:
-            journal.add(NO_OP, 1, 0)
-        term = max(journal.getCurrentTerm(), journal[-1][2])
+            journal.add(NO_OP, index=1, term=0)
+        _, _, last_term = journal[-1]
+        term = max(journal.getCurrentTerm(), last_term)
         self.term = term
         self._SyncObj__votedForNodeId = journal.getVotedForNodeId()
         self._SyncObj__needLoadDumpFile = False
-        # Entry 1 is PySyncObj's own first no-op: applied by definition, in every log.
+        # Every log starts with the same no-op at index 1, which always counts as applied.
         self.applied_index = max(applied_index, 1)
-        # The commit index on disk is advisory: the log may have been cut behind it.
+        # The stored commit index may lie beyond the end of a log that was cut short.
         commit = min(journal.getRaftCommitIndex(), journal.last_index)
         self.commit_index = max(commit, applied_index, 1)
         journal.setRaftCommitIndex(self.commit_index)
 
     def _continues(self, journal: LogJournal, index: int, term: int) -> bool:
-        """Whether the log continues the state. A node that was given a snapshot may hold another
-        entry at that index, in a tail that was never verified: the tail is dropped. A group of one
-        is never given a snapshot. There it means that two folders were mixed: LogConflict."""
+        """Returns whether the log continues a state whose last entry has this index and term.
+
+        After a snapshot, a member's old log may have a conflicting entry there, and can be dropped.
+        A single broker never receives snapshots, so a conflict means that two data folders were
+        mixed. It raises `LogConflict`.
+        """
         try:
             return holds_state(journal, index, term)
         except LogConflict:
@@ -172,7 +196,11 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
 
     @property
     def is_leader(self) -> bool:
-        """A6: leader, and its own no-op is applied, so that it knows everything before it."""
+        """Whether this node leads and is ready for commands.
+
+        It is ready once it has applied the no-op that starts its term, and thus all earlier entries
+        (rule A6).
+        """
         return self.role == LEADER and self.applied_index >= self.noop_index
 
     @property
@@ -182,7 +210,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
         return vote
 
     def term_at(self, index: int) -> int:
-        """The term of an entry; 0 if the log begins after it, because the state includes it."""
+        """Returns the term of an entry, or 0 if the entry lies before the start of the log."""
         if index == self.journal.last_index:
             return self.last_term
         if index < self.journal.first_index:
@@ -191,77 +219,88 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
 
     @property
     def behind(self) -> bool:
-        """Whether committed entries on the own disk wait to be applied."""
+        """Whether this node's disk has committed entries that are waiting to be applied."""
         return self.applies and self.applied_index < min(
             self.commit_index, self.journal.flushed_index
         )
 
-    # --- the own disk -----------------------------------------------------------------------------
+    # --- flags ------------------------------------------------------------------------------------
 
     @property
     def loss(self) -> int:
-        """The number of the flag for which this node has no vote; 0 if it votes (A8). The flag that
-        it was added with does not count. If the members know this node by another disk, the number
-        is that disk's (A10)."""
+        """The number of the flag that keeps this node from voting, or 0 if it may vote.
+
+        The flag that the node had when it was added does not count. If its id now belongs to a
+        newer disk, this is that disk's flag number (rule A10).
+        """
         if not self.is_member:
             return self.journal.flag
         return self.roster.loss_of(self.node_id, self.flag)
 
     @property
     def flag(self) -> int:
-        """The number that other members are told: the non-voting flag, else the one that the node
-        was added with."""
+        """The flag number that this node sends in its messages.
+
+        It is the current flag, or else the flag that the node had when it was added, or else 0.
+        """
         return self.journal.flag or self.journal.flags.get(MEMBER_FLAG, 0)
 
     @property
     def uncertain(self) -> bool:
-        """Whether its vote counts only if all members vote for the same candidate (L4). The log
-        tells which members there are. A node whose log lost a set of members does not know them:
-        the newest set is noted outside of the log, too."""
+        """Whether this node's vote counts only in a unanimous election (rule L4).
+
+        This requires knowing who all members are. So if the log has lost its newest member list,
+        this is false, and the node has no vote at all.
+        """
         flags = self.journal.flags
         unsure = bool(self.loss) and UNCERTAIN_FLAG in flags and NON_VOTING_FLAG not in flags
         return unsure and self._holds_noted()
 
     def _holds_noted(self) -> bool:
+        """Returns whether the log still has the newest member list that `node.json` refers to."""
         index, term = self.journal.noted
         if index <= self.applied_index:
             return True
         return index <= self.last_index and self.term_at(index) == term
 
-    # --- members (A10) ----------------------------------------------------------------------------
+    # --- members ----------------------------------------------------------------------------------
 
     @property
     def members_settled(self) -> bool:
-        """Whether another set of members may be proposed: the newest set is committed and applied,
-        and so is an entry of this leader's term."""
+        """Whether a membership change may be proposed.
+
+        The leader must be ready, and must have applied the previous change.
+        """
         return self.is_leader and self.roster.newest.entry <= self.applied_index
 
     @property
     def is_leaving(self) -> bool:
-        """Whether the newest set removes this node, and is not known to be committed."""
+        """Whether the log has an entry that removes this node but is not known to be committed."""
         roster = self.roster
         is_pending = roster.newest.entry > max(self.commit_index, roster.dismissed_index)
         return is_pending and self.node_id in roster.left()
 
     @property
     def tellable_index(self) -> int:
-        """As leader: entries up to this index may be sent to others. L4: no node may act on a set
-        of members before this node has it on disk and has noted it."""
+        """The last index that this leader may send to other nodes.
+
+        A new member list and all later entries are withheld until the list is on this node's disk
+        (rule L4).
+        """
         newest = self.roster.newest.entry
         return self.last_index if newest <= self.journal.flushed_index else newest - 1
 
-    # --- A1: one replicated method, whose argument is the entry ----------------------------------
+    # --- the only replicated method ---------------------------------------------------------------
 
     @replicated  # type: ignore[untyped-decorator]
     def apply(self, entry: bytes) -> Any:
-        """Applies an entry. Never called by us to propose: see `propose`."""
+        """Applies a committed entry. Only PySyncObj calls this; use `propose` to add entries."""
         return self._on_entry(entry)
 
     # --- proposals --------------------------------------------------------------------------------
 
     def propose(self, entry: bytes, callback: Callback) -> int:
-        """Appends an entry of ours to the leader's log and returns its index. It can be committed
-        after a flush.
+        """Appends a batch of commands to the leader's log, and returns the entry's index.
 
         `callback(result, applied)` is called once, when an entry with this index is applied.
         `applied` is false if another leader's entry took its place.
@@ -275,12 +314,15 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
         callback: Callback,
         commandType: int | None = None,  # noqa: N803
     ) -> None:
-        """A4, A6: appends at once, and only as leader. PySyncObj would queue the command, and
-        forward the queue with old time stamps when it steps down. We forward commands before an
-        entry is made."""
+        """Appends a command to the leader's log immediately.
+
+        PySyncObj would queue the command, and forward it with outdated timestamps after stepping
+        down. taskq forwards requests before they become entries instead (rule A6).
+        """
         assert self.role == LEADER, "only a leader proposes"
         assert commandType is None, "regular commands only"
-        index, term = self.journal.last_index + 1, self.term
+        index = self.journal.last_index + 1
+        term = self.term
         self.journal.add(command, index, term)
         self._SyncObj__commandsWaitingCommit[index].append((term, callback))
 
@@ -291,8 +333,10 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
         return self.last_index
 
     def propose_members(self, members: Mapping[str, Voter]) -> int:
-        """Appends a membership entry, as leader, and returns its index. The set is in force from
-        now on."""
+        """Appends a new member list to the leader's log, and returns the entry's index.
+
+        The list takes effect immediately, before it is committed.
+        """
         assert self.members_settled, "one change of members at a time"
         self.journal.add(encode_entry(members), self.last_index + 1, self.term)
         return self.last_index
@@ -304,18 +348,18 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
     # --- term and role ----------------------------------------------------------------------------
 
     def adopt_term(self, term: int) -> None:
-        """A4 (Raft 5.1): a higher term was seen. It is on disk before any message tells it (A2)."""
+        """Becomes a follower in a higher term that another node has reported (Raft paper, 5.1)."""
         assert term > self.term
         self._SyncObj__setCurrentTerm(term, None)
         self.step_down()
 
     def step_down(self) -> None:
-        """A follower without a leader."""
+        """Becomes a follower that knows no leader."""
         self.leader = ""
         self._SyncObj__setState(FOLLOWER)
 
     def follow(self, leader: str) -> None:
-        """That node leads the current term."""
+        """Becomes a follower of `leader` in the current term."""
         if self.leader != leader:
             assert self.role != LEADER, f"{leader} and this node lead term {self.term}"
             self.leader = leader
@@ -323,94 +367,100 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
             self._SyncObj__setState(FOLLOWER)
 
     def give_vote(self, candidate: str) -> None:
-        """On disk before the candidate hears of it (A2)."""
+        """Records a vote for `candidate`. The vote must be on disk before it is sent (rule A2)."""
         assert self.vote in (None, candidate), f"a second vote in term {self.term}"
         if self.vote is None:
             self._SyncObj__setCurrentTerm(self.term, candidate)
 
     def campaign(self) -> None:
-        """A5: becomes a candidate, outside `doTick`. Term and vote must be flushed before votes are
-        requested (A2)."""
+        """Becomes a candidate in the next term, and votes for itself.
+
+        The term and the vote must be on disk before any votes are requested (rule A2).
+        """
         self.leader = ""
         self._SyncObj__setState(CANDIDATE)
         self._SyncObj__setCurrentTerm(self.term + 1, self.node_id)
 
     def lead(self) -> None:
-        """Elected. The no-op is in the journal. Until it is applied, this node proposes nothing,
-        answers no reads and runs no monitors (A6)."""
+        """Becomes the leader, and appends the no-op entry that starts its term.
+
+        Until that entry is applied, the node proposes no commands and answers no reads (rule A6).
+        """
         assert self.role == CANDIDATE
         self._SyncObj__onBecomeLeader()
         self.leader = self.node_id
         self.noop_index = self._SyncObj__noopIDx
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
-        """A3: `leading.py` sends, in the same round of the driver."""
+        """Does nothing, because `leading.py` sends the entries."""
 
     def _SyncObj__onMessageReceived(self, node: Node, message: Any) -> None:  # noqa: N802
-        """A4: `consensus.py` receives. PySyncObj's transport is not used."""
+        """Raises `AssertionError`, because all messages must go to `consensus.py`."""
         raise AssertionError(f"{node} sent PySyncObj a message")
 
     # --- the tick ---------------------------------------------------------------------------------
 
     def _onTick(self, timeToWait: float = 0.0) -> None:  # noqa: N802, N803  # PySyncObj's name
-        """A2, A5: commits and applies, nothing else. The election timer, the queue, compaction, the
-        dump file and the poll of PySyncObj are replaced by the driver or not used."""
+        """Commits and applies entries.
+
+        PySyncObj's version also runs its election timer, command queue, compaction and socket poll.
+        None of those is used here.
+        """
         if self.role == LEADER:
             self._advance_commit()
         self._SyncObj__applyLogEntries()
 
     def _advance_commit(self) -> None:
-        """A2 (Raft figure 2, leaders). This node counts only up to its flushed index. An entry of
-        an older term is committed only together with a later one of this term. Nothing is committed
-        while the newest set of members may not be sent yet (L4)."""
+        """Commits the entries that a majority has on disk (Raft paper, figure 2).
+
+        This node counts only up to its flushed index (rule A2). An entry of an older term is
+        committed only together with an entry of this term. Nothing is committed while a new member
+        list is withheld (see `tellable_index`).
+        """
         last = self.last_index
         if self.commit_index >= last or self.tellable_index < last:
             return
-        held = self.held_by_others()
+        stored_indexes = self.held_by_others()
         if self.own_disk_counts and self.is_member:
-            held.append(self.journal.flushed_index)
-        index = int(reached_by(self.majority, held, 0))
+            stored_indexes.append(self.journal.flushed_index)
+        index = int(reached_by(self.majority, stored_indexes, 0))
         if index > self.commit_index and self.term_at(index) == self.term:
             self.commit_to(index)
 
-    # A8: an uncertain leader counts its own disk only if all members voted for it.
-    own_disk_counts = True
-    # False if the state is damaged and the other members still need this log. The node then votes
-    # and takes entries, and applies none (`keeper.py`).
-    applies = True
-
     def commit_to(self, index: int) -> None:
-        """Entries up to `index` are committed. The commit index never goes back."""
+        """Raises the commit index to `index`. It is never lowered."""
         if index > self.commit_index:
             self.commit_index = index
             self.journal.setRaftCommitIndex(index)
             self._SyncObj__leaderCommitIndex = index
 
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802
-        """A1, A2: applies committed entries that are on this node's disk, for a bounded time. An
-        exception is a bug and stops the node. PySyncObj would try again for ever."""
+        """Applies the committed entries that are on this node's disk, for a limited time.
+
+        An exception stops the node, whereas PySyncObj would retry forever (rule A1).
+        """
         if not self.applies:
             self.journal.forget_applied(self.commit_index)
             return False
         is_due = self.behind
-        started = self._clock() if is_due else 0.0  # that clock costs a system call
+        started = self._clock() if is_due else 0.0  # avoid a system call if there is no work
         waiting = self._SyncObj__commandsWaitingCommit
         while is_due:
-            spent = False
-            ready = min(self.commit_index, self.journal.flushed_index) - self.applied_index
+            is_time_up = False
+            ready_count = min(self.commit_index, self.journal.flushed_index) - self.applied_index
             first = self.applied_index + 1
             for command, index, term in self.journal.entries(
-                first, min(ready, _APPLY_COUNT), _APPLY_SIZE
+                first, min(ready_count, _APPLY_COUNT), _APPLY_SIZE
             ):
                 result = self._apply_one(index, command)
                 self.applied_index = index
                 for proposed_term, callback in waiting.pop(index, ()):
                     callback(result, proposed_term == term)
                 self._on_applied(index, term, result)
-                spent = self._clock() - started >= _APPLY_SECS
-                if spent:
+                is_time_up = self._clock() - started >= _APPLY_SECS
+                if is_time_up:
                     break
-            is_due = not spent and self.behind
+            is_due = not is_time_up and self.behind
         self.journal.forget_applied(self.applied_index)
         return False
 
@@ -425,16 +475,16 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
 
 
 class LogConflict(Exception):
-    """The log and the state hold different entries at one index; see the message."""
+    """Raised if the log and the state disagree about the entry at one index."""
 
 
 def holds_state(journal: LogJournal, index: int, term: int) -> bool:
-    """A12: whether the log continues a state at this index, whose last entry has this term.
+    """Returns whether the log continues a state whose last entry has this index and term.
 
-    False if the log ends before that index. That happens after a repair, or if a snapshot was
-    installed and the node stopped before the log was rebased. A log that begins right after the
-    state continues it, too; a repair may leave one. Raises LogConflict if the log holds another
-    entry at that index.
+    It does if it contains that entry or starts right after it. It does not if it ends earlier,
+    which happens after a repair or a snapshot.
+
+    Raises `LogConflict` if the log has a different entry at that index.
     """
     if index <= 1:
         return True
@@ -442,24 +492,27 @@ def holds_state(journal: LogJournal, index: int, term: int) -> bool:
         return False
     if index < journal.first_index:
         return True
-    held: int = journal.entries(index, 1)[0][2]
-    if held != term:
-        text = f"entry {index} has term {held} in the log and {term} in the state"
+    log_term: int = journal.entries(index, 1)[0][2]
+    if log_term != term:
+        text = f"entry {index} has term {log_term} in the log and {term} in the state"
         raise LogConflict(f"{text}; check that both come from the same data folder")
     return True
 
 
 class _NoTransport(Transport):  # type: ignore[misc]  # PySyncObj is not typed
-    """The transport that PySyncObj demands. Connections are in `peers`, and every method of
-    PySyncObj that would send is overridden, so a message here is a bug."""
+    """A dummy for the transport that PySyncObj requires.
+
+    The real connections are in `peers/`. Every method of PySyncObj that would send is overridden,
+    so sending through this class is a bug.
+    """
 
     ready = True
 
     def tryGetReady(self) -> None:  # noqa: N802  # PySyncObj's name
-        """Nothing to bind."""
+        """Does nothing, because there is no socket to bind."""
 
     def waitReady(self) -> None:  # noqa: N802
-        """Nothing to wait for."""
+        """Returns immediately."""
 
     def addNode(self, node: Node) -> None:  # noqa: N802
         raise AssertionError(f"PySyncObj adds {node}")
@@ -470,7 +523,7 @@ class _NoTransport(Transport):  # type: ignore[misc]  # PySyncObj is not typed
         raise AssertionError(f"PySyncObj sends {message} to {node}")
 
     def destroy(self) -> None:
-        """Nothing to close."""
+        """Does nothing, because there is no socket to close."""
 
 
-assert FAIL_REASON.SUCCESS == 0  # the package is the one that we pinned
+assert FAIL_REASON.SUCCESS == 0  # a sanity check of the installed PySyncObj

@@ -1,12 +1,13 @@
-"""Handing leadership over (A7; Raft dissertation 3.10).
+"""Transfers Raft leadership to another member (Raft dissertation, 3.10).
 
-    proposals are held --> all is committed, the target has everything --> "time out now", repeated
-        --> a higher term: this node does not lead any more, and refuses the held proposals, which
-            may go to another node
-            --> a new leader is heard: done
-        --> time-out: if this node still leads, it proposes what was held
+1. The leader holds new proposals back.
+2. Once the target has the whole log and all of it is applied here, the leader sends `TimeoutNow`.
+3. The target starts an election, whose higher term deposes this leader. The held proposals are
+   refused, so that they can be sent to the new leader.
+4. The transfer succeeds when this node hears from a new leader.
 
-The driver of a leader holds all proposals while `holding`; one time-out covers all of it.
+One timeout covers all steps. If this node still leads after it, the held proposals go ahead (rule
+A7 in `cluster/DESIGN.md`).
 """
 
 from __future__ import annotations
@@ -25,11 +26,11 @@ from taskq.errors import ErrorCode, Refusal, refuse
 
 log = structlog.get_logger(__name__)
 
-# Called with None when another node leads, else with the reason why not.
+# Called with None if the transfer succeeded, and with a `Refusal` otherwise.
 Done = Callable[[Refusal | None], None]
 RETRY_MS = 500
 # `TimeoutNow` may be lost with its connection, so it is repeated. It is only valid in its term, so
-# the target campaigns once, even if it receives the message several times. Seconds.
+# the target campaigns once, even if it receives the message several times.
 AGAIN_SECS = 0.05
 
 
@@ -41,19 +42,19 @@ class Transfer:
         self._outbox = outbox
         self._timeout_secs = timeout_secs
         self._target = ""
-        self._until = math.inf
-        self._told = 0  # the last index that `TimeoutNow` told the target
-        self._again_at = math.inf
-        self._deposed = False
-        self._done: Done | None = None
+        self._deadline = math.inf  # when the transfer times out
+        self._sent_index = 0  # the `last_index` in the latest `TimeoutNow`
+        self._repeat_at = math.inf  # when to repeat that message
+        self._deposed = False  # whether this node has lost its leadership since `begin`
+        self._done: Done | None = None  # None unless a transfer is in progress
 
     @property
     def holding(self) -> bool:
-        """Whether nothing may be proposed now."""
+        """Whether a transfer is in progress, so that proposals must be held back."""
         return self._done is not None
 
     def begin(self, target: str, leading: Leading, now: float, done: Done) -> None:
-        """Hands over to `target`. If it is empty, the peer that has most of the log takes over."""
+        """Starts a transfer to `target`, or to the most up-to-date member if `target` is empty."""
         if self._done is not None:
             text = f"leadership is already being transferred to {self._target}"
             done(refuse(ErrorCode.UNAVAILABLE, text, RETRY_MS))
@@ -68,13 +69,15 @@ class Transfer:
             to=target,
             term=self._raft.term,
         )
-        self._target, self._done, self._told = target, done, 0
+        self._target = target
+        self._done = done
+        self._sent_index = 0
         self._deposed = False
-        self._until = now + self._timeout_secs
+        self._deadline = now + self._timeout_secs
 
     def turn(self, now: float) -> None:
-        """Once per round of the driver, before anything is proposed."""
-        if now >= self._until:
+        """Fails the transfer if it has timed out. The driver calls this before it proposes."""
+        if now >= self._deadline:
             text = f"{self._target} did not take over in {self._timeout_secs:g} s"
             if self._deposed:
                 text = (
@@ -84,8 +87,7 @@ class Transfer:
             self.give_up(ErrorCode.UNAVAILABLE, text)
 
     def tell(self, leading: Leading, now: float) -> None:
-        """Once per round, after entries were applied: tells the target as soon as it has all of the
-        log."""
+        """Sends or repeats `TimeoutNow` once the target has the whole log."""
         if self._done is None:
             return
         raft = self._raft
@@ -94,22 +96,23 @@ class Transfer:
             return
         last = raft.last_index
         if leading.peers[self._target].match < last or raft.applied_index < last:
-            self._again_at = math.inf
-        elif self._told != last or now >= self._again_at:
-            self._told, self._again_at = last, now + AGAIN_SECS
+            self._repeat_at = math.inf
+        elif self._sent_index != last or now >= self._repeat_at:
+            self._sent_index = last
+            self._repeat_at = now + AGAIN_SECS
             self._outbox.send(self._target, TimeoutNow(raft.term, raft.flag, last))
 
     def due(self) -> float:
-        """When `turn` or `tell` has something to do, in loop time."""
-        return min(self._until, self._again_at)
+        """Returns the loop time at which `turn` or `tell` next has work to do."""
+        return min(self._deadline, self._repeat_at)
 
     def deposed(self) -> None:
-        """A new term began: another node leads, or will."""
+        """Records that this node is no longer the leader."""
         self._deposed = True
-        self._again_at = math.inf
+        self._repeat_at = math.inf
 
     def led(self, leader: str) -> None:
-        """That node leads the current term."""
+        """Ends the transfer if `leader` has won the election that followed it."""
         if self._done is None or not self._deposed:
             return
         if leader == self._raft.node_id:
@@ -119,31 +122,34 @@ class Transfer:
             self._finish(None)
 
     def give_up(self, code: ErrorCode, text: str) -> None:
-        """No other member took over."""
+        """Fails the current transfer, if there is one."""
         if self._done is not None:
             log.warning("no other member took over from this leader", to=self._target, reason=text)
             self._finish(refuse(code, text, RETRY_MS))
 
-    def _finish(self, why: Refusal | None) -> None:
-        done, self._done = self._done, None
-        self._until = self._again_at = math.inf
+    def _finish(self, refusal: Refusal | None) -> None:
+        done = self._done
+        self._done = None
+        self._deadline = math.inf
+        self._repeat_at = math.inf
         assert done is not None
-        done(why)
+        done(refusal)
 
 
 def best(leading: Leading) -> str:
-    """The voting peer that has most of the log; empty if there is none."""
+    """Returns the id of the voting peer with the most entries, or "" if there is none."""
     voting = leading.voting()
-    able = [
+    candidates = [
         (peer.match, peer_id)
         for peer_id, peer in leading.peers.items()
         if peer_id in voting and not peer.loss and peer.stage is Stage.REPLICATE
     ]
-    return max(able, default=(0, ""))[1]
+    _, best_id = max(candidates, default=(0, ""))
+    return best_id
 
 
 def _obstacle(raft: Raft, leading: Leading, target: str) -> Refusal | None:
-    """Why that node cannot take over."""
+    """Returns a refusal if `target` cannot become the leader, or else None."""
     peer = leading.peers.get(target)
     if target == raft.node_id:
         return refuse(ErrorCode.WRONG_STATE, f"{target} is already the leader")
