@@ -1,1 +1,1 @@
-"""The log on disk: appended and synced, shortened behind a checkpoint, and begun anew."""
+"""Manages the Raft log: it buffers new entries, syncs them to disk, and drops old ones."""

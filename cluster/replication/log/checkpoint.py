@@ -1,8 +1,8 @@
-"""When the log may drop entries that the state on disk includes.
+"""Decides when old entries may be dropped from the Raft log.
 
-The applier writes the state about once a second. A checkpoint only decides to drop log entries that
-this state includes. A tail of them stays, so that a node can catch up after a short absence. The
-cost of a checkpoint does not grow with the number of tasks.
+The state that results from applying the log is written to disk about once a second. A *checkpoint*
+only drops the entries that this state already includes, so its cost does not grow with the number
+of tasks. The newest entries, the *tail*, are kept for members that are briefly absent.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from typing import Protocol
 
 from taskq.limits import MIB
 
-# A11: this much log stays, so that a node needs no snapshot after a short absence.
+# This many bytes of log are kept, so that a member needs no snapshot after a short absence.
 TAIL_SIZE = 64 * MIB
-# On a disk that is nearly full: enough for a member that is only a moment behind.
+# The tail on a nearly full disk. It is enough for a member that is only slightly behind.
 SHORT_TAIL_SIZE = MIB
 
 
 class CheckpointLog(Protocol):
-    """What a checkpoint asks of the journal."""
+    """The part of `LogJournal` that checkpoints use."""
 
     @property
     def first_index(self) -> int: ...
@@ -31,10 +31,14 @@ class CheckpointLog(Protocol):
 
 
 class Checkpoints:
-    """A checkpoint is due every `interval_secs`, or when `size_max` bytes were appended since the
-    last one. Bytes that earlier processes appended count, too: otherwise a node that often restarts
-    would keep its log for ever. `held_index()`: entries above it stay, because a snapshot is under
-    way (A11)."""
+    """Schedules a checkpoint every `interval_secs`, and after every `size_max` appended bytes.
+
+    The log that exists at startup counts as appended. Otherwise a node that restarts often would
+    never shorten its log.
+
+    `held_index` returns the index of a snapshot that is being transferred, or None. The entries
+    after that index are kept (rule A11 in `cluster/DESIGN.md`).
+    """
 
     def __init__(
         self,
@@ -45,26 +49,31 @@ class Checkpoints:
     ) -> None:
         self._interval_secs = interval_secs
         self._size_max = size_max
-        self._at = now
+        self._checkpoint_at = now  # the time of the last checkpoint
         self._held_index = held_index
-        self._appended = 0
+        self._appended = 0  # the log's `appended_size` at the last checkpoint
 
     def due(self, now: float, log: CheckpointLog, written_index: int) -> int | None:
-        """The index below which entries may be dropped, or None. `written_index`: the last entry
-        that the state on disk includes."""
+        """Returns the index below which to drop entries if a checkpoint is due, or else None.
+
+        `written_index` is the last entry that the state on disk includes.
+        """
         grown = log.appended_size - self._appended
-        if now - self._at < self._interval_secs and grown < self._size_max:
+        if now - self._checkpoint_at < self._interval_secs and grown < self._size_max:
             return None
-        self._at, self._appended = now, log.appended_size
+        self._checkpoint_at = now
+        self._appended = log.appended_size
         return self.start(log, written_index)
 
     def start(
         self, log: CheckpointLog, written_index: int, tail_size: int = TAIL_SIZE
     ) -> int | None:
-        """Like `due`, at any time, and with a tail of at most `tail_size` bytes."""
+        """Returns the first index that the log must keep, or None if nothing can be dropped."""
         tail_size = min(tail_size, self._size_max)
-        # Two entries stay at or below the state's index (A12).
-        start = min(log.tail_start(tail_size) if tail_size else written_index, written_index - 1)
+        # Always keep the last two entries that the state includes (rule A12).
+        start = written_index - 1
+        if tail_size:
+            start = min(log.tail_start(tail_size), start)
         held = self._held_index()
         if held is not None:
             start = min(start, held - 1)

@@ -1,8 +1,10 @@
-"""The log as PySyncObj sees it: a list of (command, index, term) over the log on disk.
+"""Presents the Raft log on disk to PySyncObj as a list of (command, index, term).
 
-Changes gather in a pending batch, in order. The driver takes the batch, has it synced, and then
-calls `flushed`. The newest entries stay in memory: about 4 MiB of flushed ones, and up to 8 MiB
-while they wait to be applied. Older entries are read from disk when they are needed.
+Changes are collected in a *pending* batch. `LogWriter` takes that batch, syncs it to disk, and then
+calls `flushed`.
+
+The newest entries are cached in memory: about 4 MiB, or up to 8 MiB while they wait to be applied.
+Older entries are read from disk on demand.
 """
 
 from __future__ import annotations
@@ -16,69 +18,71 @@ from cluster.storage.log.log_records import LogBatch
 from cluster.storage.log.log_store import LogStore
 from taskq.limits import MIB
 
-# command, index, term: the order that PySyncObj uses
+# (command, index, term), as in PySyncObj. `LogStore` and `LogBatch` use (index, term, command).
 Entry = tuple[bytes, int, int]
 
 MEMORY_SIZE_MAX = 4 * MIB
-# Replaces an entry that only the state includes (A12). Its index and term are the entry's.
+# The command of a placeholder for an entry whose effect is in the state but whose content is gone.
 STAND_IN = b"\2"
-# After each such number of bytes a mark remembers the index, to find where a tail of some size
-# begins.
+# The log's size is sampled after every `MARK_SIZE` bytes, so that sizes can be mapped to indexes.
 MARK_SIZE = MIB
-# The number of marks that are set in the log that is found at opening.
+# The number of size samples that are estimated for the log that exists at startup.
 MARK_COUNT = 64
 
 
 class LogJournal:
     """The entries of the log, and the changes that are not flushed yet.
 
-    It has the methods of PySyncObj's `Journal`.
-
-    `synced_index`: the last entry that is known to be on disk.
-    `flushed_index`: the last entry that counts as held. With durability `interval` it may be above
-    `synced_index`, else it is the same.
-    `base_index`: entries up to this one cannot be sent to other nodes. They were dropped, or are
-    stand-ins, or the entry before them is missing here.
+    It implements the interface of PySyncObj's `Journal`.
     """
 
     def __init__(self, store: LogStore) -> None:
         self._store = store
+
+        # The current values, including changes that are not on disk yet.
         self._first = store.first_index
         self._last = store.last_index
         self._term = store.term
         self._vote = store.vote
         self._commit = store.commit_index
-        found = store.read(self._first, 2) if self._last else []
-        stand_ins = (index for index, _, command in found if command == STAND_IN)
-        self._stand_ins_end = max(stand_ins, default=0)
-        self._recent: list[Entry] = []
-        self._recent_first = self._last + 1
-        self._recent_size = 0
-        self._reread: list[Entry] = []  # older entries that were last read from disk, many at once
+        first_entries = store.read(self._first, 2) if self._last else []
+        stand_ins = (index for index, _, command in first_entries if command == STAND_IN)
+        self._stand_ins_end = max(stand_ins, default=0)  # the index of the last placeholder
+
+        self._recent: list[Entry] = []  # the newest entries
+        self._recent_first = self._last + 1  # the index of `_recent[0]`
+        self._recent_size = 0  # the bytes in `_recent`
+        self._reread: list[Entry] = []  # the older entries that were last read from disk
+
         self._pending = LogBatch()
         # The last entry that the store holds once the batches taken so far are written.
         self._taken = self._last
-        # (index, bytes of log up to it). Entries of earlier processes count as equally large.
         self._appended = store.size()
-        self._marks: list[tuple[int, int]] = [
-            (
-                self._first + (len(self) - 1) * part // MARK_COUNT,
-                self._appended * part // MARK_COUNT,
-            )
-            for part in range(1, MARK_COUNT + 1)
-            if self._last
-        ]
-        self.flushed_index = self.synced_index = self._last
-        self.flags = dict(store.flags)  # as they are on disk
-        # Index and term of the newest set of members that earlier processes were to write.
+        # Size samples: (index, value of `_appended` at that index). The entries that exist at
+        # startup are assumed to be of equal size.
+        self._size_samples: list[tuple[int, int]] = []
+        if self._last:
+            for part in range(1, MARK_COUNT + 1):
+                sample_index = self._first + (len(self) - 1) * part // MARK_COUNT
+                self._size_samples.append((sample_index, self._appended * part // MARK_COUNT))
+
+        # The last entry that is known to be on disk.
+        self.synced_index = self._last
+        # The last entry that Raft treats as stored. It exceeds `synced_index` only with
+        # `durability: interval`.
+        self.flushed_index = self._last
+        # The flags on disk, which record for example that this node has lost entries.
+        self.flags = dict(store.flags)
+        # (index, term) of the newest membership entry, as recorded outside the log before startup.
         self.noted = (0, 0) if store.note is None else store.note.members
-        self._flags_taken: dict[str, int] | None = None
-        self._members_taken = False  # whether the batch that is being written has a set of members
-        # Batches are counted from 1 on, so that a message can wait for the one it depends on.
+        self._flags_taken: dict[str, int] | None = None  # the flags in the batch being written
+        self._members_taken = False  # whether that batch has a membership entry
+
+        # Batches are numbered from 1, so that a message can wait for the batch that it depends on.
         self._taken_count = 0
-        self.flushed_mark = 0
-        self.term_mark = 0
-        self.roster: Roster | None = None  # follows the log from when it was read at the start
+        self.flushed_mark = 0  # the number of the last batch that is on disk
+        self.term_mark = 0  # the number of the batch with the current term and vote
+        self.roster: Roster | None = None  # is notified of appends and truncations
 
     # --- what PySyncObj calls ---------------------------------------------------------------------
 
@@ -99,7 +103,8 @@ class LogJournal:
         """Appends an entry; it is on disk after the next flush."""
         assert index == self._last + 1 or not self._last, f"entry {index} after {self._last}"
         if not self._last:
-            self._first = self._recent_first = index
+            self._first = index
+            self._recent_first = index
         self._last = index
         self._recent.append((command, index, term))
         self._recent_size += len(command)
@@ -109,15 +114,15 @@ class LogJournal:
         self._appended += len(command)
         if self.roster is not None:
             self.roster.appended(index, command)
-        if not self._marks or self._appended - self._marks[-1][1] >= MARK_SIZE:
-            self._marks.append((index, self._appended))
+        if not self._size_samples or self._appended - self._size_samples[-1][1] >= MARK_SIZE:
+            self._size_samples.append((index, self._appended))
 
     def clear(self) -> None:
-        """Never called: PySyncObj's own snapshots are not used, and ours rebase the log (A12)."""
+        """Raises `AssertionError`. Only PySyncObj's own snapshots would call this."""
         raise AssertionError("the log is never cleared")
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:  # noqa: N802, N803  # PySyncObj's names
-        """Drops the entries from a position on: a conflict (A3)."""
+        """Drops the entries from a list position to the end, after a conflict with the leader."""
         index = self._first + entryFrom
         if index > self._last:
             return
@@ -130,25 +135,28 @@ class LogJournal:
         self._recent_size -= sum(len(entry[0]) for entry in self._recent[kept:])
         del self._recent[kept:]
         self._recent_first = min(self._recent_first, index)
-        self._pending.entries = [e for e in self._pending.entries if e[0] < index]
+        self._pending.entries = [entry for entry in self._pending.entries if entry[0] < index]
         if self._pending.members is not None and self._pending.members[0] >= index:
             self._pending.members = None
         if index <= self._taken:
-            # Also if the batch that holds them is being written just now.
+            # Some of the entries are on disk or being written, so the store must drop them too.
             self._pending.truncate_from = index
             self._taken = index - 1
-        self._marks = [mark for mark in self._marks if mark[0] < index]
+        self._size_samples = [sample for sample in self._size_samples if sample[0] < index]
         self.flushed_index = min(self.flushed_index, index - 1)
         self.synced_index = min(self.synced_index, index - 1)
 
     def deleteEntriesTo(self, entryTo: int) -> None:  # noqa: N802, N803
-        """Drops the entries before a position: the state covers them."""
+        """Drops the entries before a list position, because the state includes them."""
         self.drop_below(self._first + entryTo)
 
     def rebase(self, entries: list[Entry], term: int) -> None:
-        """A12: these entries replace the whole log, in the next batch. Term and vote stay; if
-        `term` is higher than the log's, the node has not voted in it yet. Only before the first
-        batch."""
+        """Replaces the whole log with `entries` (rule A12 in `cluster/DESIGN.md`).
+
+        Call this only before any other change.
+        If `term` is higher than the current term, it is adopted without a vote. Otherwise the term
+        and the vote are kept.
+        """
         assert not self.dirty, "a rebase comes before anything else"
         if term > self._term:
             self.setCurrentTerm(term, None)
@@ -156,25 +164,30 @@ class LogJournal:
         self._reread = []
         self._recent = list(entries)
         self._recent_size = sum(len(entry[0]) for entry in entries)
-        self._first = self._recent_first = entries[0][1]
+        self._first = entries[0][1]
+        self._recent_first = self._first
         self._last = entries[-1][1]
         self._stand_ins_end = self._last
         self._appended += self._recent_size
-        self._marks = [(self._last, self._appended)]
-        self._taken = self.flushed_index = self.synced_index = 0
+        self._size_samples = [(self._last, self._appended)]
+        self._taken = 0
+        self.flushed_index = 0
+        self.synced_index = 0
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:  # noqa: N802, N803
-        """The next batch takes the commit index along. It is never written by itself."""
+        """Sets the commit index. It is written with the next batch, but does not cause a write."""
         self._commit = raftCommitIndex
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802
         return self._commit
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:  # noqa: N802, N803
-        """Term and vote are on disk after the next flush. No message tells them before (A2)."""
-        self._term, self._vote = term, votedForNodeId
+        """Sets the term and the vote. No message may be sent until they are flushed (rule A2)."""
+        self._term = term
+        self._vote = votedForNodeId
         self.term_mark = self._taken_count + 1
-        self._pending.term, self._pending.vote = term, votedForNodeId
+        self._pending.term = term
+        self._pending.vote = votedForNodeId
 
     def getCurrentTerm(self) -> int:  # noqa: N802
         return self._term
@@ -183,7 +196,7 @@ class LogJournal:
         return self._vote
 
     def _destroy(self) -> None:
-        """The node closes the store."""
+        """Does nothing, because the store is closed by its owner."""
 
     # --- what the driver calls --------------------------------------------------------------------
 
@@ -194,7 +207,11 @@ class LogJournal:
 
     @property
     def base_index(self) -> int:
-        """See the class."""
+        """Only the entries after this index can be sent to other nodes.
+
+        Earlier entries were dropped or are placeholders. The log's first entry cannot be sent
+        either, because an append must state the term of the entry before it.
+        """
         return max(self._first, self._stand_ins_end)
 
     @property
@@ -204,41 +221,46 @@ class LogJournal:
 
     @property
     def last_term(self) -> int:
-        """Its term; 0 for an empty log."""
+        """The term of the newest entry, or 0 if the log is empty."""
         if self._recent:
             return self._recent[-1][2]
         return self.entries(self._last, 1)[0][2] if len(self) else 0
 
     def entries(self, first: int, count: int, size_max: int | None = None) -> list[Entry]:
-        """At most `count` entries from index `first` on. `size_max` limits their bytes, but one
-        entry is always returned. Entries that are not in memory are read from disk."""
+        """Returns at most `count` entries, starting at the index `first`.
+
+        `size_max` limits their total bytes, but never excludes the first entry.
+        """
         count = min(count, self._last - first + 1)
         if count <= 0:
             return []
         found: list[Entry] = []
         if first < self._recent_first:
-            older = min(count, self._recent_first - first)
-            found = self._stored(first, older, size_max)
-            if len(found) < older or len(found) == count:
+            uncached_count = min(count, self._recent_first - first)
+            found = self._read_from_disk(first, uncached_count, size_max)
+            if len(found) < uncached_count or len(found) == count:
                 return _within(found, size_max)
-            first, count = first + len(found), count - len(found)
+            first = first + len(found)
+            count = count - len(found)
         start = first - self._recent_first
         found += self._recent[start : start + count]
         return _within(found, size_max)
 
-    def _stored(self, first: int, count: int, size_max: int | None) -> list[Entry]:
-        """Entries from disk. When a long log is applied, the same entries are asked for again and
-        again, because a tick may have no time for all of them. So those that were read stay in
-        memory. A call with `size_max` is such a call."""
-        kept = self._reread
-        if size_max is None or not (kept and kept[0][1] <= first <= kept[-1][1]):
+    def _read_from_disk(self, first: int, count: int, size_max: int | None) -> list[Entry]:
+        """Reads entries from disk. If `size_max` is given, the result is cached for the next call.
+
+        The cache speeds up applying a long log. Raft may run out of time before it has applied all
+        entries that it read, and then requests the rest again.
+        """
+        cached = self._reread
+        if size_max is None or not (cached and cached[0][1] <= first <= cached[-1][1]):
             stored = self._store.read(first, count, size_max)
-            kept = [(command, index, term) for index, term, command in stored]
+            cached = [(command, index, term) for index, term, command in stored]
             if size_max is None:
-                return kept
-            self._reread = kept
-        start = first - kept[0][1] if kept else 0
-        return kept[start : start + count]
+                return cached
+            self._reread = cached
+        start = first - cached[0][1] if cached else 0
+        return cached[start : start + count]
 
     @property
     def dirty(self) -> bool:
@@ -255,12 +277,11 @@ class LogJournal:
 
     @property
     def mark(self) -> int:
-        """Every change so far is on disk when `flushed_mark` has reached this value. Term and vote
-        are when it has reached `term_mark`."""
+        """The number of the batch that brings every change so far to disk."""
         return self._taken_count + 1 if self.dirty else self._taken_count
 
     def set_flags(self, flags: dict[str, int]) -> None:
-        """These replace all flags. `flags` changes when they are on disk."""
+        """Replaces all flags. The attribute `flags` changes only once they are on disk."""
         self._pending.flags = flags
 
     @property
@@ -270,8 +291,11 @@ class LogJournal:
 
     @property
     def only_entries(self) -> bool:
-        """Whether only entries wait: no term, vote, truncation or rebase, and no set of members. No
-        node may act on a set of members before it is noted (L4)."""
+        """Whether all unwritten changes are ordinary entries, whose sync may be postponed.
+
+        A membership entry is not ordinary, because no node may act on it before it is on disk (rule
+        L4).
+        """
         pending = self._pending
         return (
             pending.term is None
@@ -283,12 +307,13 @@ class LogJournal:
         )
 
     def count_unflushed(self) -> None:
-        """Durability `interval`: entries count as held before they are on disk."""
+        """Treats all entries as stored before they are on disk, for `durability: interval`."""
         self.flushed_index = self._last
 
     def take_pending(self) -> tuple[LogBatch, int]:
-        """The batch to write now, and the last index that it brings to disk."""
-        batch, self._pending = self._pending, LogBatch()
+        """Returns the pending batch and the log's last index, and starts a new batch."""
+        batch = self._pending
+        self._pending = LogBatch()
         batch.commit_index = min(self._commit, self._last)
         self._taken = self._last
         self._taken_count += 1
@@ -297,38 +322,45 @@ class LogJournal:
         return batch, self._last
 
     def flushed(self, last_index: int) -> None:
-        """The batch that was taken with this last index is on disk. Entries that were truncated
-        since then do not count, even if others with the same index were appended meanwhile."""
+        """Records that the batch which `take_pending` returned with `last_index` is on disk.
+
+        Entries that were truncated during the write do not count, even if their indexes were
+        reused.
+        """
         self.flushed_mark = self._taken_count
         self._members_taken = False
         if self._flags_taken is not None:
-            self.flags, self._flags_taken = self._flags_taken, None
+            self.flags = self._flags_taken
+            self._flags_taken = None
         self.synced_index = max(self.synced_index, min(last_index, self._taken))
         self.flushed_index = max(self.flushed_index, self.synced_index)
 
     def forget_applied(self, applied_index: int) -> None:
-        """Drops applied entries that are on disk from memory, if there are more than 4 MiB. A node
-        that is far behind drops committed ones, too, and reads them again to apply them."""
+        """Evicts applied entries from the cache if it is too large.
+
+        A node that is far behind also evicts committed entries, and reads them again to apply them.
+        """
         if self._recent_size > MEMORY_SIZE_MAX:
             self._forget_below(applied_index, MEMORY_SIZE_MAX // 2)
         if self._recent_size > 2 * MEMORY_SIZE_MAX:
             self._forget_below(self._commit, MEMORY_SIZE_MAX)
 
     def _forget_below(self, index: int, kept_size: int) -> None:
+        """Evicts synced entries before `index`, until at most `kept_size` bytes are cached."""
         last = min(index, self.synced_index)
         count = 0
         size = self._recent_size
-        for entry in self._recent:
-            if size <= kept_size or entry[1] >= last:
+        for command, entry_index, _ in self._recent:
+            if size <= kept_size or entry_index >= last:
                 break
-            size -= len(entry[0])
+            size -= len(command)
             count += 1
         del self._recent[:count]
         self._recent_first += count
         self._recent_size = size
 
     def drop_below(self, index: int) -> None:
-        """Drops the entries before an index, which must be flushed. Two entries always stay."""
+        """Drops the entries before `index`, but always keeps the last two synced entries."""
         index = min(index, self.synced_index - 1)
         if index <= self._first:
             return
@@ -338,17 +370,19 @@ class LogJournal:
         del self._recent[:dropped]
         self._recent_first = max(self._recent_first, index)
         self._pending.drop_below = index
-        while len(self._marks) > 1 and self._marks[1][0] <= index:
-            self._marks.pop(0)
+        while len(self._size_samples) > 1 and self._size_samples[1][0] <= index:
+            self._size_samples.pop(0)
 
     def delete_dropped(self) -> None:
         """Asks for a batch that deletes some of the dropped entries from the disk."""
         self._pending.drop_below = self._first
 
     def tail_start(self, size: int) -> int:
-        """The index at which the last `size` bytes of the log begin, to within a MiB. It is less
-        exact among entries of earlier processes."""
-        for index, appended in reversed(self._marks):
+        """Returns the index at which the last `size` bytes of the log begin.
+
+        It is accurate to a MiB, and less accurate for entries that were written before startup.
+        """
+        for index, appended in reversed(self._size_samples):
             if self._appended - appended >= size:
                 return index
         return self._first
@@ -356,8 +390,8 @@ class LogJournal:
     @property
     def size(self) -> int:
         """Bytes of the entries in the log, to within a MiB."""
-        if self._marks and self._marks[0][0] <= self._first:
-            return self._appended - self._marks[0][1]
+        if self._size_samples and self._size_samples[0][0] <= self._first:
+            return self._appended - self._size_samples[0][1]
         return self._appended
 
     @property
@@ -372,7 +406,7 @@ class LogJournal:
 
 
 def _within(entries: list[Entry], size_max: int | None) -> list[Entry]:
-    """The first entries, with at most `size_max` bytes together, but at least one."""
+    """Returns the leading entries that fit into `size_max` bytes, but at least one."""
     if size_max is not None:
         size = 0
         for position, entry in enumerate(entries):

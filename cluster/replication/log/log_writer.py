@@ -1,7 +1,8 @@
-"""Writes the log to disk: one synced batch at a time, in an executor of its own.
+"""Writes the Raft log to disk in a separate thread, one synced batch at a time.
 
-With `durability: interval` clients do not wait for the sync. Entries count as held at once, and are
-synced after the interval. Term, vote and truncation are always waited for.
+With `durability: interval`, clients do not wait for the sync. Entries count as stored immediately,
+and are synced after the interval. A new term, a vote or a truncation is always synced without
+delay.
 """
 
 from __future__ import annotations
@@ -16,19 +17,18 @@ from cluster.storage.log.log_records import LogBatch
 from cluster.storage.log.log_store import LogStore
 from taskq.limits import MIB
 
-# A write may take a second longer for each so many bytes, up to a limit.
+# A write is allowed one extra second per `_SLOWEST_RATE` bytes before it counts as overdue.
 _SLOWEST_RATE = MIB
 _ALLOWANCE_SECS_MAX = 10
 
 
 class LogWriter:
-    """Takes the journal's pending changes to the disk, and says when they are there.
+    """Writes the journal's pending changes, and reports when they are on disk.
 
-    `interval_secs`: 0 for durability `fsync`, else how long an acknowledged entry may wait for the
-    disk.
-    `on_flushed()`: a batch is on disk.
-    `on_failure(error)`: a write failed, and nothing is written any more.
-    `wake()`: a round of the driver is due.
+    - `interval_secs`: how long an acknowledged entry may stay unsynced; 0 with `durability: fsync`.
+    - `on_flushed`: called when a batch is on disk.
+    - `on_failure`: called with the error of a failed write. The owner must not write again.
+    - `wake`: asks the owner to call `begin` soon.
     """
 
     def __init__(
@@ -50,14 +50,14 @@ class LogWriter:
         self._on_failure = on_failure
         self._wake = wake
         self._loop = asyncio.get_running_loop()
-        self.writing = False  # whether a write is under way
-        self._is_at_disk = False  # the same, but the writing thread clears it
-        self._settled: asyncio.Event | None = None
-        self._begun_at = 0.0
+        self.writing = False  # true until the event loop has handled the write's result
+        self._is_at_disk = False  # true only until the write returns in its thread
+        self._settled: asyncio.Event | None = None  # `settle` waits for this event
+        self._begun_at = 0.0  # when the latest write began
         self._size = 0  # bytes of the entries in the latest write
-        self._previous_size = 0  # the same for the write before it
+        self._previous_size = 0  # bytes of the entries in the write before it
         self.written_count = 0
-        self._interval_over = True
+        self._interval_over = True  # whether the sync interval has passed since the last write
 
     @property
     def busy(self) -> bool:
@@ -65,15 +65,18 @@ class LogWriter:
         return self.writing and not self._interval_secs
 
     def stuck_secs(self) -> float:
-        """Seconds since the current write began, or 0 if no write is in progress. A write that
-        has returned does not count while a busy loop has yet to learn of it."""
+        """Returns how long the current write has been running, or 0 if there is none.
+
+        A finished write does not count, even if a busy event loop has not handled its result yet.
+        """
         return self._loop.time() - self._begun_at if self._is_at_disk else 0.0
 
     def overdue_secs(self) -> float:
-        """`stuck_secs`, less the time that large values may take on a healthy disk.
+        """Returns `stuck_secs` minus the time that large entries may take on a healthy disk.
 
-        They fill LevelDB's buffer, and the next write then waits for its only background thread,
-        which may be merging tables of the state. Every other member has the same work."""
+        Large entries fill LevelDB's buffer. The next write then waits for LevelDB's only background
+        thread, which may be busy with a merge. Another leader would be just as slow.
+        """
         size = self._size + self._previous_size
         allowance = min(size // _SLOWEST_RATE, _ALLOWANCE_SECS_MAX)
         return max(self.stuck_secs() - allowance, 0.0)
@@ -84,7 +87,7 @@ class LogWriter:
         if not journal.dirty:
             return
         if self._interval_secs and journal.only_entries:
-            # No client waits for these entries: they count as held, and are synced later.
+            # Clients do not wait for the sync. The entries count as stored, and are synced later.
             journal.count_unflushed()
             if not self._interval_over:
                 return
@@ -102,7 +105,7 @@ class LogWriter:
         self._executor.submit(partial(self._write, batch, last_index))
 
     def _write(self, batch: LogBatch, last_index: int) -> None:
-        """In the executor."""
+        """Writes a batch, and passes the outcome to the event loop. Runs in the executor."""
         failure = None
         try:
             self._store.write(batch)
@@ -112,7 +115,7 @@ class LogWriter:
         self._loop.call_soon_threadsafe(self._written, failure, last_index)
 
     def hurry(self) -> None:
-        """Ends the interval now."""
+        """Ends the sync interval, so that waiting entries are written now."""
         self._interval_over = True
         self._wake()
 
@@ -137,5 +140,8 @@ class LogWriter:
             await self._settled.wait()
 
     def close(self) -> None:
-        """Waits for the current write: a database must not be closed while it is written to."""
+        """Waits for the current write and stops the executor.
+
+        Call this before closing the store.
+        """
         self._executor.shutdown()
