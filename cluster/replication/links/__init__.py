@@ -1,2 +1,5 @@
-"""A node as the others see it, above the connections of `peers/`: its version, its settings as a
-member, what it tells about itself, and which part of it gets each message."""
+"""Routes messages between the connections in `peers/` and the parts of a node.
+
+The package also defines a member's settings, and the version and status that it reports to its
+peers.
+"""

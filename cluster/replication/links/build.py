@@ -1,4 +1,9 @@
-"""The version of this node, and the errors if it cannot run the cluster's feature level (A14)."""
+"""Determines this node's version, and checks that it supports the cluster's feature level.
+
+The *feature level* is a number that determines which commands and data formats a cluster uses. A
+`Build` is a version of taskq together with the range of levels that it supports (rule A14 in
+`cluster/DESIGN.md`).
+"""
 
 from __future__ import annotations
 
@@ -8,15 +13,17 @@ from taskq.levels import Build
 
 
 class OtherVersionNeeded(Exception):
-    """This version must not go on with this data; the message tells which one can. Only entries
-    that this version can read were applied."""
+    """Raised if the data or the cluster requires a different version of taskq.
+
+    The data is unharmed, because the node has applied only the log entries that it understands.
+    """
 
 
 def _version() -> str:
     try:
         return metadata.version("taskq-cluster")
     except metadata.PackageNotFoundError:
-        return "unknown"  # run from a folder that was never installed
+        return "unknown"  # the package is running from source, without being installed
 
 
 OWN_BUILD = Build(_version())
@@ -31,12 +38,14 @@ def refuse_state(build: Build, level: int) -> None:
         )
 
 
-def refuse_cluster(build: Build, level: int, peer_id: str, told: Build) -> None:
-    """Raises OtherVersionNeeded if a peer tells a feature level that this build cannot run. A lower
-    level does not matter, because the peer may be behind."""
+def refuse_cluster(build: Build, level: int, peer_id: str, peer_build: Build) -> None:
+    """Raises `OtherVersionNeeded` if a peer reports a feature level that is too high for `build`.
+
+    A level that is too low is ignored, because the peer may simply be behind.
+    """
     if level > build.level_max:
         raise OtherVersionNeeded(
-            f"{peer_id} (taskq {told.version}) reports that the cluster has feature level {level},"
-            f" and this is {build.text()}: start a version that supports level {level}. Nothing"
-            " was changed"
+            f"{peer_id} (taskq {peer_build.version}) reports that the cluster has feature"
+            f" level {level}, and this is {build.text()}: start a version that supports level"
+            f" {level}. Nothing was changed"
         )

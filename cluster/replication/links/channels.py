@@ -1,4 +1,7 @@
-"""The first byte of a message between two nodes: the part of the node that the message is for."""
+"""Defines the channels that share the connection between two nodes.
+
+The first byte of each message is its channel. `Links` uses it to choose the message's handler.
+"""
 
 from __future__ import annotations
 

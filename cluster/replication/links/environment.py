@@ -1,4 +1,4 @@
-"""The clocks, threads and connections that a node uses. The simulator passes its own."""
+"""Bundles the clocks, threads and network that a node uses, so that tests can replace them."""
 
 from __future__ import annotations
 
@@ -38,19 +38,20 @@ def _thread(name: str) -> Executor:
 
 
 def _at_once(work: Callable[[], Any]) -> asyncio.Future[Any]:
+    """Runs `work` immediately, and returns a completed future with its result or error."""
     done = asyncio.get_running_loop().create_future()
     try:
         done.set_result(work())
-    except Exception as error:  # noqa: BLE001  # as an executor hands on every error
+    except Exception as error:  # noqa: BLE001  # the future passes the error on
         done.set_exception(error)
     return done
 
 
 @dataclass(frozen=True)
 class Environment:
-    """Everything outside the node that a simulation replaces. The defaults are the real ones.
+    """A node's access to the outside world. The simulator replaces the real defaults.
 
-    All times are seconds.
+    All clocks return seconds.
     """
 
     monotonic: Callable[[], float] = time.monotonic
@@ -60,8 +61,9 @@ class Environment:
     random: random.Random = field(default_factory=random.Random)
     # Takes a name, and makes an executor that runs one task at a time.
     executor: Callable[[str], Executor] = _thread
-    # Has the arguments of `PeerNetwork`.
+    # Creates the network. It takes the same arguments as `PeerNetwork`.
     network: Callable[..., Network] = PeerNetwork
-    # Runs work that blocks for long: on the loop, or in a thread, so that the loop can go on.
+    # Runs a long, blocking function. The default blocks the event loop. A replacement can use a
+    # thread to keep the loop responsive.
     aside: Callable[[Callable[[], Any]], Awaitable[Any]] = _at_once
     build: Build = OWN_BUILD

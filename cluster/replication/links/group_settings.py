@@ -11,20 +11,21 @@ from cluster.replication.peers.trust import Trust
 
 @dataclass(frozen=True)
 class GroupSettings:
-    """What replication needs of the group `raft`: who the members are, and how to reach them."""
+    """The settings from the configuration's `raft` section: the members, and how to reach them."""
 
     node_id: str
-    # `raft.peers`: node id -> "host:port" of the Raft port, with this node.
+    # `raft.peers`: maps each node id to the "host:port" of its Raft port. It includes this node.
     members: Mapping[str, str]
-    # Where this node listens for the others. Port 0: a free one.
+    # The address on which this node listens for its peers. Port 0 selects a free port.
     host: str
     port: int
+    # The secret or certificates with which the nodes authenticate each other.
     trust: Trust
     # A leader that was silent for this long is replaced.
     election_timeout_secs: float = 1.0
     # A leader sends a heartbeat this often.
     heartbeat_secs: float = 0.3
-    # `raft.discovery`: "host:port" that leads to any node, or empty.
+    # `raft.discovery`: a "host:port" that reaches an arbitrary node of the cluster, or "".
     discovery: str = ""
     # Where the IP addresses of the other nodes are kept for the next start.
     peers_file: Path | None = None

@@ -1,8 +1,9 @@
-"""The node's connections with the other nodes. Gives each message to the part that it is for.
+"""Sends messages to other nodes, and routes incoming messages to their handlers.
 
-It lives as long as the node, while the core is closed and built again after a failure. Every few
-seconds nodes also send each other a *note* (`note.py`): their address for clients and their
-condition.
+The first byte of a message is its *channel*, which selects the handler. Every few seconds, nodes
+also send each other a *note* with their client address, version and health (see `note.py`).
+
+The connections stay open while the node reopens its data folder after a failure.
 """
 
 from __future__ import annotations
@@ -25,29 +26,26 @@ from taskq.membership.condition import Condition
 
 log = structlog.get_logger(__name__)
 
+# The interval between two notes.
 NOTE_SECS = 2.0
-# How many nodes that are not members may connect: one that is being added, and some removed ones.
+# How many non-members may be connected, such as nodes that are being added or were removed.
 NON_MEMBER_COUNT_MAX = 16
-# Messages about the log and the state are accepted from members only (A10).
-_OF_MEMBERS = frozenset((RAFT, SNAPSHOT))
+# Messages about the log and the state are accepted from members only (rule A10 in
+# `cluster/DESIGN.md`).
+_MEMBER_CHANNELS = frozenset((RAFT, SNAPSHOT))
 
 
 class Links:
-    """Sends and receives on all channels, and keeps what each peer has said of itself.
+    """Sends and receives on all channels, and stores what each peer has reported about itself.
 
-    `handlers`: channel -> `handler(peer_id, payload)`.
-    `notes`: the last note of each peer.
-    `builds`: the peers' versions, as they told them on their present connections.
-    `announced`: the addresses of the peers' Raft ports, as they told them.
-    `heard_at`: when each peer was last heard, in loop time.
-
-    `note()`: makes this node's note.
-    `on_part(peer_id)`: a part of a member's next message arrived, on whichever channel.
-    `on_up(peer_id)`: messages to the peer arrive from now on.
-    `on_down(peer_id, speaks)`: a connection was closed: the one on which this node sends
-    (`speaks`), or the peer's.
-    `trusts(peer_id)`, `believes(peer_id)`: see `PeerTrust`.
-    `is_member(peer_id)`: for the log.
+    - `note`: returns this node's current note.
+    - `on_part`: called with a member's id when part of a message from it has arrived.
+    - `on_up`: called with a peer's id when messages can be sent to it.
+    - `on_down`: called with (peer id, is outgoing) when a connection has closed.
+    - `on_failure`: called with a fatal error, such as an unsupported feature level.
+    - `trusts`: returns whether a peer may send Raft messages and snapshots.
+    - `believes`: returns whether to accept the feature level that a peer reports.
+    - `is_member`: returns whether to call a peer a member in log messages.
     """
 
     def __init__(
@@ -70,17 +68,20 @@ class Links:
         self._note = note
         self._trusts = trusts
         self._believes = believes
-        self._unheard: set[str] = set()  # non-members whose messages were refused, and logged
+        self._warned_about: set[str] = set()  # untrusted peers about which a warning was logged
         self._on_part = on_part
         self._on_up = on_up
         self._on_down = on_down
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
+
+        # The handler for each channel. It is called with (peer id, payload).
         self.handlers: dict[bytes, Callable[[str, memoryview], None]] = {NOTE: self._noted}
-        self.notes: dict[str, Note] = {}
-        self.builds: dict[str, Build] = {}
-        self.heard_at: dict[str, float] = {}
-        self.announced: dict[str, str] = {}
+        self.notes: dict[str, Note] = {}  # each peer's last note
+        self.builds: dict[str, Build] = {}  # the version reported on each current connection
+        self.heard_at: dict[str, float] = {}  # the loop time at which each peer last sent data
+        self.announced: dict[str, str] = {}  # the Raft address that each peer has reported
+
         self._build = environment.build
         self._on_failure = on_failure
         self.port = 0
@@ -90,27 +91,33 @@ class Links:
             disk_id,
             group.trust,
             self._received,
-            self._up,
-            self._gone_down,
+            self._outgoing_opened,
+            self._outgoing_closed,
             on_part=self._received_part,
-            on_hello=self._greeted,
-            on_silence=self._silent,
+            on_hello=self._incoming_opened,
+            on_silence=self._incoming_closed,
             on_failure=on_failure,
             is_member=is_member,
             non_member_count_max=NON_MEMBER_COUNT_MAX,
             discovery=group.discovery,
             file=group.peers_file,
         )
+
+        # The arguments of the last `set_members` call.
         self._members: dict[str, str] = {}
         self._spare: dict[str, str] = {}
         self._learners: set[str] = set()
+        # The addresses of connected non-members, which are dialled so that they can get replies.
         self._non_members: dict[str, str] = {}
         self.set_members(group.members)
 
     async def start(self) -> int:
-        """Listens, dials, and returns the port. Raises OSError and ValueError."""
+        """Starts listening and dialling, and returns the port.
+
+        See `PeerNetwork.start` for errors.
+        """
         self.port = await self._network.start(self._group.host, self._group.port)
-        self._timer = self._loop.call_later(NOTE_SECS, self._tell_regularly)
+        self._timer = self._loop.call_later(NOTE_SECS, self._send_notes_regularly)
         return self.port
 
     async def stop(self) -> None:
@@ -127,32 +134,38 @@ class Links:
     ) -> None:
         """Sets the nodes that this node dials.
 
-        `addresses`: node id -> "host:port" of the Raft port, empty if it is not known.
-        `spare`: a second address for some of them.
-        `learners`: nodes that must be reached at their address. A connection to another address is
-        closed.
+        - `addresses`: maps node ids to the "host:port" of their Raft ports. Empty addresses are
+          skipped.
+        - `spare`: fallback addresses for some of the nodes.
+        - `learners`: nodes that must be reached at exactly their given address. A connection to
+          another address is closed.
 
-        A removed member that is connected stays connected. It may lead until its removal is
-        committed, and it has to learn of the removal."""
-        members = {one: address for one, address in addresses.items() if address}
+        A removed member stays connected. It may lead until its removal is committed, and it has to
+        learn of the removal.
+        """
+        members = {node_id: address for node_id, address in addresses.items() if address}
         if (members, spare, {*learners}) != (self._members, self._spare, self._learners):
-            there = self._network.heard_from()
-            left = {
-                one: self.announced.get(one) or address
-                for one, address in self._members.items()
-                if one in there
+            connected = self._network.heard_from()
+            previous_members = {
+                node_id: self.announced.get(node_id) or address
+                for node_id, address in self._members.items()
+                if node_id in connected
             }
             self._non_members = {
-                one: address
-                for one, address in {**self._non_members, **left}.items()
-                if one not in members
+                node_id: address
+                for node_id, address in {**self._non_members, **previous_members}.items()
+                if node_id not in members
             }
-            self._members, self._spare, self._learners = members, dict(spare), {*learners}
+            self._members = members
+            self._spare = dict(spare)
+            self._learners = {*learners}
             self._set_peers()
 
     def welcome(self, peer_id: str, address: str) -> None:
-        """A node that connected told its address. As long as it is connected, it is dialled, so
-        that it can be answered (A4)."""
+        """Records the address that a connected peer has reported.
+
+        Connections are one-way, so even a non-member must be dialled to receive replies.
+        """
         self.announced[peer_id] = address
         if peer_id not in self._members and self._non_members.get(peer_id) != address:
             self._non_members[peer_id] = address
@@ -162,32 +175,34 @@ class Links:
         self._network.set_peers({**self._non_members, **self._members}, self._spare, self._learners)
 
     def set_cluster(self, cluster_id: str) -> None:
-        """This node belongs to that cluster from now on."""
+        """Sets the id of the cluster that this node belongs to."""
         self._network.set_cluster(cluster_id)
 
     def send(self, channel: bytes, peer_id: str, payload: bytes) -> bool:
-        """Returns false if there is no connection or it is full. Messages may be lost in any
-        case."""
+        """Queues a message. Returns false if there is no connection or its buffer is full.
+
+        Even a queued message may be lost.
+        """
         return self._network.send(peer_id, channel + payload)
 
     def flush(self) -> None:
-        """Writes what was sent now, instead of in the next round of the loop."""
+        """Writes the queued messages now, instead of in the next iteration of the event loop."""
         self._network.flush()
 
     def connected(self) -> set[str]:
-        """Peers to which messages can be sent."""
+        """Returns the peers to which messages can be sent."""
         return self._network.connected()
 
     def heard_from(self) -> set[str]:
-        """Peers that have a connection to this node."""
+        """Returns the peers that have a connection to this node."""
         return self._network.heard_from()
 
     def obstacle(self, peer_id: str) -> Obstacle | None:
-        """Why this node cannot reach a peer, or None."""
+        """Returns why this node cannot reach a peer, or None."""
         return self._network.obstacle(peer_id)
 
     def failure(self, peer_id: str) -> str:
-        """The same in words, or empty."""
+        """Returns a description of why this node cannot reach a peer, or ""."""
         obstacle = self.obstacle(peer_id)
         return "" if obstacle is None else obstacle.text
 
@@ -196,8 +211,8 @@ class Links:
     def _received(self, peer_id: str, message: bytes) -> None:
         self.heard_at[peer_id] = self._loop.time()
         handler = self.handlers.get(message[:1])
-        if message[:1] in _OF_MEMBERS and not self._trusts(peer_id):
-            self._turn_down(peer_id)
+        if message[:1] in _MEMBER_CHANNELS and not self._trusts(peer_id):
+            self._warn_untrusted(peer_id)
         elif handler is not None:
             handler(peer_id, memoryview(message)[1:])
         elif message[:1] not in CHANNELS:
@@ -206,40 +221,42 @@ class Links:
                 peer=peer_id,
                 channel=message[:1].hex(),
             )
-        # Else the folder is closed now. The message counts as lost on the way.
+        # A known channel has no handler while the data folder is closed. The message is dropped.
 
     def _received_part(self, peer_id: str) -> None:
         self.heard_at[peer_id] = self._loop.time()
         if self._trusts(peer_id):
             self._on_part(peer_id)
 
-    def _turn_down(self, peer_id: str) -> None:
-        if peer_id not in self._unheard:
-            self._unheard.add(peer_id)
+    def _warn_untrusted(self, peer_id: str) -> None:
+        """Logs, once per peer, that the messages of an untrusted peer are ignored."""
+        if peer_id not in self._warned_about:
+            self._warned_about.add(peer_id)
             log.warning(
                 "messages from a node that is not a known member are ignored. If it is a member"
                 " and this persists, add it to raft.peers on this node",
                 peer=peer_id,
             )
 
-    def _up(self, peer_id: str) -> None:
-        self._tell(peer_id)
+    def _outgoing_opened(self, peer_id: str) -> None:
+        self._send_note(peer_id)
         self._on_up(peer_id)
 
-    def _gone_down(self, peer_id: str) -> None:
+    def _outgoing_closed(self, peer_id: str) -> None:
         self._on_down(peer_id, True)
 
-    def _greeted(self, peer: Introduction) -> None:
-        # A newer connection ends the older one, and its undelivered messages are lost (A4).
+    def _incoming_opened(self, peer: Introduction) -> None:
+        # A newer connection ends the older one, and its undelivered messages are lost (rule A4).
         self.builds.pop(peer.node_id, None)
         self._on_down(peer.node_id, False)
 
-    def _silent(self, peer_id: str) -> None:
+    def _incoming_closed(self, peer_id: str) -> None:
+        """Cleans up after a peer's incoming connection has closed."""
         self.builds.pop(peer_id, None)
-        self._unheard.discard(peer_id)
+        self._warned_about.discard(peer_id)
         self.announced.pop(peer_id, None)
         self._on_down(peer_id, False)
-        if peer_id not in self._members:  # non-members may use many names
+        if peer_id not in self._members:  # limits memory, as non-members can use any number of ids
             self.notes.pop(peer_id, None)
             self.heard_at.pop(peer_id, None)
         if self._non_members.pop(peer_id, None) is not None:
@@ -250,16 +267,17 @@ class Links:
     def tell(self) -> None:
         """Sends this node's note to all peers now."""
         for peer_id in sorted(self._network.connected()):
-            self._tell(peer_id)
+            self._send_note(peer_id)
 
-    def _tell(self, peer_id: str) -> None:
+    def _send_note(self, peer_id: str) -> None:
         self.send(NOTE, peer_id, encode_note(self._note()))
 
-    def _tell_regularly(self) -> None:
-        self._timer = self._loop.call_later(NOTE_SECS, self._tell_regularly)
+    def _send_notes_regularly(self) -> None:
+        self._timer = self._loop.call_later(NOTE_SECS, self._send_notes_regularly)
         self.tell()
 
     def _noted(self, peer_id: str, payload: memoryview) -> None:
+        """Stores a peer's note, and checks that this node supports the feature level in it."""
         try:
             note = decode_note(payload)
         except ValueError as error:
@@ -267,11 +285,13 @@ class Links:
             return
         self.notes[peer_id] = note
         self._network.expect_stop(peer_id, note.condition == Condition.STOPPING)
-        self.builds[peer_id] = build = note.build
+        build = note.build
+        self.builds[peer_id] = build
         if not self._believes(peer_id):
             return
         try:
             refuse_cluster(self._build, note.level, peer_id, build)
         except OtherVersionNeeded as error:
-            # The note is the first message on a connection: it comes before any entry.
+            # A note is the first message on a connection, so the node stops before any entry
+            # arrives.
             self._on_failure(error)

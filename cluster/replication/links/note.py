@@ -1,8 +1,8 @@
-"""What a node tells the others about itself every few seconds: values, and their form on the wire.
+"""Defines the *note*: the status message that each node sends to its peers every few seconds.
 
-What is wrong with a node is a code here (`condition`), and our code decides by nothing else. Nodes
-of version 0.1.0 know no codes. They send English sentences, and compare those of other nodes with
-their own. `encode_note` and `decode_note` translate. No other module knows those sentences.
+A node reports a problem as a code in the field `condition`. Version 0.1.0 has no such field. It
+sends an English sentence instead, and recognizes problems by comparing sentences. `encode_note` and
+`decode_note` translate between the two forms, so that all other modules can rely on the codes.
 """
 
 from __future__ import annotations
@@ -18,8 +18,10 @@ from taskq.membership.texts import is_joining
 
 
 class Outside(StrEnum):
-    """Why a node takes no part as a member. Nodes tell each other these codes beside those of
-    `Condition`. Clients see them as the member's role."""
+    """The reasons why a node is not a member.
+
+    Notes use these codes in addition to those of `Condition`. Clients see them as the node's role.
+    """
 
     FOUNDING = "founding"  # it belongs to no cluster yet
     JOINING = "joining"  # it was not added yet
@@ -33,19 +35,19 @@ class Note(NamedTuple):
     """
 
     address: str  # for clients, HOST:PORT
-    words: str  # for people: what `condition` alone does not tell, such as names of nodes
+    words: str  # a description for operators, if `condition` alone is not enough
     term: int
     applied: int  # index of the last applied entry
     commit: int  # index of the last committed entry
     free_bytes: int  # on the disk of the data folder
     log_bytes: int
     version: str
-    level_min: int  # the feature levels that this version runs
+    level_min: int  # the range of feature levels that this version supports
     level_max: int
     level: int  # the cluster's feature level; 0 if the node does not know it
-    condition: str = ""  # one of `Condition` or `Outside`; empty: nothing is wrong
-    is_compiled: bool | None = None  # None: a version that does not say
-    peers: str | None = None  # the ids in its raft.peers, with commas between them
+    condition: str = ""  # a code from `Condition` or `Outside`, or "" for a healthy node
+    is_compiled: bool | None = None  # None if the sender's version lacks this field
+    peers: str | None = None  # the comma-separated ids in the sender's `raft.peers`
 
     @property
     def build(self) -> Build:
@@ -56,8 +58,8 @@ class Note(NamedTuple):
 # The types that each field may have.
 _TYPES = [get_args(hint) or (hint,) for hint in get_type_hints(Note).values()]
 
-# Sentences of version 0.1.0, letter by letter. It compares what other nodes send with them, so they
-# never change. The words that people read are in `status.py`.
+# Version 0.1.0 compares notes with these exact sentences, so they must never change. The
+# descriptions that operators see are in `status.py`.
 _SENTENCES = {
     Condition.LOST_LOG: "lost its log; does not vote until it is whole",
     Condition.SUPERSEDED: (
@@ -67,23 +69,23 @@ _SENTENCES = {
     Condition.DISK_FAILED: "opens its folder again after its disk failed",
 }
 _CODES: dict[str, str] = {sentence: code for code, sentence in _SENTENCES.items()}
-# How its other sentences begin, or what they contain.
+# Fragments that identify two more sentences of version 0.1.0.
 _DIFFERS = "its state is not that of "
 _REMOVED = " is no member of the cluster any more"
 
-# With these a node still holds its data and votes.
+# The conditions in which a node still has its data and may vote.
 _HARMLESS = frozenset({"", Condition.DISK_STUCK, Condition.DISK_FULL})
 
 
 def encode_note(note: Note) -> bytes:
-    """The note's bytes, which nodes of version 0.1.0 understand, too."""
+    """Encodes a note in a form that version 0.1.0 also understands."""
     sentence = next((text for code, text in _SENTENCES.items() if code == note.condition), "")
     data: bytes = msgpack.packb(note._replace(words=sentence or note.words))
     return data
 
 
 def decode_note(data: bytes | memoryview) -> Note:
-    """The note of any version, with its code. Raises ValueError if the bytes are no note."""
+    """Decodes a note from any version. Raises `ValueError` if `data` is not a valid note."""
     try:
         note = Note(*msgpack.unpackb(data)[: len(_TYPES)])
     except Exception as error:
@@ -96,18 +98,19 @@ def decode_note(data: bytes | memoryview) -> Note:
 
 
 def _code_of(sentence: str) -> str:
-    """The code for a sentence of version 0.1.0."""
+    """Returns the code for a sentence of version 0.1.0."""
     if not sentence or sentence in _CODES:
         return _CODES.get(sentence, "")
     if sentence.startswith(_DIFFERS):
         return Condition.DIFFERS
     if is_joining(sentence):
         return Outside.JOINING
-    # All that is left says what the founding of a cluster waits for.
-    return Outside.REMOVED if _REMOVED in sentence else Outside.FOUNDING
+    if _REMOVED in sentence:
+        return Outside.REMOVED
+    # Every other sentence describes what the founding of a cluster is waiting for.
+    return Outside.FOUNDING
 
 
 def holds_data(note: Note) -> bool:
-    """Whether the node has all data of the cluster and votes, as far as it says. A condition that
-    this version does not know counts against it."""
+    """Returns whether the sender has all data and may vote. An unknown condition means no."""
     return note.condition in _HARMLESS
