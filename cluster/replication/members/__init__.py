@@ -1,1 +1,1 @@
-"""The members of the cluster: the sets in the log, the founding of a cluster, and the messages."""
+"""Determines who the cluster's members are, from its founding through later changes."""

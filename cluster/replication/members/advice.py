@@ -1,4 +1,4 @@
-"""What operators are told about adding nodes, with addresses that they can use. Pure."""
+"""Builds the hints and commands that help operators add a node to the cluster."""
 
 from __future__ import annotations
 
@@ -7,21 +7,28 @@ from collections.abc import Mapping
 
 from taskq.membership.texts import is_other_cluster, other_address_hint, waiting_nodes_text
 
-# A node reports these if it listens on all addresses and was given none to advertise.
+# The hosts that a node reports if it listens on all interfaces and has no advertised address.
 _EVERYWHERE = ("", "0.0.0.0", "[::]")
-# People paste the command into a shell, and the address comes from a node that is not a member.
+# Addresses are validated, because they come from non-members and get pasted into a shell.
 _ADDRESS = re.compile(r"[\w.:\[\]-]{1,255}:\d{1,5}", re.ASCII)
-# Keeps the text short: it is part of every status.
+# The most commands to suggest at once. The text is part of every status, so it must stay short.
 _COMMAND_COUNT_MAX = 8
 
 
 def first_usable(*addresses: str) -> str:
-    """The first address that another machine can connect to; empty if there is none."""
-    return next((one for one in addresses if one.rpartition(":")[0] not in _EVERYWHERE), "")
+    """Returns the first address that another machine can connect to, or "" if there is none."""
+    for address in addresses:
+        host, _, _ = address.rpartition(":")
+        if host not in _EVERYWHERE:
+            return address
+    return ""
 
 
 def add_command(node_id: str, address: str) -> str:
-    """The command that adds a node, in backticks. `address`: what the node reports."""
+    """Returns the command that adds a node, in backticks.
+
+    `address` is the address that the node reports. Its unusable parts are replaced by placeholders.
+    """
     if not _ADDRESS.fullmatch(address):
         address = "HOST:PORT"
     elif not first_usable(address):
@@ -30,14 +37,20 @@ def add_command(node_id: str, address: str) -> str:
 
 
 def waiting_text(waiting: Mapping[str, str]) -> str:
-    """For the leader's status. `waiting`: id -> address of nodes that run and are no members."""
-    commands = [add_command(*one) for one in sorted(waiting.items())]
+    """Returns instructions for adding the waiting nodes, or "" if there are none.
+
+    `waiting` maps each node's id to its address.
+    """
+    commands = [add_command(node_id, address) for node_id, address in sorted(waiting.items())]
     return waiting_nodes_text(commands[:_COMMAND_COUNT_MAX]) if commands else ""
 
 
 def unreached_text(address: str, announced: str, failure: str) -> str:
-    """What to check if a node was not found at `address`. `announced`: the address that it reports,
-    if it has connected. `failure`: why the last connection to it failed, if that is known."""
+    """Returns advice for a new node that the leader could not reach at `address`.
+
+    - `announced`: the address that the node itself has reported, or "".
+    - `failure`: why the last connection to the node failed, or "".
+    """
     if first_usable(announced) not in ("", address):
         return other_address_hint(announced)
     if is_other_cluster(failure):
@@ -46,8 +59,8 @@ def unreached_text(address: str, announced: str, failure: str) -> str:
             " restore or recovery, stop all of its nodes, empty their data folders, and start them"
             " again"
         )
+    details = f"The last attempt: {failure}" if failure else "See the leader's log for details"
     return (
         "Check that it is running, with its own id, members of this cluster in raft.peers, and the"
-        " same raft.secret or certificates. "
-        + (f"The last attempt: {failure}" if failure else "See the leader's log for details")
+        f" same raft.secret or certificates. {details}"
     )

@@ -1,55 +1,61 @@
-"""How long a removed node still serves clients (A10). Pure.
+"""Decides how long a node keeps serving clients after its removal from the cluster.
 
-    member --removed, with a grace--> serving --> closing --> refusing
-           --removed------------------------------------------^
+A load balancer needs several seconds to notice that a node is not ready. So the leader may grant a
+removed node a *grace* period. During that time the node has no vote, but it still receives the log
+and can forward requests.
 
-A load balancer needs seconds to notice that a node is not ready. So a removal may come with a
-grace. For that time the leader carries out what the node forwards, and keeps sending it the log.
-The node has no vote meanwhile.
+Shortly before the grace period ends, the node closes its REST and gRPC connections, and then starts
+refusing requests. Without a grace period, it refuses them immediately.
+
+See rule A10 in `cluster/DESIGN.md`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-# So long before the end of the grace, the node closes the connections of REST and gRPC, whose
-# clients do not move on by themselves, and begins to refuse requests. Seconds.
+# REST and gRPC connections are closed this long before the grace period ends, because their
+# clients do not switch to another node by themselves.
 CLOSING_SECS = 5.0
+# Requests are refused from this long before the grace period ends.
 REFUSING_SECS = 1.0
 
 
 class Departure:
-    """Follows the grace of this node after its removal.
-
-    `on_closing()` and `on_refusing()` are called once for each removal, the first one only after a
-    grace. Times are seconds of any clock.
-    """
+    """Tracks this node's grace period. All times are in seconds, from the same clock."""
 
     def __init__(self) -> None:
+        # Called once when it is time to close connections, but only if there was a grace period.
         self.on_closing: Callable[[], None] = lambda: None
+        # Called once when it is time to refuse requests.
         self.on_refusing: Callable[[], None] = lambda: None
-        self._granted: dict[str, float] = {}  # node -> the end of the grace that it granted
-        self._closed = self._refuses = False
+        self._granted: dict[str, float] = {}  # leader's id -> end of the grace period it granted
+        self._closed = False
+        self._refuses = False
 
     def grant(self, peer_id: str, secs: float, now: float) -> None:
-        """A node says for how long it will serve this one as its leader; 0: not at all."""
+        """Records that a peer grants `secs` more seconds of grace. 0 ends its earlier grant."""
         if secs:
             self._granted[peer_id] = now + secs
         elif peer_id in self._granted:
             self._granted[peer_id] = min(self._granted[peer_id], now)
 
     def serves(self, leader: str, now: float) -> bool:
-        """Whether this node still serves, if it was removed. A new leader knows of no grace."""
+        """Returns whether this removed node still serves.
+
+        Only the current leader's grant counts.
+        """
         return not self._refuses and self._left_secs(leader, now) > REFUSING_SECS
 
     def _left_secs(self, leader: str, now: float) -> float:
         return self._granted.get(leader, now) - now
 
     def look(self, is_removed: bool, leader: str, now: float) -> None:
-        """Call it twice a second, and when the members change."""
+        """Calls the callbacks that are due. Call this twice a second, and after member changes."""
         if not is_removed:
-            self._closed = self._refuses = False
-            self._granted = {one: end for one, end in self._granted.items() if end > now}
+            self._closed = False
+            self._refuses = False
+            self._granted = {peer_id: end for peer_id, end in self._granted.items() if end > now}
             return
         if self._granted and not self._closed and self._left_secs(leader, now) <= CLOSING_SECS:
             self._closed = True

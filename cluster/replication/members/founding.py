@@ -1,19 +1,27 @@
-"""How empty nodes become one cluster, even if some crash or lose their disks meanwhile (A9). Pure.
+"""Implements the protocol by which nodes with empty disks agree to form one cluster.
 
-    empty --> prepared --> formed      the node with the lowest id makes a cluster id and sends
-      |                      ^         *prepare*; each answer has the disk id; with all answers it
-      +----------------------+         saves *formed*, which lists the disks, and then sends it
+The *founding members* are the nodes in `raft.peers`. The one with the lowest id is the
+*coordinator*.
 
-A node votes only after it is formed. A prepared node accepts a newer *prepare*. An unformed node
-that meets a formed one from its `raft.peers` takes over the cluster id, and votes only if its own
-disk is listed. A formed node answers every unformed node, at any time of its life. The model is
-`chaos/models/founding.py`. The replica carries out the steps. From then on the log names the
-members.
+1. The coordinator creates a cluster id, and sends it to the others in a `Prepare` message.
+2. Each node saves the cluster id, and answers with the id of its disk. It still accepts a later
+   `Prepare`.
+3. When all have answered, the coordinator saves the list of disks and sends it in a `Formed`
+   message.
 
-A node whose `raft.peers` names no other node has no node to ask. A cluster may have grown from it,
-and its disk may have been replaced since. So it first listens for a while, and believes any node
-that says that there is a cluster. If the network is cut meanwhile, it founds a second cluster. A
-node that names the others in `raft.peers` never does: it needs an answer of each.
+From then on, the Raft log defines the members. A node votes only after it has saved the `Formed`
+data. Members send that message to any node without a cluster, even much later. Such a node adopts
+the cluster id, but may vote immediately only if its disk is on the list. This keeps the protocol
+safe if nodes crash or lose their disks. `chaos/models/founding.py` models it.
+
+A node that has only itself in `raft.peers` cannot ask anyone. Yet it may be the first node of a
+grown cluster, with a replaced disk. So it listens briefly for a `Formed` message from any node. If
+the network is down during that time, it founds a second cluster. Listing the other nodes in
+`raft.peers` prevents that.
+
+This module does no I/O. It returns steps, which `founder.py` carries out.
+
+See rule A9 in `cluster/DESIGN.md`.
 """
 
 from __future__ import annotations
@@ -37,21 +45,21 @@ from cluster.replication.members.founding_record import FoundingRecord, Founding
 
 log = structlog.get_logger(__name__)
 
-# How long a node that names no others listens. Members of a cluster dial it again after the
-# time-out of a dial and the pause after it, 1.75 s at most (`peers/timings.py`).
+# How long a node that has only itself in `raft.peers` listens before it founds a cluster. Members
+# of an existing cluster dial it at least every 1.75 s (see `peers/timings.py`).
 LISTEN_SECS = 2.0
 
 
 @dataclass(frozen=True, slots=True)
 class Save:
-    """The record must be on disk, synced, before the next step is taken."""
+    """A step that writes the record. It must be synced to disk before the next step."""
 
     record: FoundingRecord
 
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """A message on the channel FOUNDING. It may be lost."""
+    """A step that sends a message to a peer. The message may be lost."""
 
     peer_id: str
     message: bytes
@@ -61,12 +69,14 @@ Step = Save | Send
 
 
 class Founding:
-    """One node's part. The steps of all calls are one queue, and must be carried out in order.
+    """One node's side of the protocol.
 
-    `record`: the record on disk after all steps so far. Do not act on `formed` before that. If a
-    Save fails, throw this object away and make a new one from the disk.
-    `members`: the configured founding set, node id -> address, with this node.
-    `mint()`: makes a random cluster id.
+    Carry out all returned steps in order, before acting on `formed`. If a `Save` fails, discard
+    this object and create a new one from the disk.
+
+    - `members`: the founding members, including this node, as {node id: address}.
+    - `record`: the progress that is stored on disk.
+    - `mint`: returns a new random cluster id.
     """
 
     def __init__(
@@ -82,27 +92,29 @@ class Founding:
         self._node_id = node_id
         self._members = tuple(sorted(members))
         self._others = [member for member in self._members if member != node_id]
-        self._minter = self._members[0]
+        self._coordinator = self._members[0]
         self._disk_id = disk_id
         self._mint = mint
-        self._answers: dict[str, str] = {}
-        self._differing: dict[str, str] = {}
+        self._answers: dict[str, str] = {}  # node id -> the disk id in its answer
+        self._differing: dict[str, str] = {}  # node id -> how its `raft.peers` differs from ours
         self._listens_until: float | None = None
 
     @property
     def formed(self) -> bool:
-        """This node belongs to a cluster."""
+        """Whether this node belongs to a cluster."""
         return self.record.formed
 
     @property
     def listed(self) -> bool:
-        """Whether the node's disk is one of those that founded the cluster. If not, the node has no
-        vote until it has caught up (A8)."""
+        """Whether this node's current disk took part in founding the cluster.
+
+        If it did not, the node has no vote until it has caught up (rule A8).
+        """
         return self.formed and self.record.disks.get(self._node_id) == self._disk_id
 
     @property
     def obstacle(self) -> str:
-        """What the founding waits for, in words; empty if the cluster is formed."""
+        """A description of what the protocol is waiting for, or "" if the cluster is formed."""
         if self.formed:
             return ""
         if self._differing:
@@ -112,24 +124,27 @@ class Founding:
                 "a new cluster will be founded shortly, unless members of an existing one respond"
             )
         missing = [peer for peer in self._others if peer not in self._answers]
-        if self._node_id != self._minter:
-            missing = [self._minter]
+        if self._node_id != self._coordinator:
+            missing = [self._coordinator]
         return f"the cluster is being founded; waiting for {', '.join(missing)}"
 
-    # --- what happens -----------------------------------------------------------------------------
+    # --- events -----------------------------------------------------------------------------------
 
     def wake(self, now: float) -> list[Step]:
-        """At the start and about every second: repeats messages that may have been lost. `now`:
-        seconds of any clock."""
+        """Starts the protocol, or repeats its messages.
+
+        Call this regularly; `now` is in seconds.
+        """
         if self.formed:
             return []
         if not self._others:
             return self._listen(now)
-        if self._node_id != self._minter:
+        if self._node_id != self._coordinator:
             return [self._send(peer_id, Ask(self._members)) for peer_id in self._others]
         return self._propose()
 
     def _listen(self, now: float) -> list[Step]:
+        """Founds a cluster with only this node, once `LISTEN_SECS` have passed."""
         if self._listens_until is None:
             self._listens_until = now + LISTEN_SECS
         if now < self._listens_until:
@@ -146,23 +161,23 @@ class Founding:
         return steps + [self._send(peer_id, self._proposal()) for peer_id in self._others]
 
     def _propose_to(self, peer_id: str) -> list[Step]:
-        """Sends the proposal. The first one goes to all nodes."""
+        """Sends `Prepare` to the peer. If no cluster id was proposed yet, all peers get it."""
         if self.record.stage is FoundingStage.EMPTY:
             return self._propose()
         return [self._send(peer_id, self._proposal())]
 
     def connected(self, peer_id: str) -> list[Step]:
-        """Messages can be sent to this peer from now on."""
+        """Returns the steps to take when a connection to a peer has opened."""
         if self.formed:
-            return [self._send(peer_id, self._news())]
+            return [self._send(peer_id, self._announcement())]
         if not self._others:
-            return []  # it listens: a member of a cluster tells it
-        if self._node_id == self._minter:
+            return []  # if the peer belongs to a cluster, it sends `Formed` without being asked
+        if self._node_id == self._coordinator:
             return self._propose_to(peer_id)
         return [self._send(peer_id, Ask(self._members))]
 
     def receive(self, peer_id: str, data: bytes) -> list[Step]:
-        """A message of an authenticated peer. An invalid one is logged and ignored."""
+        """Returns the steps for a peer's message. An invalid message is logged and ignored."""
         try:
             message = decode(data)
         except ValueError as error:
@@ -175,14 +190,14 @@ class Founding:
         if self.formed:
             return self._receive_formed(peer_id, message)
         if not self._others and not isinstance(message, Formed):
-            return []  # a new node: it is answered when there is a cluster
+            return []  # the sender is a new node, which is answered once the cluster exists
         match message:
             case Ask(members):
-                return self._asked(peer_id, members)
+                return self._on_ask(peer_id, members)
             case Prepare(cluster_id, members):
-                return self._prepared(peer_id, cluster_id, members)
+                return self._on_prepare(peer_id, cluster_id, members)
             case Answer():
-                return self._answered(peer_id, message)
+                return self._on_answer(peer_id, message)
             case Formed():
                 return self._take_over(peer_id, message)
             case Differ(members):
@@ -190,9 +205,10 @@ class Founding:
                 return []
 
     def _receive_formed(self, peer_id: str, message: FoundingMessage) -> list[Step]:
+        """Handles a message that arrives after this node has become part of a cluster."""
         match message:
             case Ask() | Prepare() | Answer():
-                return [self._send(peer_id, self._news())]
+                return [self._send(peer_id, self._announcement())]
             case Formed(cluster_id) if cluster_id != self.record.cluster_id:
                 log.error(
                     "a peer belongs to another cluster: check raft.peers and the data folders",
@@ -204,15 +220,15 @@ class Founding:
 
     # --- before it is formed ----------------------------------------------------------------------
 
-    def _asked(self, peer_id: str, members: tuple[str, ...]) -> list[Step]:
+    def _on_ask(self, peer_id: str, members: tuple[str, ...]) -> list[Step]:
         if not self._same_set(peer_id, members):
             return [self._send(peer_id, Differ(self._members))]
-        return self._propose_to(peer_id) if self._node_id == self._minter else []
+        return self._propose_to(peer_id) if self._node_id == self._coordinator else []
 
-    def _prepared(self, peer_id: str, cluster_id: str, members: tuple[str, ...]) -> list[Step]:
+    def _on_prepare(self, peer_id: str, cluster_id: str, members: tuple[str, ...]) -> list[Step]:
         if not self._same_set(peer_id, members):
             return [self._send(peer_id, Differ(self._members))]
-        if peer_id != self._minter or self._node_id == self._minter:
+        if peer_id != self._coordinator or self._node_id == self._coordinator:
             log.error(
                 "a node other than the one with the lowest id is trying to found the cluster:"
                 " check that raft.peers is the same on all nodes",
@@ -224,8 +240,10 @@ class Founding:
             steps = self._save(FoundingStage.PREPARED, cluster_id)
         return [*steps, self._send(peer_id, Answer(cluster_id, self._disk_id))]
 
-    def _answered(self, peer_id: str, answer: Answer) -> list[Step]:
-        proposed = self._node_id == self._minter and self.record.stage is FoundingStage.PREPARED
+    def _on_answer(self, peer_id: str, answer: Answer) -> list[Step]:
+        proposed = (
+            self._node_id == self._coordinator and self.record.stage is FoundingStage.PREPARED
+        )
         if not proposed or answer.cluster_id != self.record.cluster_id:
             return []
         if peer_id not in self._others:
@@ -238,26 +256,30 @@ class Founding:
         return all(peer_id in self._answers for peer_id in self._others)
 
     def _form(self) -> list[Step]:
-        """The record must be on this node's disk before it is sent: the other nodes may vote as
-        soon as they have it."""
+        """Saves the formed cluster, and then announces it.
+
+        The order matters, because the other nodes may vote as soon as they get the announcement.
+        """
         disks = {**self._answers, self._node_id: self._disk_id}
         steps = self._save(FoundingStage.FORMED, self.record.cluster_id, disks)
-        return steps + [self._send(peer_id, self._news()) for peer_id in self._others]
+        return steps + [self._send(peer_id, self._announcement()) for peer_id in self._others]
 
     def _take_over(self, peer_id: str, formed: Formed) -> list[Step]:
+        """Joins the cluster that a peer has announced."""
         if self._others and peer_id not in self._others:
             return []  # only the nodes that `raft.peers` names are believed
         listed = formed.disks.get(self._node_id) == self._disk_id
         founders = tuple(sorted(formed.disks))
-        # The members may have changed since the founding: that does not matter for an empty disk,
-        # which has no vote yet. A node that votes at once must have the same founding set.
+        # A listed disk votes immediately, so its `raft.peers` must match the founding members. Any
+        # other disk has no vote yet, and may be configured with a later member list.
         if listed and not self._same_set(peer_id, founders):
             return [self._send(peer_id, Differ(self._members))]
         return self._save(FoundingStage.FORMED, formed.cluster_id, formed.disks)
 
-    # --- parts ------------------------------------------------------------------------------------
+    # --- shared steps -----------------------------------------------------------------------------
 
     def _same_set(self, peer_id: str, members: tuple[str, ...]) -> bool:
+        """Returns whether the peer has the same founding members, and logs it if not."""
         if members == self._members:
             self._differing.pop(peer_id, None)
             return True
@@ -270,7 +292,7 @@ class Founding:
             f" {', '.join(self._members)}: raft.peers must list the same nodes on all of them"
         )
         if members == self._members:
-            # It is this node that differed before.
+            # The peer's complaint was about an earlier configuration of this node.
             self._differing.pop(peer_id, None)
         elif self._differing.get(peer_id) != text:
             self._differing[peer_id] = text
@@ -279,7 +301,7 @@ class Founding:
     def _proposal(self) -> Prepare:
         return Prepare(self.record.cluster_id, self._members)
 
-    def _news(self) -> Formed:
+    def _announcement(self) -> Formed:
         return Formed(self.record.cluster_id, self.record.disks)
 
     def _save(

@@ -1,8 +1,11 @@
-"""The founding record on a node's disk, and whether a folder fits the node's configuration (A9).
+"""Stores a node's progress in founding its cluster, and checks what a data folder was used for.
 
-The record is a part of the identity file. `founding` has the stage, the cluster id and the disk
-ids. The identity's own cluster id stays empty until the cluster is formed. The folder of a single
-broker has a cluster id and no record. The node calls `claim_folder` before it opens anything else.
+The *founding record* is the field `founding` of the folder's identity file. The identity's own
+cluster id stays empty until the cluster is formed. The folder of a single broker has a cluster id
+but no founding record.
+
+A node calls `claim_folder` before it opens anything else in the folder (rule A9 in
+`cluster/DESIGN.md`).
 """
 
 from __future__ import annotations
@@ -15,25 +18,26 @@ from typing import Any, Protocol
 from cluster.storage.errors import FolderRefused
 from cluster.storage.folder.identity import Identity
 
-# A founding member's id, cluster id or disk id; also what `peers` can carry.
+# The longest node id, cluster id or disk id.
 ID_SIZE_MAX = 64
 MEMBER_COUNT_MAX = 100
 
 
 class FoundingStage(StrEnum):
-    """How far this node has come. It never goes back."""
+    """A node's stage in founding a cluster. A node never returns to an earlier stage."""
 
     EMPTY = "empty"
     PREPARED = "prepared"  # it has accepted a cluster id, which may still be replaced
-    FORMED = "formed"  # it belongs to the cluster for good
+    FORMED = "formed"  # it belongs to the cluster permanently
 
 
 @dataclass(frozen=True, slots=True)
 class FoundingRecord:
-    """`disks`: node id -> disk id of every founding member; empty until the cluster is formed."""
+    """A node's stored progress in founding its cluster."""
 
     stage: FoundingStage = FoundingStage.EMPTY
     cluster_id: str = ""
+    # Maps each founding member's id to its disk id. It is empty until the cluster is formed.
     disks: Mapping[str, str] = field(default_factory=dict)
 
     @property
@@ -54,14 +58,15 @@ class Folder(Protocol):
 
 
 def record_of(identity: Identity) -> FoundingRecord:
-    """The founding record of a member's folder. Raises OtherFolder if it is invalid."""
+    """Returns the founding record of a member's folder. Raises OtherFolder if it is invalid."""
     body = identity.founding
     try:
         disks = {str(node_id): str(disk_id) for node_id, disk_id in body["disks"].items()}
         record = FoundingRecord(FoundingStage(body["stage"]), str(body["cluster_id"]), disks)
     except (AttributeError, KeyError, TypeError, ValueError) as error:
         raise OtherFolder(f"the founding record of {identity.node_id} is unreadable") from error
-    if identity.cluster_id != (record.cluster_id if record.formed else ""):
+    expected_cluster_id = record.cluster_id if record.formed else ""
+    if identity.cluster_id != expected_cluster_id:
         raise OtherFolder(
             f"the folder of {identity.node_id} names cluster {identity.cluster_id or '(none)'}, "
             f"its founding record {record.cluster_id or '(none)'} ({record.stage})"
@@ -70,7 +75,7 @@ def record_of(identity: Identity) -> FoundingRecord:
 
 
 def with_record(identity: Identity, record: FoundingRecord) -> Identity:
-    """The identity with this founding record."""
+    """Returns a copy of the identity that contains this founding record."""
     body: dict[str, Any] = {
         "stage": record.stage.value,
         "cluster_id": record.cluster_id,
@@ -81,16 +86,18 @@ def with_record(identity: Identity, record: FoundingRecord) -> Identity:
 
 
 def as_only_member(identity: Identity) -> Identity:
-    """The identity of a single broker that has become the only founding member of its cluster."""
+    """Converts a single broker's identity into that of its cluster's only founding member."""
     disks = {identity.node_id: identity.disk_id}
     return with_record(identity, FoundingRecord(FoundingStage.FORMED, identity.cluster_id, disks))
 
 
 def claim_folder(folder: Folder, *, member: bool) -> None:
-    """Checks that a folder belongs to a member of a cluster (`raft.enabled: true`), or to a single
-    broker. A new folder becomes what is wanted.
+    """Checks that the folder suits a cluster member, or a single broker if `member` is false.
 
-    Raises OtherFolder, with nothing changed, and StorageFailed.
+    A member's new folder gets an empty founding record.
+
+    Raises `OtherFolder`, without changing anything, if the folder is of the other kind. Raises
+    `StorageFailed` if the record cannot be written.
     """
     identity = folder.identity
     if not member:
@@ -102,7 +109,7 @@ def claim_folder(folder: Folder, *, member: bool) -> None:
             )
         return
     if identity.founding:
-        record_of(identity)
+        record_of(identity)  # raises if the record is invalid
         return
     if identity.log_created:
         raise OtherFolder(
@@ -111,13 +118,11 @@ def claim_folder(folder: Folder, *, member: bool) -> None:
             "raft.peers, and then add the others with `taskq cluster add NODE ADDRESS`. To join "
             "an existing cluster, use an empty folder"
         )
-    # The folder has no data yet: its log is created before the first answer to a client.
+    # The folder has no log, so it cannot contain any client's data yet.
     folder.update_identity(with_record(identity, FoundingRecord()))
 
 
 def _cluster_in_words(identity: Identity) -> str:
-    return (
-        f"cluster {identity.cluster_id}"
-        if identity.cluster_id
-        else "a cluster that is being founded"
-    )
+    if identity.cluster_id:
+        return f"cluster {identity.cluster_id}"
+    return "a cluster that is being founded"

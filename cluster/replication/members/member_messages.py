@@ -1,8 +1,10 @@
-"""The message with which a node tells another one its own address and the members it knows. Pure.
+"""Defines the message in which a node reports its own address and the members that it knows.
 
-It is sent on each new connection and after each change of members. It decides nothing: the log
-does. It has two uses. A node can answer a peer that is not in its list yet. A node that was removed
-while it was away learns of it.
+It is sent on each new connection and after each membership change. Only the Raft log decides who
+the members are, but this message helps nodes whose log is outdated:
+
+- A node learns where to send replies to a peer that it does not know yet.
+- A node that was removed while it was offline learns of its removal.
 """
 
 from __future__ import annotations
@@ -21,23 +23,25 @@ _NUMBER_MAX = 2**63 - 1
 
 
 class MemberMessage(NamedTuple):
-    """What the sender knows of the members. Fields are only ever added, at the end."""
+    """The sender's view of the membership. New fields may only be added at the end."""
 
-    address: str  # of the sender's Raft port
-    entry: int  # index of the log entry that made the set `members`
-    members: list[str]  # the newest committed set that the sender knows, sorted
-    grace_ms: int = 0  # how long the sender still serves the receiver, which it has removed
+    address: str  # the address of the sender's Raft port
+    entry: int  # the index of the log entry that contains `members`
+    members: list[str]  # the sorted ids in the newest committed member list that the sender knows
+    grace_ms: int = 0  # if the recipient was removed: how much longer it may serve clients
 
 
 def encode(message: MemberMessage) -> bytes:
-    """The bytes of a message."""
+    """Encodes a message for sending."""
     packed: bytes = msgpack.packb([FORMAT, *message])
     return packed
 
 
 def decode(data: bytes | memoryview) -> MemberMessage:
-    """Reads what `encode` made; fields that a later version adds at the end are ignored. Raises
-    ValueError for anything else."""
+    """Decodes a message. Raises `ValueError` if `data` is not a valid message.
+
+    Extra fields from a newer version are ignored.
+    """
     if len(data) > MESSAGE_SIZE_MAX:
         raise ValueError(f"a message of {len(data)} bytes is too large")
     try:
@@ -46,7 +50,8 @@ def decode(data: bytes | memoryview) -> MemberMessage:
         raise ValueError(f"the message cannot be unpacked ({error})") from error
     if type(body) is not list or len(body) < 4 or body[0] != FORMAT:
         raise ValueError("a message of an unknown format")
-    _, address, entry, members, grace_ms, *_ = *body, 0
+    _, address, entry, members, *later_fields = body
+    grace_ms = later_fields[0] if later_fields else 0  # older versions do not send it
     if type(address) is not str or len(address) > ADDRESS_SIZE_MAX:
         raise ValueError("an invalid address")
     parse_address(address)
@@ -56,10 +61,10 @@ def decode(data: bytes | memoryview) -> MemberMessage:
         raise ValueError("an invalid grace")
     if type(members) is not list or len(members) > MEMBER_COUNT_MAX:
         raise ValueError("an invalid list of members")
-    return MemberMessage(address, entry, [_id(one) for one in members], grace_ms)
+    return MemberMessage(address, entry, [_parse_id(node_id) for node_id in members], grace_ms)
 
 
-def _id(value: Any) -> str:
+def _parse_id(value: Any) -> str:
     if type(value) is not str or not 0 < len(value) <= ID_SIZE_MAX:
         raise ValueError("an invalid id")
     return value

@@ -1,9 +1,10 @@
-"""The sets of members that a node knows: the one in its state, and later ones in its log (A10).
-Pure.
+"""Tracks the cluster's member list as entries are added to the Raft log or removed from it.
 
-The newest set is in force, committed or not. At the start all log entries above the state are read.
-From then on the journal tells every appended entry and every truncation. So the newest set is
-always that of the present log.
+The newest list in the log is in force, even before it is committed (rule A10 in
+`cluster/DESIGN.md`). Older lists are kept, because truncating the log can bring one back.
+
+At startup, the roster reads the entries that are not applied yet. After that, the journal notifies
+it of every append and truncation.
 """
 
 from __future__ import annotations
@@ -16,11 +17,12 @@ from taskq.limits import MIB
 
 _NOBODY = Voter()
 # How much of the log is read at once, at the start.
-READ_COUNT, READ_SIZE = 256, 4 * MIB
+READ_COUNT = 256
+READ_SIZE = 4 * MIB
 
 
 class RosterLog(Protocol):
-    """What is asked of the journal."""
+    """The part of `LogJournal` that the roster uses."""
 
     roster: Roster | None
 
@@ -36,85 +38,96 @@ class RosterLog(Protocol):
 
 
 class Roster:
-    """Says who the members are, and what a majority of them is, as the log grows or is cut.
+    """Knows the current members and the size of their majority.
 
-    `base`: the set in the state, or the founding set.
-
-    `newest`: the set in force. `number` grows when it changes. `others` and `majority` belong to
-    it, and `is_member` tells whether this node is in it.
+    `base` is the member list in the applied state, or else the list of founding members.
     """
 
     def __init__(self, node_id: str, base: Voters) -> None:
         self._node_id = node_id
-        self._sets = [base]
-        # A committed entry whose set excludes this node. This node's log may lack the entry.
+        self._sets = [base]  # all known member lists, oldest first
+        # The index of a committed list that excludes this node, or 0. This log may lack that entry.
         self.dismissed_index = 0
-        self.number = 0
-        self._take()
+        self.number = 0  # increases with every change, so that callers can detect changes
+        self._refresh()
 
-    def _take(self) -> None:
+    def _refresh(self) -> None:
+        """Recomputes the public attributes from the newest member list."""
         self.number += 1
         self.newest = self._sets[-1]
         members = self.newest.members
-        self.others = tuple(sorted(one for one in members if one != self._node_id))
+        self.others = tuple(sorted(node_id for node_id in members if node_id != self._node_id))
         self.majority = len(members) // 2 + 1
         self.is_member = self._node_id in members and self.newest.entry >= self.dismissed_index
 
     def at(self, index: int) -> Voters:
-        """The set as of an entry that this process has applied."""
-        for one in self._sets[::-1]:
-            if one.entry <= index:
-                return one
+        """Returns the member list in force at a log index, or else the oldest known list."""
+        for voters in self._sets[::-1]:
+            if voters.entry <= index:
+                return voters
         return self._sets[0]
 
     def was_member(self, node_id: str) -> bool:
-        """Whether it is or was in any set that this process knows of."""
-        return any(node_id in one.members for one in self._sets)
+        """Returns whether the node is in any known member list."""
+        return any(node_id in voters.members for voters in self._sets)
 
     def names(self, node_id: str, index: int) -> bool:
-        """Whether it is in a set that an entry after `index` made."""
-        return any(node_id in one.members for one in self._sets if one.entry > index)
+        """Returns whether the node is in a member list after the log index `index`."""
+        return any(node_id in voters.members for voters in self._sets if voters.entry > index)
 
     def left(self) -> set[str]:
-        """Nodes that the newest set removed, as far as this process knows."""
+        """Returns the nodes that are in the previous member list but not in the newest."""
         return {*self.at(self.newest.entry - 1).members} - {*self.newest.members}
 
     def read(self, log: RosterLog, applied_index: int) -> None:
-        """At the start: reads the sets in the log above the state. Afterwards the log tells every
-        change. Raises like `appended`."""
-        at = max(applied_index + 1, log.first_index)
-        while at <= log.last_index:
-            for command, index, _ in log.entries(at, READ_COUNT, READ_SIZE):
+        """Reads the member lists after `applied_index`, and subscribes to the log's changes.
+
+        Raises `ValueError` for an unreadable list.
+        """
+        next_index = max(applied_index + 1, log.first_index)
+        while next_index <= log.last_index:
+            for command, index, _ in log.entries(next_index, READ_COUNT, READ_SIZE):
                 self.appended(index, command)
-                at = index + 1
+                next_index = index + 1
         log.roster = self
 
     def appended(self, index: int, command: bytes) -> None:
-        """An entry was appended to the log. Raises ValueError for a membership entry that this
-        version cannot read."""
+        """Adopts the member list in a new entry, if it has one.
+
+        Raises `ValueError` if unreadable.
+        """
         if command[:1] == MEMBERS:
             self._sets.append(Voters(index, decode_entry(command)))
-            self._take()
+            self._refresh()
 
     def dismissed(self, index: int) -> None:
-        """A member of a later set says that entry `index` removed this node. The node believes it
-        until its own log has a later set. Giving up its vote is always safe."""
+        """Records a peer's report that the entry `index` has removed this node.
+
+        The node believes this until its own log has a later list. Giving up a vote is always safe.
+        """
         if index > self.dismissed_index:
             self.dismissed_index = index
-            self._take()
+            self._refresh()
 
     def truncated(self, index: int) -> None:
-        """The entries from `index` on are gone."""
-        kept = [one for one in self._sets[1:] if one.entry < index]
+        """Discards the member lists at `index` and later, because the log was truncated there."""
+        kept = [voters for voters in self._sets[1:] if voters.entry < index]
         if len(kept) + 1 < len(self._sets):
             self._sets[1:] = kept
-            self._take()
+            self._refresh()
 
     def loss_of(self, node_id: str, flag: int) -> int:
-        """The number of the loss that a node's flag tells; 0 if there is none. The flag that the
-        node was added with is no loss. A node that was added with a kept flag and now has none runs
-        with another disk: that is a loss, too."""
-        known = self.newest.members.get(node_id, _NOBODY).flag
-        if flag == known:
+        """Returns 0 if a node that reports `flag` may vote, or else a number for its data loss.
+
+        A *flag* is a random number that a node stores when its log is new or has lost entries (rule
+        A8). The flag with which the node was added does not mean a loss.
+        """
+        flag_when_added = self.newest.members.get(node_id, _NOBODY).flag
+        if flag == flag_when_added:
             return 0
-        return flag or (known if is_kept(known) else 0)
+        if flag:
+            return flag
+        if is_kept(flag_when_added):
+            # The node should still report that flag, so it must be running on another disk.
+            return flag_when_added
+        return 0

@@ -1,10 +1,15 @@
-"""A set of members, and its form in the log and in the state (A10). Pure.
+"""Defines the cluster's member list, and its encoding in the Raft log and in the state.
 
-    entry in the log    MEMBERS, then msgpack [format, [[node id, address, flag], ...]]
-    record in the state key `keys.MEMBERS`: msgpack [format, index, [[node id, address, flag], ...]]
+Each member is encoded as a row `[node id, address, flag]`, and the rows are sorted by id.
 
-An entry names the whole new set, sorted by id. `index` is that of the entry that made the set. The
-founding set has neither entry nor record, and index 0.
+- A log entry is the byte `MEMBERS`, followed by `[format, rows]` in msgpack. It always contains the
+  complete new list.
+- The record in the state is `[format, index, rows]` in msgpack, under the key `keys.MEMBERS`.
+  `index` refers to the log entry.
+
+The list of founding members has neither an entry nor a record. Its index is 0.
+
+See rule A10 in `cluster/DESIGN.md`.
 """
 
 from __future__ import annotations
@@ -16,7 +21,7 @@ import msgpack
 
 from cluster.replication.members.founding_record import ID_SIZE_MAX, MEMBER_COUNT_MAX
 
-# The first byte of a membership entry in the log. PySyncObj and stand-ins use 0 to 3.
+# The first byte of a membership entry in the log. Other kinds of entries use 0 to 3.
 MEMBERS = b"\4"
 FORMAT = 1
 ADDRESS_SIZE_MAX = 300
@@ -28,57 +33,59 @@ class Voter(NamedTuple):
 
     # "host:port" of the Raft port; empty if it is not known.
     address: str = ""
-    # The non-voting flag that the node had when it was added; 0 for none. With this flag it votes:
-    # before it was a member it had acknowledged nothing that it could have lost. The number also
-    # tells its disk from other disks of a node with the same name.
+    # The number of the non-voting flag that the node had when it was added, or 0. Such a flag marks
+    # a log as incomplete. This particular flag does not prevent voting, because a new member cannot
+    # have lost acknowledged entries. It also distinguishes this disk from older disks of the node.
     flag: int = 0
 
 
 class Voters(NamedTuple):
-    """A set of members, by node id, and the index of the `entry` that made it."""
+    """The members by node id, and the index of the log entry that lists them."""
 
     entry: int
     members: Mapping[str, Voter]
 
 
 def founders(addresses: Mapping[str, str] | Iterable[str]) -> Voters:
-    """The founding set: node id -> address, or ids alone."""
-    known = addresses if isinstance(addresses, Mapping) else dict.fromkeys(addresses, "")
-    return Voters(0, {one: Voter(known[one]) for one in sorted(known)})
+    """Returns the list of founding members, given either {node id: address} or just the ids."""
+    address_by_id = addresses if isinstance(addresses, Mapping) else dict.fromkeys(addresses, "")
+    return Voters(0, {node_id: Voter(address_by_id[node_id]) for node_id in sorted(address_by_id)})
 
 
 def encode_entry(members: Mapping[str, Voter]) -> bytes:
-    """The command of a membership entry."""
+    """Encodes a member list as a log entry."""
     packed: bytes = msgpack.packb([FORMAT, _rows(members)])
     return MEMBERS + packed
 
 
 def decode_entry(command: bytes) -> dict[str, Voter]:
-    """The set that a membership entry names. Raises ValueError for anything else."""
+    """Decodes a member list from a log entry. Raises `ValueError` if the entry is invalid."""
     if command[:1] != MEMBERS:
         raise ValueError("not a membership entry")
-    return _members(_unpack(command[1:], 2)[1])
+    _, rows = _unpack(command[1:], count=2)
+    return _parse_members(rows)
 
 
 def encode_record(voters: Voters) -> bytes:
-    """The value in the state."""
+    """Encodes a member list as a record of the state."""
     packed: bytes = msgpack.packb([FORMAT, voters.entry, _rows(voters.members)])
     return packed
 
 
 def decode_record(record: bytes) -> Voters:
-    """The set in a state. Raises ValueError for anything that `encode_record` does not make."""
-    _, index, rows = _unpack(record, 3)
+    """Decodes a member list from the state. Raises `ValueError` if the record is invalid."""
+    _, index, rows = _unpack(record, count=3)
     if type(index) is not int or not 0 <= index <= _NUMBER_MAX:
         raise ValueError("a set of members without an index")
-    return Voters(index, _members(rows))
+    return Voters(index, _parse_members(rows))
 
 
 def _rows(members: Mapping[str, Voter]) -> list[list[Any]]:
-    return [[one, *members[one]] for one in sorted(members)]
+    return [[node_id, *members[node_id]] for node_id in sorted(members)]
 
 
 def _unpack(data: bytes, count: int) -> list[Any]:
+    """Unpacks a msgpack array, and checks that it has `count` items and starts with `FORMAT`."""
     try:
         body = msgpack.unpackb(data, strict_map_key=True)
     except (ValueError, msgpack.UnpackException, RecursionError) as error:
@@ -92,18 +99,18 @@ def _unpack(data: bytes, count: int) -> list[Any]:
     return body
 
 
-def _members(rows: Any) -> dict[str, Voter]:
+def _parse_members(rows: Any) -> dict[str, Voter]:
     if type(rows) is not list or not 0 < len(rows) <= MEMBER_COUNT_MAX:
         raise ValueError("an invalid set of members")
-    found: dict[str, Voter] = {}
+    members: dict[str, Voter] = {}
     for row in rows:
         if type(row) is not list or [type(part) for part in row] != [str, str, int]:
             raise ValueError("an invalid member")
         node_id, address, flag = row
-        bounded = 0 < len(node_id) <= ID_SIZE_MAX and len(address) <= ADDRESS_SIZE_MAX
-        if not bounded or not 0 <= flag <= _NUMBER_MAX:
+        has_valid_sizes = 0 < len(node_id) <= ID_SIZE_MAX and len(address) <= ADDRESS_SIZE_MAX
+        if not has_valid_sizes or not 0 <= flag <= _NUMBER_MAX:
             raise ValueError("a member with values out of range")
-        found[node_id] = Voter(address, flag)
-    if len(found) != len(rows) or list(found) != sorted(found):
+        members[node_id] = Voter(address, flag)
+    if len(members) != len(rows) or list(members) != sorted(members):
         raise ValueError("members that are not sorted")
-    return found
+    return members

@@ -268,10 +268,10 @@ class EmptyVotes(Founding):
 class KeepsFirstPrepare(Founding):
     """A prepared node does not take a newer prepare."""
 
-    def _prepared(self, peer_id: str, cluster_id: str, members: tuple[str, ...]) -> list[Step]:
+    def _on_prepare(self, peer_id: str, cluster_id: str, members: tuple[str, ...]) -> list[Step]:
         if self.record.stage is FoundingStage.PREPARED and self.record.cluster_id != cluster_id:
             return []
-        return super()._prepared(peer_id, cluster_id, members)
+        return super()._on_prepare(peer_id, cluster_id, members)
 
 
 class KeepsOtherId(Founding):
@@ -301,7 +301,7 @@ class FormedTakesPrepare(Founding):
 
     def _receive_formed(self, peer_id: str, message: object) -> list[Step]:
         if isinstance(message, Prepare) and message.cluster_id != self.record.cluster_id:
-            return self._prepared(peer_id, message.cluster_id, message.members)
+            return self._on_prepare(peer_id, message.cluster_id, message.members)
         return super()._receive_formed(peer_id, message)  # type: ignore[arg-type]
 
 
