@@ -1,9 +1,11 @@
-"""Makes a node the only member of a new cluster: a new identity, and two entries at the end of its
-log.
+"""Builds the identity and log entries that make a node the only member of a new cluster.
 
-The cluster id is new, so that nodes of the old cluster cannot join. The two entries have a term
-that no leader had. The first names this node as the only member (A10). The second makes the tokens
-jump far ahead, because lost entries may have given out tokens.
+They are used to restore a backup, and to recover from the loss of a majority. The identity has a
+new cluster id, so that nodes of the old cluster cannot join.
+
+Two entries are appended in a new term. The first lists this node as the only member. The second
+moves the counter for fencing tokens far ahead, because lost entries may have issued tokens that
+must not be reused.
 """
 
 from __future__ import annotations
@@ -21,8 +23,7 @@ from taskq.machine.records.entry import encode_entry
 
 
 def identity_alone(node_id: str, *, member: bool) -> Identity:
-    """The identity of a node in a new cluster: its only `member` (`raft.enabled: true`), or a
-    single broker."""
+    """Returns a new identity for a cluster's only member, or else for a single broker."""
     fresh = new_identity(node_id)
     return as_only_member(fresh) if member else fresh
 
@@ -30,8 +31,11 @@ def identity_alone(node_id: str, *, member: bool) -> Identity:
 def entries_alone(
     node_id: str, address: str, last: tuple[int, int], stamps: tuple[int, int]
 ) -> list[Entry]:
-    """The two entries after entry `last`, which is (index, term). `stamps`: cluster time and wall
-    time of the entries before them."""
+    """Returns the two entries to append to the log.
+
+    - `last`: the (index, term) of the log's last entry.
+    - `stamps`: the latest (cluster time, wall time) in the existing data.
+    """
     index, term = last
     tokens = encode_entry(*stamps, [SkipTokens(SKIPPED_TOKEN_COUNT)])
     return [
@@ -41,5 +45,9 @@ def entries_alone(
 
 
 def stand_ins(index: int, terms: tuple[int, int]) -> list[Entry]:
-    """Replaces the last two entries that a state includes, if its log is missing (A12)."""
+    """Returns placeholders for a state's last two entries, with which a new log can begin.
+
+    `index` is the state's last index, and `terms` are the terms of the two entries (rule A12 in
+    `cluster/DESIGN.md`).
+    """
     return [(index - 1, terms[0], STAND_IN), (index, terms[1], STAND_IN)]

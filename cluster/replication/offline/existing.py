@@ -1,12 +1,11 @@
-"""Asks the other nodes of `raft.peers` whether a cluster exists, before this node has started.
+"""Asks the other nodes in `raft.peers` whether a cluster exists, before this node starts.
 
-An empty folder belongs to a new cluster, or to a member that lost its disk. As at the founding
-(A9), only the answers of all other nodes can tell. The handshake of the Raft port proves the
-cluster id of each.
+An empty data folder can mean a new cluster, or a member that has lost its disk. Only the other
+nodes know which. Each of them reveals its cluster id in the handshake on its Raft port.
 
-An old answer of a name server may lead to a node of another cluster, with the same id and secret.
-So a node that was found by name is believed when a second node names the same cluster, or when the
-name has led to that cluster for longer than such answers are kept.
+A stale DNS record may lead to a node of a different cluster that has the same id and secret. So a
+cluster id that was found through a host name needs confirmation. Either a second node must report
+it too, or the answer must stay the same for longer than DNS records are cached.
 """
 
 from __future__ import annotations
@@ -27,59 +26,79 @@ from cluster.replication.peers.sending import SendingLink
 from cluster.replication.peers.timings import Timings
 
 TIMINGS = Timings()
-# Seconds: between two questions, until the first report, and between two reports.
+# The pause between two attempts to ask a node.
 PAUSE_SECS = 0.5
+# The time before the first progress report.
 QUIET_SECS = 5.0
+# The interval between further progress reports.
 REPORT_SECS = 10.0
 
 
 async def existing_cluster(
     group: GroupSettings, report: Callable[[str], None]
 ) -> Introduction | None:
-    """A node that belongs to a cluster; None when all have answered that they do not. Waits for as
-    long as that takes, and calls `report` with the reason."""
-    incarnation, names = secrets.token_bytes(INCARNATION_SIZE), Names()
-    named: dict[str, str] = {}  # node -> the cluster in its last answer
+    """Returns the ids of a peer that belongs to a cluster, or None if no peer does.
+
+    It waits indefinitely for the answers, and regularly calls `report` with the reason for the
+    wait.
+    """
+    incarnation = secrets.token_bytes(INCARNATION_SIZE)
+    names = Names()
+    cluster_ids: dict[str, str] = {}  # node id -> the cluster id in its last answer
 
     async def answer_of(peer_id: str) -> Introduction:
-        address, turns = group.members[peer_id], itertools.count(1)
-        since, due = 0.0, time.monotonic() + QUIET_SECS
+        address = group.members[peer_id]
+        generations = itertools.count(1)
+        unchanged_since = 0.0
+        report_at = time.monotonic() + QUIET_SECS
 
         def introduce() -> Introduction:
-            return Introduction(group.node_id, "", "", incarnation, next(turns))
+            return Introduction(
+                group.node_id,
+                cluster_id="",
+                disk_id="",
+                incarnation=incarnation,
+                generation=next(generations),
+            )
 
         while True:
             try:
                 peer = await _ask(group, introduce, peer_id, names)
             except (OSError, FrameError) as error:
-                named.pop(peer_id, None)
+                cluster_ids.pop(peer_id, None)
                 reason = str(error) or "no answer"
             else:
-                if named.get(peer_id) != peer.cluster_id:
-                    named[peer_id], since = peer.cluster_id, time.monotonic()
-                is_seconded = [*named.values()].count(peer.cluster_id) > 1
-                has_lasted = time.monotonic() - since >= TIMINGS.stale_secs
-                if not peer.cluster_id or not may_move(address) or is_seconded or has_lasted:
+                if cluster_ids.get(peer_id) != peer.cluster_id:
+                    cluster_ids[peer_id] = peer.cluster_id
+                    unchanged_since = time.monotonic()
+                is_confirmed = [*cluster_ids.values()].count(peer.cluster_id) > 1
+                has_lasted = time.monotonic() - unchanged_since >= TIMINGS.stale_secs
+                if not peer.cluster_id or not may_move(address) or is_confirmed or has_lasted:
                     return peer
                 reason = (
                     f"only this node names cluster {peer.cluster_id}, and its name may have an old"
                     f" address for up to {TIMINGS.stale_secs:g} s"
                 )
-            if time.monotonic() >= due:
-                due = time.monotonic() + REPORT_SECS
+            if time.monotonic() >= report_at:
+                report_at = time.monotonic() + REPORT_SECS
                 report(
                     f"Waiting for {peer_id} at {address} to tell whether a cluster exists: {reason}"
                 )
             await asyncio.sleep(PAUSE_SECS)
 
-    asking = [asyncio.create_task(answer_of(one)) for one in group.members if one != group.node_id]
+    queries = [
+        asyncio.create_task(answer_of(peer_id))
+        for peer_id in group.members
+        if peer_id != group.node_id
+    ]
     try:
-        for answer in asyncio.as_completed(asking):
-            if (peer := await answer).cluster_id:
+        for answer in asyncio.as_completed(queries):
+            peer = await answer
+            if peer.cluster_id:
                 return peer
         return None
     finally:
-        for task in asking:
+        for task in queries:
             task.cancel()
         names.stop()
 
@@ -87,20 +106,32 @@ async def existing_cluster(
 async def _ask(
     group: GroupSettings, introduce: Callable[[], Introduction], peer_id: str, names: Names
 ) -> Introduction:
-    """One handshake. Raises OSError and FrameError."""
-    trust, links = group.trust, list[SendingLink]()
+    """Performs one handshake, and returns the peer's ids. Raises `OSError` or `FrameError`."""
+    trust = group.trust
+    links: list[SendingLink] = []
 
     def check(link: SendingLink, peer: Introduction) -> None:
         judge(link.own, peer, wanted=peer_id, reached=peer.node_id)
 
-    def make() -> SendingLink:
+    def make_link() -> SendingLink:
         own = introduce()
+        # If this node has several secrets, each attempt tries the next one.
         key = trust.keys[own.generation % len(trust.keys)]
         dialling = Dialling(own, peer_id, key, secrets.token_bytes)
         hang_up = SendingLink.abort
-        links.append(SendingLink(dialling, peer_id, trust, TIMINGS, check, hang_up, hang_up))
+        links.append(
+            SendingLink(
+                dialling,
+                peer_id,
+                trust,
+                TIMINGS,
+                on_answer=check,
+                on_ready=hang_up,
+                on_lost=hang_up,
+            )
+        )
         return links[-1]
 
-    await dial(group.members[peer_id], make, names, trust, TIMINGS)
+    await dial(group.members[peer_id], make_link, names, trust, TIMINGS)
     assert links[-1].peer is not None
     return links[-1].peer

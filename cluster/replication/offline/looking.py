@@ -1,4 +1,8 @@
-"""How much data a stopped member has. If most members are lost, a person chooses one to go on."""
+"""Reports how much data a stopped node's folder contains, and whether that data is usable.
+
+If a cluster has lost its majority, an operator uses this to choose the node to recover from. The
+folder holds the Raft *log*, and the *state* that results from applying the log.
+"""
 
 from __future__ import annotations
 
@@ -23,38 +27,39 @@ from taskq.machine.records.record import unpack
 
 @dataclass(frozen=True)
 class Findings:
-    """The content of a folder."""
+    """A summary of a data folder."""
 
     path: Path
     node_id: str
     cluster_id: str
-    member: bool  # false: of a single broker
+    member: bool  # false if the folder belongs to a single broker
     # The last entry in the log or in the state.
     last_index: int
     last_term: int
-    term: int
+    term: int  # the highest term that the node has seen
     # Up to this entry a majority had all entries on disk. Later ones may or may not be committed.
     commit_index: int
-    state_index: int
-    # The newest set: node id -> address of the Raft port.
+    state_index: int  # the last entry that the state includes
+    # The newest member list, as {node id: address of the Raft port}.
     members: dict[str, str]
     # Cluster time and wall time of the last entry.
     stamps: tuple[int, int]
-    # Why the node cannot go on with this folder as it is, one sentence each.
+    # The problems that make the folder unusable, one sentence each.
     trouble: tuple[str, ...]
+    # Further findings that the operator should know, one sentence each.
     warnings: tuple[str, ...]
 
     @property
     def rank(self) -> tuple[int, int]:
-        """The node with the highest rank has every acknowledged entry that is left on any node."""
+        """A sort key. The node with the highest rank has every surviving acknowledged entry."""
         return self.last_term, self.last_index
 
 
-class _Tail:
-    """Collects the values of the log above the state, entry by entry."""
+class _LogTail:
+    """Collects member lists and timestamps from the log entries that the state lacks."""
 
     def __init__(self) -> None:
-        self.entries: list[Entry] = []  # entries that name members
+        self.entries: list[Entry] = []  # the entries that may contain a member list
         self.stamps: tuple[int, int] | None = None
         self._last_regular: bytes | None = None
 
@@ -71,8 +76,8 @@ class _Tail:
             self.stamps = elapsed, wall
 
 
-class _Whole:
-    """Checks the state's records against its own counts."""
+class _StateCheck:
+    """Checks that the state's records match the counters that the state itself stores."""
 
     def __init__(self) -> None:
         self._account = Account()
@@ -87,32 +92,45 @@ class _Whole:
             self._unreadable = f"a record cannot be read: {error}"
 
     def mistake(self) -> str:
-        """What is wrong; empty if the state is complete."""
+        """Returns a description of the first problem, or "" if the state is complete."""
         return self._unreadable or next(self._account.mistakes(), "")
 
 
 def examine(path: Path) -> Findings:
-    """Reads a stopped node's folder, and changes nothing. Raises like `storage.looking.look`."""
-    tail, whole = _Tail(), _Whole()
-    found = look(path, (keys.MEMBERS, keys.CLOCKS), tail.take, whole.take)
+    """Summarizes a stopped node's folder without changing it. Raises the errors of `look`."""
+    tail = _LogTail()
+    state_check = _StateCheck()
+    folder = look(path, (keys.MEMBERS, keys.CLOCKS), tail.take, state_check.take)
     tail.finish()
-    identity, head = found.identity, found.head
-    trouble = [problem for problem in (found.log_damage, found.state_damage) if problem]
-    if not found.state_damage and (missing := whole.mistake()):
-        trouble.append(f"the state in {path} is incomplete: {missing}")
-    act = marked(path)
-    warnings = [f"{act} was interrupted"] if act else []
-    if head is not None and NON_VOTING_FLAG in head.flags:
+    identity = folder.identity
+    log_head = folder.head
+    trouble = [problem for problem in (folder.log_damage, folder.state_damage) if problem]
+    if not folder.state_damage:
+        missing = state_check.mistake()
+        if missing:
+            trouble.append(f"the state in {path} is incomplete: {missing}")
+    operation = marked(path)
+    warnings = [f"{operation} was interrupted"] if operation else []
+    if log_head is not None and NON_VOTING_FLAG in log_head.flags:
         warnings.append("it had lost its log and was catching up: much of its data may be missing")
-    if head is not None and UNCERTAIN_FLAG in head.flags:
+    if log_head is not None and UNCERTAIN_FLAG in log_head.flags:
         warnings.append("the end of its log may be missing")
-    last_index, last_term = found.index, found.terms[1]
-    if head is not None and head.last >= max(1, found.index):
-        last_index, last_term = head.last, found.last_term
-    if last_index < 2:
+    last_index = folder.index
+    last_term = folder.terms[1]
+    if log_head is not None and log_head.last >= max(1, folder.index):
+        last_index = log_head.last
+        last_term = folder.last_term
+    if last_index < 2:  # even a new log has entry 1
         trouble.append("it has no data yet")
-    record = found.records.get(keys.CLOCKS)
-    stored: tuple[int, int] = (0, 0) if record is None else tuple(unpack(record)[:2])
+    clocks_record = folder.records.get(keys.CLOCKS)
+    state_stamps: tuple[int, int] = (
+        (0, 0) if clocks_record is None else tuple(unpack(clocks_record)[:2])
+    )
+    term = last_term
+    commit_index = folder.index
+    if log_head:
+        term = max(term, log_head.term)
+        commit_index = max(commit_index, min(log_head.commit_index, log_head.last))
     return Findings(
         path=path,
         node_id=identity.node_id,
@@ -120,17 +138,18 @@ def examine(path: Path) -> Findings:
         member=bool(identity.founding),
         last_index=last_index,
         last_term=last_term,
-        term=max(last_term, head.term if head else 0),
-        commit_index=max(found.index, min(head.commit_index, head.last) if head else 0),
-        state_index=found.index,
-        members=_members(found.records.get(keys.MEMBERS), identity, tail),
-        stamps=tail.stamps or stored,
+        term=term,
+        commit_index=commit_index,
+        state_index=folder.index,
+        members=_members(folder.records.get(keys.MEMBERS), identity, tail),
+        stamps=tail.stamps or state_stamps,
         trouble=tuple(trouble),
         warnings=tuple(warnings),
     )
 
 
-def _members(record: bytes | None, identity: Identity, tail: _Tail) -> dict[str, str]:
+def _members(record: bytes | None, identity: Identity, tail: _LogTail) -> dict[str, str]:
+    """Returns the newest member list from the log, the state's `record` or the identity file."""
     if record is not None:
         voters = decode_record(record)
     elif identity.founding and record_of(identity).stage is FoundingStage.FORMED:

@@ -1,8 +1,8 @@
-"""For a cluster that has lost its quorum for good: one surviving node becomes the only member of a
-new cluster.
+"""Recovers from the permanent loss of a majority, for `taskq cluster recover`.
 
-All entries in its log are kept, committed or not. So every acknowledged task that this node had is
-there. Entries that only the lost nodes had are gone, and nothing shows which ones these were.
+One surviving node becomes the only member of a new cluster. It keeps all entries in its log, even
+uncommitted ones, so it loses none of its own data. Entries that only the lost nodes had are gone,
+and there is no way to tell which ones they were.
 """
 
 from __future__ import annotations
@@ -31,39 +31,46 @@ from cluster.storage.folder.unfinished import marked, put_mark, remove_mark
 from cluster.storage.folder.unsynced import UnsyncedMark
 from cluster.storage.offline.log_end import end_log
 
+# The name with which the folder is marked while the recovery is unfinished.
 ACT = "the recovery"
-_SMALL_FILES = (IDENTITY_NAME, "witness")
+# The metadata files that are backed up before the recovery changes them.
+_METADATA_FILES = (IDENTITY_NAME, "witness")
 
 
 @dataclass(frozen=True)
 class Recovered:
-    """The result. `kept`: the folder with copies of the small files."""
+    """The result of a recovery."""
 
-    before: Findings
-    cluster_id: str
-    kept: Path
+    before: Findings  # the folder's contents before the recovery
+    cluster_id: str  # the id of the new cluster
+    kept: Path  # the folder with the backups of the metadata files
 
 
-def obstacles(found: Findings) -> Iterator[str]:
-    """Why this folder cannot be recovered from, one sentence each."""
-    if not found.member:
+def obstacles(findings: Findings) -> Iterator[str]:
+    """Yields a sentence for each reason why this folder cannot be used for a recovery."""
+    if not findings.member:
         yield (
-            f"{found.node_id} is a single broker: it needs no other nodes and can be started as it"
-            f" is (use `taskq repair {_word(found.path)}` for damaged data)"
+            f"{findings.node_id} is a single broker: it needs no other nodes and can be started"
+            f" as it is (use `taskq repair {_shell_quoted(findings.path)}` for damaged data)"
         )
-    elif not found.cluster_id:
-        yield f"{found.node_id} does not belong to a cluster yet: it has no data"
-    for problem in found.trouble:
-        yield f"{problem}; run `taskq repair {_word(found.path)}` first, or choose another node"
-    if marked(found.path) not in ("", ACT):
-        yield f"{marked(found.path)} of {found.path} was interrupted"
+    elif not findings.cluster_id:
+        yield f"{findings.node_id} does not belong to a cluster yet: it has no data"
+    for problem in findings.trouble:
+        yield (
+            f"{problem}; run `taskq repair {_shell_quoted(findings.path)}` first, or choose"
+            " another node"
+        )
+    if marked(findings.path) not in ("", ACT):
+        yield f"{marked(findings.path)} of {findings.path} was interrupted"
 
 
 def recover(path: Path) -> Recovered:
-    """Makes the node of this folder the only member of a new cluster. If this is interrupted, no
-    node opens the folder until it was called again.
+    """Makes the node of this folder the only member of a new cluster.
 
-    Raises FolderRefused for any of the `obstacles`, and the errors of `examine`.
+    If this is interrupted, nodes refuse to open the folder until the recovery is run again.
+
+    Raises `FolderRefused` if there are `obstacles`, and `StorageFailed` if a write fails. The
+    errors of `examine` are passed on.
     """
     before = examine(path)
     problems = list(obstacles(before))
@@ -80,9 +87,15 @@ def recover(path: Path) -> Recovered:
 
 
 def _recover(before: Findings) -> Recovered:
+    """Rewrites the folder. The caller must hold the folder's lock."""
     path = before.path
-    kept = _keep_small_files(path)
-    put_mark(path, ACT, f"run `taskq cluster recover --accept-loss --data-dir {_word(path)}` again")
+    kept = _back_up_metadata(path)
+    put_mark(
+        path,
+        ACT,
+        f"run `taskq cluster recover --accept-loss --data-dir {_shell_quoted(path)}` again",
+    )
+    # Complete any replacement of the log or the state that was interrupted.
     finish_swap(path / "log")
     finish_swap(path / "state")
     put_received(path / "state")
@@ -111,16 +124,17 @@ def _recover(before: Findings) -> Recovered:
     return Recovered(before, identity.cluster_id, kept)
 
 
-def _word(path: Path) -> str:
+def _shell_quoted(path: Path) -> str:
     return shlex.quote(str(path))
 
 
-def _keep_small_files(path: Path) -> Path:
+def _back_up_metadata(path: Path) -> Path:
+    """Copies the metadata files into a new subfolder, and returns its path."""
     folder = path / SET_ASIDE
     make_directory(folder)
     kept = free_name(folder, "before-recovery")
     kept.mkdir()
-    for name in _SMALL_FILES:
+    for name in _METADATA_FILES:
         if (path / name).exists():
             shutil.copy2(path / name, kept / name)
     sync_tree(kept)

@@ -1,4 +1,4 @@
-"""Makes a data folder from a backup file. Its node begins a new cluster with the backup's tasks."""
+"""Creates a data folder from a backup file. A node that starts on it forms a new cluster."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from taskq.backup.contents import Contents
 from taskq.backup.file_format import BackupHead, BackupReader
 from taskq.levels import LEVEL_MAX, LEVEL_MIN
 
-# The name under which an unfinished folder is marked.
+# The name with which the folder is marked while the restore is unfinished.
 ACT = "the restore"
 
 
 @dataclass(frozen=True)
 class Restored:
-    """The result."""
+    """The result of a restore."""
 
-    head: BackupHead
-    contents: Contents
-    cluster_id: str
-    member: bool
+    head: BackupHead  # the header of the backup file
+    contents: Contents  # a summary of the restored data
+    cluster_id: str  # the id of the new cluster
+    member: bool  # false if the folder is for a single broker
 
 
 def restore(
@@ -36,16 +36,20 @@ def restore(
     address: str = "",
     on_progress: Callable[[int], None] = lambda size: None,
 ) -> Restored:
-    """Makes a folder at `path`, which must be missing or empty, for node `node_id`. The node is the
-    only member of a cluster (`member`, for raft.enabled: true), or a single broker.
+    """Restores a backup into a new data folder for the node `node_id`.
 
-    `address`: that of its Raft port, if it is known.
-    `on_progress(size)`: called with the bytes read so far.
+    - `path`: the folder, which must be empty or not exist yet.
+    - `member`: true for the only member of a cluster (`raft.enabled: true`), false for a single
+      broker.
+    - `address`: the address of the node's Raft port, if it is known.
+    - `on_progress`: called with the number of bytes read so far.
 
-    Raises NotEmpty, NotWhole for a damaged file, FolderRefused if this version cannot read the
-    backup, and StorageFailed. After an error no node opens the incomplete folder: delete it.
+    Raises `NotEmpty` if the folder is in use, `NotWhole` if the backup is damaged, `FolderRefused`
+    if it needs another version, and `StorageFailed` if a write fails. Nodes refuse to open an
+    incomplete folder, so delete it before trying again.
     """
-    head, contents = reader.head, Contents()
+    head = reader.head
+    contents = Contents()
     folder = NewFolder(path, ACT)
     try:
         state = folder.begin_state(head.index, head.terms, head.digest)
@@ -60,13 +64,14 @@ def restore(
                 f" {LEVEL_MIN} to {LEVEL_MAX}: use the version that created it, or a newer one"
             )
         identity = identity_alone(node_id, member=member)
-        last = head.index, head.terms[1]
+        _, last_term = head.terms
+        last = head.index, last_term
         stamps = contents.elapsed_ms, contents.wall_ms
         entries = [
             *stand_ins(head.index, head.terms),
             *entries_alone(node_id, address, last, stamps),
         ]
-        folder.finish(identity, entries, head.terms[1] + 1)
+        folder.finish(identity, entries, last_term + 1)
         return Restored(head, contents, identity.cluster_id, member)
     finally:
         folder.close()
