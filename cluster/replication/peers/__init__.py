@@ -1,5 +1,5 @@
-"""The connections between nodes: opaque messages over authenticated connections.
+"""Carries messages between the nodes of a cluster over authenticated connections.
 
-`network.PeerNetwork` sends bytes from one node to another, and knows nothing of Raft. `frames`,
-`introduction` and `handshake` are pure.
+The entry point is `PeerNetwork` in `network.py`. It treats messages as opaque bytes, and knows
+nothing about Raft.
 """

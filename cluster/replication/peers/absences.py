@@ -1,9 +1,9 @@
-"""Logs which members are away: quietly when one is lost, as a warning when it stays away, and again
-when it is back.
+"""Logs when other nodes become unreachable and when they return.
 
-Connections come and go when a cluster is founded and when a node restarts. A peer is away while a
-connection that was open, or was dialled, is missing in one direction or both. A peer that is not
-a member may be about to start, or gone for good: it is not called one, and may stay away longer.
+Two nodes have one connection for each direction. A peer is *away* while either connection is
+missing. Short absences are normal during restarts, so they are logged only as information. A
+warning follows if the peer stays away. The warning comes later for a peer that has announced its
+stop or is not a member.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ import structlog
 
 log = structlog.get_logger(__name__)
 
-# A restart takes less. An election does not wait for it. Seconds.
+# The time before the first warning. A restart takes less. This has no effect on elections.
 STAYS_AWAY_SECS = 5.0
-# A pod whose stop was announced is made anew, perhaps on another machine. Seconds.
+# The time before the first warning if the absence is expected. A pod may be moving to another host.
 ANNOUNCED_AWAY_SECS = 60.0
-# The warning is repeated after this time, then after twice the time, and so on. Seconds.
+# The interval between warnings starts at `AGAIN_SECS`, and doubles up to `AGAIN_SECS_MAX`.
 AGAIN_SECS = 60.0
 AGAIN_SECS_MAX = 3600.0
 
@@ -35,53 +35,57 @@ class Way(Enum):
 @dataclass
 class _Absence:
     since: float
-    reason: str  # of the last failure
-    missing: set[Way] = field(default_factory=set)
-    say_at: float = 0.0  # when the next warning is due
+    reason: str  # describes the last failure
+    missing: set[Way] = field(default_factory=set)  # the directions without a connection
+    warn_at: float = 0.0  # when the next warning is due
     pause_secs: float = AGAIN_SECS  # between that warning and the one after it
 
 
 class Absences:
-    """Remembers since when each member is away, and what was logged about it.
+    """Tracks how long each peer has been away, and when to warn about it.
 
-    `clock()`: seconds. The caller limits the number of peers: it only names members, and nodes that
-    have proved their id.
+    `clock` returns the time in seconds. To keep memory bounded, callers must pass only the ids of
+    members and authenticated nodes.
     """
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self.is_member: Callable[[str], bool] = lambda _: True
         self._clock = clock
         self._away: dict[str, _Absence] = {}
-        self._stopping: set[str] = set()
+        self._stopping: set[str] = set()  # peers that have announced a stop
         self._ended = False
 
     def lost(self, peer: str, way: Way, reason: str) -> None:
-        """A connection was closed, or could not be made."""
+        """Records that a connection has closed or could not be opened."""
         if self._ended:
             return
         absence = self._away.get(peer)
         if absence is None:
             now = self._clock()
-            is_missed = self.is_member(peer) and peer not in self._stopping
-            secs = STAYS_AWAY_SECS if is_missed else ANNOUNCED_AWAY_SECS
+            is_unexpected = self.is_member(peer) and peer not in self._stopping
+            secs = STAYS_AWAY_SECS if is_unexpected else ANNOUNCED_AWAY_SECS
             self._stopping.discard(peer)
-            absence = self._away[peer] = _Absence(now, reason, say_at=now + secs)
+            absence = _Absence(now, reason, warn_at=now + secs)
+            self._away[peer] = absence
             log.info(f"{self._who(peer)} is unreachable", member=peer, reason=reason)
         absence.reason = reason
         absence.missing.add(way)
 
     def expect(self, peer: str, stops: bool) -> None:
-        """A peer tells whether it is about to be stopped."""
-        (self._stopping.add if stops else self._stopping.discard)(peer)
+        """Records whether a peer has announced that it is about to stop."""
+        if stops:
+            self._stopping.add(peer)
+        else:
+            self._stopping.discard(peer)
 
     def explain(self, peer: str, reason: str) -> None:
-        """Why a peer that is away cannot come back."""
+        """Updates the reason that is logged for a peer, if the peer is away."""
         absence = self._away.get(peer)
         if absence is not None:
             absence.reason = reason
 
     def back(self, peer: str, way: Way) -> None:
-        """A connection was made."""
+        """Records that a connection has opened. The absence ends once no direction is missing."""
         absence = self._away.get(peer)
         if absence is None:
             return
@@ -92,11 +96,11 @@ class Absences:
             log.info(f"{self._who(peer)} is reachable again", member=peer, after_secs=secs)
 
     def review(self) -> None:
-        """Called regularly: warns of members that stay away."""
+        """Logs the warnings that are due. Call this regularly."""
         now = self._clock()
         for peer, absence in self._away.items():
-            if now >= absence.say_at:
-                absence.say_at = now + absence.pause_secs
+            if now >= absence.warn_at:
+                absence.warn_at = now + absence.pause_secs
                 absence.pause_secs = min(absence.pause_secs * 2, AGAIN_SECS_MAX)
                 ways = sorted(way.value for way in absence.missing)
                 log.warning(
@@ -111,11 +115,11 @@ class Absences:
         return "a member" if self.is_member(peer) else "a node"
 
     def forget(self, peer: str) -> None:
-        """The node is not a peer any more."""
+        """Stops tracking a node that is no longer a peer."""
         self._away.pop(peer, None)
         self._stopping.discard(peer)
 
     def end(self) -> None:
-        """This node stops: it loses all connections, and does not log that."""
+        """Stops all logging, because this node is shutting down and closing its connections."""
         self._ended = True
         self._away.clear()

@@ -1,17 +1,17 @@
-"""Distinguishes a restarted node from a copy that runs beside it, such as a cloned machine. Pure.
+"""Distinguishes a restarted node from a *copy*: a second running process with the same node id.
 
-In both cases another process connects with the same node id. A restarted node must be admitted at
-once. A copy must not, or the two processes take each other's connections away for ever.
+A copy can come from a cloned machine, for example. A restarted node must be admitted quickly. A
+copy must be refused, or the two processes would keep replacing each other's connections. Each
+process is identified by its *incarnation*, a random value that it chooses at startup.
 
-The real node is the process at the address that the cluster dials for its id. If there is none, it
-is the process that connected first. A process that is known as a copy is not taken for a node that
-has moved.
+When a new process connects while another one with its id is connected:
 
-    a new process connects                    it is admitted, and the present one is disconnected
-    ... but the present one is at the         the new process has to wait for a moment
-        node's address, and was heard lately
-    ... and the present one is heard again,   both run: one of them is a copy, and is turned away
-        or a disconnected one comes back
+- Normally the new process is admitted, and the old connection is closed.
+- If the old process is at the node's address and was active recently, the new process must wait.
+- If the old process then sends more data or reconnects, both are running, so one is a copy.
+
+The real node is the process that answers at the node's address. If neither does, it is the process
+that connected first.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from enum import Enum, auto
 # Every node sends something at least every 2 s. A process that was silent for longer may have ended
 # without closing its connection, as after a power cut.
 LIVELY_SECS = 2.5
-# How many node ids, and processes of each, are remembered. Only nodes with the secret get this far.
+# The most node ids to remember, and the most processes per id. All of them are authenticated.
 REMEMBERED_MAX = 64
 
 
@@ -39,16 +39,16 @@ class Admittance(Enum):
 class _Processes:
     """The processes that connected with one node id, by their incarnations."""
 
-    came: dict[bytes, float] = field(default_factory=dict)  # processes that wait -> since when
-    displaced: set[bytes] = field(default_factory=set)  # processes that were disconnected
-    copies: set[bytes] = field(default_factory=set)
+    came: dict[bytes, float] = field(default_factory=dict)  # when each waiting process first tried
+    displaced: set[bytes] = field(default_factory=set)  # disconnected in favour of another process
+    copies: set[bytes] = field(default_factory=set)  # identified as copies
 
 
 class Copies:
-    """Decides whether a process that connects under a known node id is admitted.
+    """Decides whether to admit a process that connects with a known node id.
 
-    `found(node_id)`: the process that was found at the node's address, None if there is no
-    connection to it.
+    `found` takes a node id, and returns the incarnation of the process at that node's address. It
+    returns None if there is no connection to that address.
     """
 
     def __init__(self, found: Callable[[str], bytes | None]) -> None:
@@ -58,57 +58,63 @@ class Copies:
     def judge(
         self, node_id: str, arriving: bytes, present: bytes | None, heard_at: float, now: float
     ) -> Admittance:
-        """`arriving`: the process that connects. `present`: the process that is connected with this
-        id, or None. `heard_at`: when `present` was last heard. Times are seconds of one clock."""
-        known = self._known.get(node_id)
-        rival = present is not None and present != arriving
-        if known is None:
-            if not rival:
-                return Admittance.ADMITTED  # nearly always
+        """Returns whether the arriving process is admitted, must wait, or is a copy.
+
+        - `arriving`: the incarnation of the process that is connecting.
+        - `present`: the incarnation that is already connected with this id, or None.
+        - `heard_at`: when `present` last sent data, on the same clock as `now`.
+        """
+        processes = self._known.get(node_id)
+        has_rival = present is not None and present != arriving
+        if processes is None:
+            if not has_rival:
+                return Admittance.ADMITTED  # the normal case
             if len(self._known) >= REMEMBERED_MAX:
                 self._known.clear()
-            known = self._known[node_id] = _Processes()
-        found = self._found(node_id)
-        if arriving == found:
-            known.copies.discard(arriving)
-        elif arriving in known.copies:
+            processes = _Processes()
+            self._known[node_id] = processes
+        at_address = self._found(node_id)
+        if arriving == at_address:
+            processes.copies.discard(arriving)
+        elif arriving in processes.copies:
             return Admittance.COPY
-        elif rival and present is not None:
-            place = self._beside(known, arriving, present, found, heard_at, now)
-            if place is not Admittance.ADMITTED:
-                return place
-        if rival and present is not None:
-            self._remember(known.displaced, present)
+        elif has_rival and present is not None:
+            admittance = self._judge_rival(processes, arriving, present, at_address, heard_at, now)
+            if admittance is not Admittance.ADMITTED:
+                return admittance
+        if has_rival and present is not None:
+            self._remember(processes.displaced, present)
         return Admittance.ADMITTED
 
     def is_copy(self, node_id: str, process: bytes) -> bool:
-        """Whether the process was found to run beside the node."""
+        """Returns whether the process has been identified as a copy."""
         return node_id in self._known and process in self._known[node_id].copies
 
-    def _beside(
+    def _judge_rival(
         self,
-        known: _Processes,
+        processes: _Processes,
         arriving: bytes,
         present: bytes,
-        found: bytes | None,
+        at_address: bytes | None,
         heard_at: float,
         now: float,
     ) -> Admittance:
-        """Another process is connected, and the arriving one is not at the node's address."""
-        if present != found:
-            if arriving in known.displaced:
-                self._remember(known.copies, present)  # the arriving process was connected before
+        """Judges a process that is not at the node's address, while another one is connected."""
+        if present != at_address:
+            if arriving in processes.displaced:
+                # The arriving process was connected first, so its replacement is the copy.
+                self._remember(processes.copies, present)
             return Admittance.ADMITTED
-        if len(known.came) >= REMEMBERED_MAX:
-            known.came.clear()
-        since = known.came.setdefault(arriving, now)
-        if arriving in known.displaced or heard_at > since:
-            self._remember(known.copies, arriving)
+        if len(processes.came) >= REMEMBERED_MAX:
+            processes.came.clear()
+        waiting_since = processes.came.setdefault(arriving, now)
+        if arriving in processes.displaced or heard_at > waiting_since:
+            self._remember(processes.copies, arriving)
             return Admittance.COPY
         return Admittance.WAITS if now - heard_at < LIVELY_SECS else Admittance.ADMITTED
 
     @staticmethod
-    def _remember(processes: set[bytes], one: bytes) -> None:
+    def _remember(processes: set[bytes], incarnation: bytes) -> None:
         if len(processes) >= REMEMBERED_MAX:
             processes.clear()
-        processes.add(one)
+        processes.add(incarnation)

@@ -1,4 +1,4 @@
-"""One dial: from an address to a connection that has passed the handshake."""
+"""Opens one connection to another node: resolves its address, connects, and authenticates."""
 
 from __future__ import annotations
 
@@ -19,34 +19,43 @@ from taskq.client.network.race import NoneWon, race
 async def dial(
     address: str, make: Callable[[], SendingLink], names: Names, trust: Trust, timings: Timings
 ) -> None:
-    """Returns when a link that `make` made is ready. Raises OSError, TimeoutError, FrameError."""
+    """Connects to `address`, and returns once the handshake has succeeded.
+
+    `make` creates the protocol object for each handshake attempt. Raises `OSError`, `TimeoutError`
+    or `FrameError` if no attempt succeeds.
+    """
     host, port = parse_address(address)
     try:
         async with asyncio.timeout(timings.dial_secs):
-            places = await names.places(host, port)
+            endpoints = await names.places(host, port)
     except TimeoutError:
         raise TimeoutError("the name server did not answer") from None
-    failure: Exception | None = None if places else OSError(f"{host} has no address")
-    while places:
-        # A name may have several addresses, of which some refuse or are silent. So all are tried at
-        # the same time. Only one gets a handshake: the peer would keep only the last one.
-        attempts = [partial(_connect, place, timings) for place in places]
+    failure: Exception | None = None if endpoints else OSError(f"{host} has no address")
+    while endpoints:
+        # A name may have several IP addresses, and some may not respond, so try them concurrently.
+        # Only the winner gets a handshake, because the peer keeps only one connection.
+        attempts = [partial(_connect, endpoint, timings) for endpoint in endpoints]
         try:
-            place, stream = await race(attempts, lambda late: late[1].close())
-        except NoneWon as none:
-            # The answer of a node tells more than the silence of another address.
-            raise (failure or none.errors[-1]) from None
+            endpoint, stream = await race(attempts, _close_unused)
+        except NoneWon as all_failed:
+            # An earlier handshake error is more informative than a failure to connect.
+            raise (failure or all_failed.errors[-1]) from None
         try:
-            return await _greet(stream, make(), trust, timings)
+            return await _shake_hands(stream, make(), trust, timings)
         except (OSError, TimeoutError, FrameError) as error:
             failure = error
-            places = [one for one in places if one != place]
+            endpoints = [other for other in endpoints if other != endpoint]
     assert failure is not None
     raise failure
 
 
-async def _connect(place: Place, timings: Timings) -> tuple[Place, socket.socket]:
-    family, address = place
+def _close_unused(connection: tuple[Place, socket.socket]) -> None:
+    _, stream = connection
+    stream.close()
+
+
+async def _connect(endpoint: Place, timings: Timings) -> tuple[Place, socket.socket]:
+    family, address = endpoint
     stream = socket.socket(family, socket.SOCK_STREAM)
     try:
         stream.setblocking(False)
@@ -58,10 +67,13 @@ async def _connect(place: Place, timings: Timings) -> tuple[Place, socket.socket
         if isinstance(error, TimeoutError):
             raise TimeoutError(f"no answer from {address[0]}") from None
         raise
-    return place, stream
+    return endpoint, stream
 
 
-async def _greet(stream: socket.socket, link: SendingLink, trust: Trust, timings: Timings) -> None:
+async def _shake_hands(
+    stream: socket.socket, link: SendingLink, trust: Trust, timings: Timings
+) -> None:
+    """Attaches `link` to the socket, and waits for its handshake. Closes both on an error."""
     context = trust.client_context
     try:
         async with asyncio.timeout(timings.handshake_secs):
@@ -69,7 +81,7 @@ async def _greet(stream: socket.socket, link: SendingLink, trust: Trust, timings
                 lambda: link,
                 sock=stream,
                 ssl=context,
-                # We compare node ids (`Trust.certifies`): they are not host names.
+                # Skip the host name check. `Trust.certifies` checks the node id instead.
                 server_hostname="" if context else None,
             )
             await link.ready

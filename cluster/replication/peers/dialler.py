@@ -1,11 +1,19 @@
-"""Keeps one connection to one peer (A13).
+"""Maintains the outgoing connection to one peer, and reconnects when it is lost.
 
-While there is none, it dials in rounds. Each round dials the peer's address. If that is a name, it
-also dials the guesses (`whereabouts.py`) and `raft.discovery`, which leads to any node. A dial that
-hangs holds no other one up. The first one that finds the peer goes on with the handshake.
+While there is no connection, the dialler starts a *round* of concurrent attempts several times a
+second. The first attempt that finds the peer completes the handshake.
 
-A connection that was made by a guess is provisional: the name is still dialled now and then. If
-another process answers there, that one is the peer (`copies.py`), and gets the connection.
+Each round dials the peer's configured address. A host name may have a stale DNS record, so in that
+case the round also dials:
+
+- *guesses*, which are IP addresses at which the peer was seen (see `whereabouts.py`);
+- the address in `raft.discovery`, which reaches an arbitrary node.
+
+A connection that is found in these two ways is *provisional*, and the host name is still dialled
+occasionally. If a different process with the peer's id answers there, that process gets the
+connection (see `copies.py`).
+
+See rule A13 in `cluster/DESIGN.md`.
 """
 
 from __future__ import annotations
@@ -43,19 +51,19 @@ from taskq.client.network.race import STAGGER_SECONDS
 
 log = structlog.get_logger(__name__)
 
-# The second address is dialled in each fourth round, so that the first one is preferred. So is the
-# name of a peer that was found by a guess.
+# The fallback address is dialled only in every fourth round, so that the main address is preferred.
+# During a provisional connection, the main address is dialled at this rate too.
 SPARE_EACH = 4
-# Guesses lead to other nodes, and to machines that are no longer ours. Without news of the peer
-# they are dialled in the first 200 rounds (30 s), and then in each 16th.
+# Guesses may lead to unrelated machines. So they are dialled in every round only for the first 200
+# rounds (30 s), and then in every 16th. New information about the peer restarts the count.
 EAGER_ROUNDS = 200
 GUESS_EACH = 16
-# How many dials of `raft.discovery` may hang, because they were sent to a node that is gone.
+# The most concurrent attempts at `raft.discovery`. Some may hang on a node that is gone.
 DISCOVERY_COUNT_MAX = 8
 
 
 class Obstacle(NamedTuple):
-    """Why the last dial failed: a kind as in `tally.py`, and words."""
+    """Why a peer cannot be reached: a failure kind from `tally.py`, and a description."""
 
     kind: str
     text: str
@@ -63,51 +71,49 @@ class Obstacle(NamedTuple):
 
 @dataclass(frozen=True)
 class DialContext:
-    """What all diallers of a node use.
+    """The objects and callbacks that all diallers of a node share."""
 
-    `own()`: introduces the next connection of this node.
-    `is_copy(peer)`: whether this process was turned away as a copy.
-    `on_met(peer_id, place)`: a node answered a dial that was meant for another one.
-    """
-
-    own: Callable[[], Introduction]
+    own: Callable[[], Introduction]  # returns this node's introduction for a new connection
     trust: Trust
     timings: Timings
     names: Names
     tally: Tally
     whereabouts: Whereabouts
     discovery: str
-    is_copy: Callable[[Introduction], bool]
-    on_met: Callable[[str, Guess], None]
+    is_copy: Callable[[Introduction], bool]  # whether a process is a known duplicate of a node
+    on_met: Callable[[str, Guess], None]  # called when an unexpected node answers at an address
     on_ready: Callable[[SendingLink], None]
     on_lost: Callable[[SendingLink], None]
 
 
 class _Way(Enum):
-    GIVEN = auto()  # an address of the configuration or the log
+    """The source of an address."""
+
+    GIVEN = auto()  # an address from the configuration or the member list
     GUESS = auto()
     DISCOVERY = auto()
 
 
 @dataclass
 class _Dial:
+    """One connection attempt."""
+
     address: str
     way: _Way
-    key_turn: int = 0
-    found: bool = False  # the node that answered gave the peer's id
+    key_turn: int = 0  # selects the secret that this attempt uses
+    found: bool = False  # whether the node that answered has claimed the peer's id
 
 
-class _NeedlessError(FrameError):
-    """The dial found the peer, but is not to become its connection."""
+class _UnwantedError(FrameError):
+    """Ends an attempt that has found the peer, but whose connection is not wanted."""
 
 
 class Dialler:
     """Dials one peer, and dials again whenever the connection is lost.
 
-    `places`: the peer's address, and a second address or an empty string. New values are used from
-    the next round on.
-    `exact`: the peer must be found at its address; nothing is guessed.
-    `dialled`: the address of the present connection.
+    - `places`: the peer's (main address, fallback address). The fallback may be empty. Changes to
+      this attribute take effect in the next round.
+    - `exact`: if true, guesses and discovery are not used.
     """
 
     def __init__(
@@ -115,31 +121,35 @@ class Dialler:
     ) -> None:
         self.places = places
         self.exact = exact
-        self.dialled = ""
-        self.obstacle: Obstacle | None = None  # None: not dialled yet, or there is a connection
+        self.dialled = ""  # the address of the current connection
+        self.obstacle: Obstacle | None = None  # the last failure, or None while connected
         self._peer_id = peer_id
         self._shared = shared
         self._loop = asyncio.get_running_loop()
         self._task: asyncio.Task[None] | None = None
         self._stopped = False
+        # The running attempts by (address, slot). Only discovery uses more than one slot.
         self._dials: dict[tuple[str, int], asyncio.Task[None]] = {}
         self._link: SendingLink | None = None
         self._provisional = False
-        self._proving: SendingLink | None = None  # the last link that went on with the handshake
-        self._round = 0  # since a connection was made or lost
-        self._eager_until = EAGER_ROUNDS
-        self._refused_until = 0  # up to this round, the peer's own refusal stays the obstacle
-        self._astray_since: float | None = None  # since when a stranger answers at its name
-        self._denials = 0  # proofs in a row that the peer did not accept
-        self._key_turn = 0  # the secret that the next dial proves
+        self._proving: SendingLink | None = None  # the last link that was allowed to authenticate
+        self._round = 0  # rounds since the connection was last opened or lost
+        self._eager_until = EAGER_ROUNDS  # guesses are dialled in every round up to this one
+        # Up to this round, `obstacle` keeps an error from the peer itself. Such an error is more
+        # informative than a failure to find the peer at its main address.
+        self._refused_until = 0
+        self._wrong_node_since: float | None = (
+            None  # when a wrong node first answered at the address
+        )
+        self._denials = 0  # how many times in a row the peer has rejected our secret
+        self._key_turn = 0  # selects the secret for the next attempt
 
     def start(self) -> None:
-        """Dials from now on."""
+        """Starts dialling in the background."""
         self._task = self._loop.create_task(self._run())
 
     def stop(self) -> list[asyncio.Task[None]]:
-        """Stops dialling. Dials under way are cancelled, and a ready connection stays open. Returns
-        the tasks that are ending."""
+        """Cancels all attempts, and returns their tasks. An established connection stays open."""
         self._stopped = True
         tasks = [] if self._task is None else [self._task, *self._dials.values()]
         for task in tasks:
@@ -147,13 +157,13 @@ class Dialler:
         return tasks
 
     def hurry(self) -> None:
-        """There is news of the peer."""
+        """Resumes dialling guesses in every round, because there is new information on the peer."""
         self._eager_until = self._round + EAGER_ROUNDS
 
     @property
     def may_move(self) -> bool:
         """Whether the peer is known by a name, whose address may change."""
-        return any(may_move(one) for one in self.places if one)
+        return any(may_move(address) for address in self.places if address)
 
     # --- rounds -----------------------------------------------------------------------------------
 
@@ -161,23 +171,24 @@ class Dialler:
         timings = self._shared.timings
         while True:
             if self._link is not None and not self._provisional:
-                # The link outlives this task, so that it can send what is queued.
+                # The shield lets the link finish sending even if this task is cancelled.
                 await asyncio.shield(self._link.lost)
             else:
                 self._round += 1
                 self._begin_round()
-            # Always pause: a peer that accepts and closes at once must not keep the loop busy.
+            # Always pause: a peer that accepts and closes immediately must not keep the loop busy.
             await asyncio.sleep(random.uniform(timings.redial_secs_min, timings.redial_secs_max))
 
     def _begin_round(self) -> None:
-        (address, spare), number = self.places, self._round
-        guesses = number <= self._eager_until or number % GUESS_EACH == 0
-        if self._link is not None and not (guesses and number % SPARE_EACH == 0):
-            return
+        address, spare = self.places
+        may_guess = self._round <= self._eager_until or self._round % GUESS_EACH == 0
+        is_spare_round = self._round % SPARE_EACH == 0
+        if self._link is not None and not (may_guess and is_spare_round):
+            return  # a provisional connection is rechecked only occasionally
         self._begin(_Dial(address, _Way.GIVEN))
-        if spare and number % SPARE_EACH == 0:
+        if spare and is_spare_round:
             self._begin(_Dial(spare, _Way.GIVEN))
-        if self._link is None and guesses and self.may_move and not self.exact:
+        if self._link is None and may_guess and self.may_move and not self.exact:
             _, usual_port = parse_address(address)
             for host, port in self._shared.whereabouts.of(self._peer_id):
                 self._begin(_Dial(str(Address(host, port or usual_port)), _Way.GUESS))
@@ -185,127 +196,146 @@ class Dialler:
                 slot = random.randrange(DISCOVERY_COUNT_MAX)
                 self._begin(_Dial(self._shared.discovery, _Way.DISCOVERY), slot)
 
-    def _begin(self, one: _Dial, slot: int = 0) -> None:
-        key = one.address, slot
+    def _begin(self, attempt: _Dial, slot: int = 0) -> None:
+        key = attempt.address, slot
         if key not in self._dials:
-            self._dials[key] = task = self._loop.create_task(self._dial(one))
+            task = self._loop.create_task(self._dial(attempt))
+            self._dials[key] = task
             task.add_done_callback(lambda _: self._dials.pop(key))
 
     # --- one dial ---------------------------------------------------------------------------------
 
-    async def _dial(self, one: _Dial) -> None:
+    async def _dial(self, attempt: _Dial) -> None:
         shared = self._shared
-        if one.address != self.places[0]:
-            await asyncio.sleep(STAGGER_SECONDS)  # the first address wins, if it is right
-            if self._link is not None and one.way is not _Way.GIVEN:
+        if attempt.address != self.places[0]:
+            await asyncio.sleep(STAGGER_SECONDS)  # give the main address a head start
+            if self._link is not None and attempt.way is not _Way.GIVEN:
                 return
         try:
-            make = partial(self._make_link, one)
-            await dial(one.address, make, shared.names, shared.trust, shared.timings)
-        except _NeedlessError:
+            make_link = partial(self._make_link, attempt)
+            await dial(attempt.address, make_link, shared.names, shared.trust, shared.timings)
+        except _UnwantedError:
             pass
         except (OSError, TimeoutError, FrameError) as error:
-            # Most guesses are wrong, which is no failure.
-            if self._link is None and (one.found or one.way is _Way.GIVEN):
-                self._failed(one, error)
-        except Exception as error:  # a bug must not end the dials for ever
+            # Most guesses are wrong, so they count as failures only if they have reached the peer.
+            if self._link is None and (attempt.found or attempt.way is _Way.GIVEN):
+                self._failed(attempt, error)
+        except Exception as error:  # a bug must not stop the retries
             log.exception(
                 "connecting to a node failed because of a bug and will be retried. Please"
                 " report this",
                 peer=self._peer_id,
             )
-            self._note("bug", one.address, str(error))
+            self._note("bug", attempt.address, str(error))
 
-    def _make_link(self, one: _Dial) -> SendingLink:
+    def _make_link(self, attempt: _Dial) -> SendingLink:
         shared = self._shared
-        # If the peer did not accept one of our secrets, the next dial proves the other one.
-        keys, one.key_turn = shared.trust.keys, self._key_turn
-        key = keys[one.key_turn % len(keys)]
+        # If the peer has rejected one of our secrets, `_key_turn` selects the next one.
+        keys = shared.trust.keys
+        attempt.key_turn = self._key_turn
+        key = keys[attempt.key_turn % len(keys)]
         return SendingLink(
             Dialling(shared.own(), self._peer_id, key, secrets.token_bytes),
             self._peer_id,
             trust=shared.trust,
             timings=shared.timings,
-            on_answer=partial(self._answered, one),
-            on_ready=partial(self._ready, one),
+            on_answer=partial(self._answered, attempt),
+            on_ready=partial(self._ready, attempt),
             on_lost=self._lost,
         )
 
-    def _answered(self, one: _Dial, link: SendingLink, peer: Introduction) -> None:
-        """A node gave its ids, which are not proved yet. Raises FrameError to hang up."""
-        given = one.way is _Way.GIVEN
+    def _answered(self, attempt: _Dial, link: SendingLink, peer: Introduction) -> None:
+        """Decides whether to authenticate to the node that has answered with the ids in `peer`.
+
+        Those ids are not verified yet. Raises `FrameError` to close the connection.
+        """
+        is_configured = attempt.way is _Way.GIVEN
         try:
             judge(link.own, peer, wanted=self._peer_id, reached=peer.node_id)
         except Refused:
-            if given and not may_move(one.address):
-                return  # a mistake of the operator: the handshake goes on, and both sides log it
-            if peer.cluster_id == link.own.cluster_id and one.way is not _Way.DISCOVERY:
+            if is_configured and not may_move(attempt.address):
+                return  # a configuration error: finish the handshake, so that both sides log it
+            if peer.cluster_id == link.own.cluster_id and attempt.way is not _Way.DISCOVERY:
                 self._shared.on_met(peer.node_id, link.far_end)
-            raise  # strangers are to be expected here; without our proof they have nothing to log
-        one.found = True
-        if not given and (self.exact or self._link is not None or self._shared.is_copy(peer)):
-            raise _NeedlessError
+            # Wrong nodes are normal here. Closing before authentication keeps their logs quiet.
+            raise
+        attempt.found = True
+        if not is_configured and (
+            self.exact or self._link is not None or self._shared.is_copy(peer)
+        ):
+            raise _UnwantedError
         if self._link is not None:
-            present = self._link.peer
-            if present is not None and present.incarnation == peer.incarnation:
-                self._provisional, self.dialled = False, one.address
+            connected_peer = self._link.peer
+            if connected_peer is not None and connected_peer.incarnation == peer.incarnation:
+                # The configured address confirms the provisional connection.
+                self._provisional = False
+                self.dialled = attempt.address
             if not self._provisional:
-                raise _NeedlessError
+                raise _UnwantedError
         if self._proving is not None and not self._proving.ready.done():
-            raise _NeedlessError  # the peer would keep only the last connection
+            raise _UnwantedError  # the peer would keep only the last connection
         self._proving = link
 
-    def _ready(self, one: _Dial, link: SendingLink) -> None:
-        replaced, self._link = self._link, link
+    def _ready(self, attempt: _Dial, link: SendingLink) -> None:
+        replaced = self._link
+        self._link = link
         if replaced is not None:
             replaced.abort()
             self._shared.on_lost(replaced)
-        self._provisional, self.dialled = one.way is not _Way.GIVEN, one.address
-        self.obstacle = self._astray_since = None
+        self._provisional = attempt.way is not _Way.GIVEN
+        self.dialled = attempt.address
+        self.obstacle = None
+        self._wrong_node_since = None
         self._denials = 0
-        self._count_anew()
+        self._reset_rounds()
         self._shared.on_ready(link)
 
     def _lost(self, link: SendingLink) -> None:
         if link is self._link:
             self._link = None
-            self._count_anew()
+            self._reset_rounds()
             if not self._stopped:
                 self._note("lost", self.dialled, str(link.failure or "the peer closed it"))
         self._shared.on_lost(link)
 
-    def _count_anew(self) -> None:
-        self._round, self._eager_until, self._refused_until = 0, EAGER_ROUNDS, 0
+    def _reset_rounds(self) -> None:
+        self._round = 0
+        self._eager_until = EAGER_ROUNDS
+        self._refused_until = 0
 
     # --- failures ---------------------------------------------------------------------------------
 
-    def _failed(self, one: _Dial, error: Exception) -> None:
-        kind, text = _kind_of(error), str(error) or type(error).__name__
+    def _failed(self, attempt: _Dial, error: Exception) -> None:
+        """Classifies a failed attempt, counts it, and records it as the current obstacle."""
+        kind = _kind_of(error)
+        text = str(error) or type(error).__name__
         if isinstance(error, SecretRefused):
             self._denials += 1
-            self._key_turn = one.key_turn + 1
+            self._key_turn = attempt.key_turn + 1
             kind = "secret" if self._denials >= DENIALS_MIN else "unreachable"
-        if one.way is not _Way.GIVEN:
+        if attempt.way is not _Way.GIVEN:
             self._refused_until = self._round + 2 * GUESS_EACH
-        elif not one.found and self._round <= self._refused_until:
+        elif not attempt.found and self._round <= self._refused_until:
             return
         if kind == "certificate":
-            self._note("unreachable", one.address, text)
+            self._note("unreachable", attempt.address, text)
             text = str(getattr(error, "verify_message", "") or getattr(error, "reason", "")).lower()
-        if kind == "unreachable" or one.found or not self._may_be_stale(one.address):
-            self._note(kind, one.address, text)
+        if kind == "unreachable" or attempt.found or not self._may_be_stale(attempt.address):
+            self._note(kind, attempt.address, text)
         else:
-            self._note("unreachable", one.address, f"{text} (the name may have an old address)")
-            about_address = kind if kind == "certificate" else "wrong_node"
-            self.obstacle = Obstacle(about_address, text)
+            self._note("unreachable", attempt.address, f"{text} (the name may have an old address)")
+            obstacle_kind = kind if kind == "certificate" else "wrong_node"
+            self.obstacle = Obstacle(obstacle_kind, text)
 
     def _may_be_stale(self, address: str) -> bool:
-        """A stranger answered at `address`. Whether an old answer of the name server explains that,
-        so that it is no mistake of the operator yet."""
+        """Returns whether a stale DNS record may explain why a wrong node answered at `address`.
+
+        If the problem lasts longer than `stale_secs`, it is treated as a configuration error.
+        """
         now = self._loop.time()
-        if self._astray_since is None:
-            self._astray_since = now
-        return may_move(address) and now - self._astray_since < self._shared.timings.stale_secs
+        if self._wrong_node_since is None:
+            self._wrong_node_since = now
+        return may_move(address) and now - self._wrong_node_since < self._shared.timings.stale_secs
 
     def _note(self, kind: str, address: str, text: str) -> None:
         self.obstacle = Obstacle(kind, text)
@@ -313,7 +343,7 @@ class Dialler:
 
 
 def _kind_of(error: Exception) -> str:
-    """The kind of a failed dial, as in `tally.py`."""
+    """Returns the kind of a failed dial, as in `tally.py`."""
     if isinstance(error, Refused):
         return error.verdict.name.lower()
     if isinstance(error, FrameError):
@@ -324,9 +354,9 @@ def _kind_of(error: Exception) -> str:
 
 
 def _is_about_certificates(error: ssl.SSLError) -> bool:
-    """Whether one side refused the other's certificate. If the peer refused ours, it sent an
-    alert."""
-    about = ("CERTIFICATE", "UNKNOWN_CA")
-    return isinstance(error, ssl.SSLCertVerificationError) or any(
-        word in (error.reason or "") for word in about
-    )
+    """Returns whether either side has refused the other's certificate."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return True
+    # If the peer has refused our certificate, the reason is the name of its TLS alert.
+    reason = error.reason or ""
+    return "CERTIFICATE" in reason or "UNKNOWN_CA" in reason

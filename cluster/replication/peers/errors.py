@@ -1,5 +1,9 @@
-"""The error of connections between nodes. Others inherit from it, so it cannot be compiled."""
+"""Defines the base class for errors on connections between nodes.
+
+It has its own module because it must not be compiled with mypyc: uncompiled classes inherit from
+it.
+"""
 
 
 class FrameError(Exception):
-    """The peer sent something that no node sends: the connection is closed."""
+    """Raised if a peer violates the protocol or is refused. The connection is then closed."""

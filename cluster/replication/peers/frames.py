@@ -1,12 +1,15 @@
-"""Frames between nodes, and the seal that each of them carries after the handshake. Pure.
+"""Splits the byte stream between two nodes into frames, and authenticates each frame.
 
-    length (4 bytes, big-endian, counts what follows) | kind (1 byte) | payload
-    payload of MESSAGE: the message | seal (16 bytes)
-    payload of PLACES: a table of `whereabouts.py` | seal (16 bytes)
+A frame has this layout. The length counts the kind and the payload.
 
-The seal is HMAC-SHA256 over sequence number, kind and message under a key of this connection and
-direction, cut to 128 bits (RFC 2104, section 5: at least half of the digest). The number itself is
-not sent: both sides count. So a frame that was injected, lost, repeated or moved is not accepted.
+    length (4 bytes, big-endian) | kind (1 byte) | payload
+
+After the handshake, each payload ends with a *seal*. This is an HMAC-SHA256 of the frame's sequence
+number, kind and message, truncated to 16 bytes (RFC 2104, section 5). Each connection has its own
+key.
+
+The sequence number is not sent, because both sides count the frames. So the receiver detects any
+frame that was injected, lost, repeated or reordered.
 """
 
 from __future__ import annotations
@@ -17,43 +20,49 @@ from struct import Struct
 from cluster.replication.peers.errors import FrameError
 from taskq.limits import KIB, MIB
 
-# Before the peer is authenticated: the largest Hello has about 900 bytes.
+# The payload limit during the handshake, whose largest frame has about 900 bytes.
 GREETING_SIZE_MAX = KIB
-# Large enough for a single entry of 16 MiB and its head. A batch has 4 MiB.
+# The payload limit after the handshake. It must fit a log entry of 16 MiB with its header.
 FRAME_SIZE_MAX = 32 * MIB
 SEAL_SIZE = 16
 MESSAGE_SIZE_MAX = FRAME_SIZE_MAX - SEAL_SIZE
 
-HELLO, CHALLENGE, PROOF, VERDICT, MESSAGE, PLACES = range(1, 7)
+# The kinds of frames. The first four make up the handshake (see `handshake.py`).
+HELLO = 1
+CHALLENGE = 2
+PROOF = 3
+VERDICT = 4
+MESSAGE = 5
+PLACES = 6  # a table of node addresses (see `whereabouts.py`)
 
-_HEAD = Struct(">IB")
+_HEAD = Struct(">IB")  # length, kind
 HEAD_SIZE = _HEAD.size
-# Bytes on the wire beside the message itself.
+# The bytes that a frame adds to its message.
 OVERHEAD = HEAD_SIZE + SEAL_SIZE
-_NUMBERED = Struct(">QB")
+_NUMBERED = Struct(">QB")  # sequence number, kind
 
-# Its kind and its payload.
+# A frame's kind and payload.
 Frame = tuple[int, bytes]
 
 
 def pack_frame(kind: int, payload: bytes) -> bytes:
-    """The bytes of one frame without a seal."""
+    """Returns the bytes of one frame without a seal."""
     return _HEAD.pack(len(payload) + 1, kind) + payload
 
 
 class FrameReader:
-    """Cuts a stream of bytes into frames, one at a time, whatever pieces it arrives in."""
+    """Reassembles frames from bytes that arrive in pieces of any size."""
 
     __slots__ = ("_buffer", "_position", "size_max")
 
     def __init__(self) -> None:
         self._buffer = bytearray()
         self._position = 0
-        self.size_max = GREETING_SIZE_MAX  # the largest payload taken from now on
+        self.size_max = GREETING_SIZE_MAX  # the largest payload that is currently accepted
 
     @property
     def pending(self) -> int:
-        """Bytes that were fed and not returned yet."""
+        """The number of received bytes that have not been returned as a frame yet."""
         return len(self._buffer) - self._position
 
     def feed(self, data: bytes) -> None:
@@ -64,9 +73,12 @@ class FrameReader:
         self._buffer += data
 
     def next(self) -> Frame | None:
-        """The next whole frame; None if more bytes are needed. Raises FrameError for an invalid
-        length, before it allocates memory for the frame."""
-        buffer, position = self._buffer, self._position
+        """Returns the next complete frame, or None if more bytes are needed.
+
+        Raises `FrameError` for an invalid length, without waiting for the payload.
+        """
+        buffer = self._buffer
+        position = self._position
         if len(buffer) - position < HEAD_SIZE:
             return None
         length, kind = _HEAD.unpack_from(buffer, position)
@@ -74,7 +86,7 @@ class FrameReader:
             raise FrameError(
                 f"a frame of {length} bytes; the size must be 1 to {self.size_max + 1}"
             )
-        end = position + 4 + length
+        end = position + 4 + length  # the length does not count its own 4 bytes
         if end > len(buffer):
             return None
         payload = memoryview(buffer)[position + HEAD_SIZE : end].tobytes()
@@ -83,7 +95,7 @@ class FrameReader:
 
 
 class Sealer:
-    """Makes the frames of one connection in one direction."""
+    """Builds the sealed frames that are sent on one connection."""
 
     __slots__ = ("_key", "_number")
 
@@ -92,7 +104,10 @@ class Sealer:
         self._number = 0
 
     def seal(self, message: bytes, kind: int = MESSAGE) -> bytes:
-        """The frame of the next message. Raises ValueError if it exceeds `MESSAGE_SIZE_MAX`."""
+        """Returns the frame for the next message.
+
+        Raises `ValueError` if the message is too large.
+        """
         if len(message) > MESSAGE_SIZE_MAX:
             raise ValueError(
                 f"a message must be at most {MESSAGE_SIZE_MAX} bytes, not {len(message)}"
@@ -104,7 +119,7 @@ class Sealer:
 
 
 class Opener:
-    """Verifies the frames that the `Sealer` with the same key made, in the order it made them."""
+    """Verifies the frames from a `Sealer` with the same key, in their original order."""
 
     __slots__ = ("_key", "_number")
 
@@ -113,13 +128,14 @@ class Opener:
         self._number = 0
 
     def open(self, frame: Frame) -> bytes:
-        """The message. Raises FrameError unless this is the next frame."""
+        """Returns the frame's message. Raises `FrameError` if its kind or its seal is wrong."""
         kind, payload = frame
         if kind not in (MESSAGE, PLACES) or len(payload) < SEAL_SIZE:
             raise FrameError(
                 f"a frame of kind {kind} with {len(payload)} bytes after the handshake"
             )
-        message, seal = payload[:-SEAL_SIZE], payload[-SEAL_SIZE:]
+        message = payload[:-SEAL_SIZE]
+        seal = payload[-SEAL_SIZE:]
         if not hmac.compare_digest(seal, _seal(self._key, self._number, kind, message)):
             raise FrameError(f"message {self._number} of the connection failed authentication")
         self._number += 1
@@ -127,7 +143,7 @@ class Opener:
 
 
 def _seal(key: hmac.HMAC, number: int, kind: int, message: bytes) -> bytes:
-    sealed = key.copy()  # OpenSSL 3 looks its algorithms up for each new one
+    sealed = key.copy()  # faster than a new HMAC, for which OpenSSL 3 looks up the algorithm
     sealed.update(_NUMBERED.pack(number, kind))
     sealed.update(message)
     return sealed.digest()[:SEAL_SIZE]

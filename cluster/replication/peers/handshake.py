@@ -1,17 +1,21 @@
-"""Mutual authentication of two nodes by a shared key: challenge and response. Pure, sans-I/O.
+"""Authenticates two nodes to each other with a shared key. This module does no I/O.
 
-    dialler                                       acceptor
-    HELLO: nonce, who, to whom        ---->
-                                      <----       CHALLENGE: nonce, who, to whom
-    PROOF: MAC("dialler", both)       ---->
-                                      <----       VERDICT: code, MAC("acceptor", both, code)
-    MESSAGE, MESSAGE, ...             ---->       nothing more in this direction
+    dialler                                     acceptor
+    HELLO: nonce, own ids, target id    ---->
+                                        <----   CHALLENGE: nonce, own ids, target id
+    PROOF: MAC("dialler", transcript)   ---->
+                                        <----   VERDICT: code, MAC("acceptor", transcript, code)
+    MESSAGE, MESSAGE, ...               ---->
 
-"Both" are the whole payloads of Hello and Challenge. So the MAC covers nonces, ids, cluster ids,
-direction and format. Each side draws a fresh nonce: a recorded proof is worth nothing later. Each
-role has its own label: a proof cannot be sent back to the side that made it. The dialler proves
-first, so an unauthenticated client gets nothing from which it could guess the secret. Ids are
-checked only after the proof. The peer is then told the result in one byte.
+The *transcript* consists of the payloads of HELLO and CHALLENGE. So each MAC covers the nonces, the
+node ids, the cluster ids and the format version.
+
+- Both sides choose a fresh nonce, so a recorded proof cannot be replayed.
+- Each role has its own label, so a proof cannot be reflected to its sender.
+- The dialler sends its proof first, so an unauthenticated client gets no data for guessing the
+  secret.
+
+The acceptor checks the ids only after the proof, and reports the result in the verdict.
 """
 
 from __future__ import annotations
@@ -38,16 +42,16 @@ _MESSAGES = b"taskq raft messages\0"
 
 
 class Verdict(IntEnum):
-    """The answer to an authenticated peer. Numbers are on the wire and never reused."""
+    """The acceptor's answer to an authenticated dialler. The numbers must never be reused."""
 
     WELCOME = 0
-    OTHER_CLUSTER = 1  # it belongs to another cluster
-    UNKNOWN_NODE = 2  # this node does not know it as a member
-    OWN_ID = 3  # it has the id of the node that it talks to
+    OTHER_CLUSTER = 1  # the dialler belongs to another cluster
+    UNKNOWN_NODE = 2  # it is not a known member
+    OWN_ID = 3  # it has the same id as the acceptor
     WRONG_NODE = 4  # it wanted to reach another node
     WRONG_CERTIFICATE = 5  # its certificate is for another name
     SUPERSEDED = 6  # dial again: a newer connection came first, or the cluster was just founded
-    COPY = 7  # another process has its id, and the cluster talks to that one
+    COPY = 7  # another process with its id is already connected
 
 
 class NotAuthenticated(FrameError):
@@ -59,7 +63,7 @@ class SecretRefused(NotAuthenticated):
 
 
 class Refused(FrameError):
-    """One side proved its id and was turned away. `verdict` tells why."""
+    """Raised if a node is refused because of its identity. `verdict` is the reason."""
 
     def __init__(self, verdict: Verdict, text: str) -> None:
         super().__init__(text)
@@ -67,7 +71,10 @@ class Refused(FrameError):
 
 
 class Dialling:
-    """The side that connected. Give it frames until `message_key` is set."""
+    """The dialler's side of the handshake with the node `to`.
+
+    Send `hello()`, and then pass incoming frames to `receive` until `message_key` is set.
+    """
 
     def __init__(
         self, own: Introduction, to: str, key: bytes, random: Callable[[int], bytes]
@@ -77,9 +84,9 @@ class Dialling:
         self._to = to
         self._hello = encode_introduction(own, to, random(NONCE_SIZE), FORMAT)
         self._transcript: bytes | None = None
-        self.peer: Introduction | None = None  # proved when `message_key` is set
+        self.peer: Introduction | None = None  # unverified until `message_key` is set
         self.version = 0  # the format of this connection; set with `peer`
-        self.message_key: bytes | None = None  # seals the messages that this side sends
+        self.message_key: bytes | None = None  # authenticates the messages after the handshake
 
     @property
     def waits_for_verdict(self) -> bool:
@@ -87,12 +94,14 @@ class Dialling:
         return self._transcript is not None and self.message_key is None
 
     def hello(self) -> bytes:
-        """The first frame."""
+        """Returns the first frame."""
         return pack_frame(HELLO, self._hello)
 
     def receive(self, frame: Frame) -> bytes:
-        """Returns the answer to send, which may be empty. Raises NotAuthenticated, Refused and
-        FrameError."""
+        """Processes a frame, and returns the bytes to send in reply, which may be empty.
+
+        Raises `FrameError` or one of its subclasses if the handshake fails.
+        """
         kind, payload = frame
         if kind == CHALLENGE and self._transcript is None:
             return self._prove(payload)
@@ -105,12 +114,14 @@ class Dialling:
         introduced = decode_introduction(payload)
         if introduced.version > FORMAT:
             raise FrameError(f"format {introduced.version} was not offered")
-        self.peer, self.version = introduced.peer, introduced.version
+        self.peer = introduced.peer
+        self.version = introduced.version
         self._transcript = _transcript(self._hello, payload)
         return pack_frame(PROOF, _mac(self._key, _DIALLER, self._transcript))
 
     def _conclude(self, payload: bytes, transcript: bytes) -> None:
-        code, mac = payload[:1], payload[1:]
+        code = payload[:1]
+        mac = payload[1:]
         if not hmac.compare_digest(mac, _mac(self._key, _ACCEPTOR, transcript + code)):
             raise NotAuthenticated("the node that answered does not have the secret")
         assert self.peer is not None
@@ -125,8 +136,11 @@ class Dialling:
 
 
 class Accepting:
-    """The side that was connected to. Give it frames until `peer` is set, then send `verdict`.
-    `others`: further keys that are accepted."""
+    """The acceptor's side of the handshake.
+
+    Pass incoming frames to `receive` until `peer` is set, and then send `verdict()`. The dialler
+    may use `key` or any of the keys in `others`.
+    """
 
     def __init__(
         self,
@@ -135,19 +149,19 @@ class Accepting:
         random: Callable[[int], bytes],
         others: Collection[bytes] = (),
     ) -> None:
-        self._key = key  # the peer's key, when it is proved
+        self._key = key  # replaced by the key that the peer turns out to use
         self._keys = (key, *others)
         self.own = own
         self._nonce = random(NONCE_SIZE)
         self._transcript = b""
-        self._claimed: Introduced | None = None
-        self.peer: Introduction | None = None  # proved
+        self._claimed: Introduced | None = None  # the unverified content of the HELLO frame
+        self.peer: Introduction | None = None  # set once the peer is authenticated
         self.wanted = ""  # the node that the peer wanted to reach
-        self.message_key = b""  # opens the messages that the peer sends; set with `peer`
+        self.message_key = b""  # verifies the peer's messages; set together with `peer`
 
     @property
     def claimed_id(self) -> str:
-        """The node id that the peer gave; empty before. It may not be proved."""
+        """The unverified node id from the HELLO frame, or "" before that frame has arrived."""
         return "" if self._claimed is None else self._claimed.peer.node_id
 
     @property
@@ -159,22 +173,25 @@ class Accepting:
         return self._claimed.to != self.own.node_id or len(clusters) > 1
 
     def receive(self, frame: Frame) -> bytes:
-        """Returns the answer to send, which may be empty. Raises NotAuthenticated and
-        FrameError."""
+        """Processes a frame, and returns the bytes to send in reply, which may be empty.
+
+        Raises `NotAuthenticated` for a wrong proof, and `FrameError` for an invalid frame.
+        """
         kind, payload = frame
         if kind == HELLO and self._claimed is None:
             return self._challenge(payload)
         if kind == PROOF and self._claimed is not None and self.peer is None:
-            fitting = [
+            matching_keys = [
                 key
                 for key in self._keys
                 if hmac.compare_digest(payload, _mac(key, _DIALLER, self._transcript))
             ]
-            if not fitting:
+            if not matching_keys:
                 raise NotAuthenticated("the connecting node does not have the secret")
-            self._key = fitting[0]
+            self._key = matching_keys[0]
             self.message_key = _mac(self._key, _MESSAGES, self._transcript)
-            self.peer, self.wanted = self._claimed.peer, self._claimed.to
+            self.peer = self._claimed.peer
+            self.wanted = self._claimed.to
             return b""
         raise FrameError(f"a frame of kind {kind} in the handshake")
 
@@ -187,17 +204,17 @@ class Accepting:
         return pack_frame(CHALLENGE, challenge)
 
     def verdict(self, verdict: Verdict) -> bytes:
-        """The last frame of the handshake. Call it when `peer` is set."""
+        """Returns the last frame of the handshake. Call it when `peer` is set."""
         assert self.peer is not None
         code = bytes([verdict])
         return pack_frame(VERDICT, code + _mac(self._key, _ACCEPTOR, self._transcript + code))
 
 
 def judge(own: Introduction, peer: Introduction, *, wanted: str, reached: str) -> None:
-    """Checks that two nodes that proved their ids belong together. Raises Refused.
+    """Raises `Refused` unless the ids of the two nodes allow them to communicate.
 
-    `wanted`: the id that was dialled. `reached`: the id that was found there. A node that belongs
-    to no cluster yet talks to any node with the secret.
+    `wanted` is the node id that was dialled, and `reached` is the id of the node that answered. A
+    node that belongs to no cluster yet may talk to a node of any cluster.
     """
     if peer.node_id == own.node_id:
         raise Refused(Verdict.OWN_ID, f"another node has this node's id {own.node_id}")
@@ -209,7 +226,7 @@ def judge(own: Introduction, peer: Introduction, *, wanted: str, reached: str) -
 
 
 def _transcript(hello: bytes, challenge: bytes) -> bytes:
-    # The length first: no other pair of payloads gives the same bytes.
+    # The length prefix ensures that no other pair of payloads gives the same bytes.
     return len(hello).to_bytes(4, "big") + hello + challenge
 
 

@@ -1,8 +1,8 @@
-"""The first message of each side in a handshake: it tells the node's ids. Pure.
+"""Defines the *introduction*, with which each node identifies itself in a connection's handshake.
 
-Its layout must never change, because it is read before the two sides agree on a format, and before
-the peer is authenticated. So it only has fixed fields and short texts, and reading it either
-succeeds or raises.
+Its layout must never change, because it is read before the two sides have agreed on a format
+version. It is also read before the peer is authenticated, so it is kept simple: a few fixed-size
+fields, followed by four short strings with a length byte each.
 """
 
 from __future__ import annotations
@@ -13,33 +13,35 @@ from typing import NamedTuple
 from cluster.replication.peers.errors import FrameError
 
 MAGIC = b"taskqRFT"
-# Grows when a frame or the handshake changes. Two nodes use the lower one of their formats.
+# Increase this when a frame or the handshake changes. Two nodes use the lower of their formats.
 FORMAT = 2
-# From this format on, a node sends frames of the kind PLACES.
+# The first format in which nodes exchange address tables (frames of the kind PLACES).
 FORMAT_OF_PLACES = 2
 NONCE_SIZE = 32
 INCARNATION_SIZE = 16
 
-# magic, format, nonce, incarnation, generation; then four texts
+# The fixed-size fields: magic, format, nonce, incarnation, generation.
 _FIXED = Struct(f">8sB{NONCE_SIZE}s{INCARNATION_SIZE}sQ")
 _TEXT_COUNT = 4
-# Four texts and the fixed part stay below `GREETING_SIZE_MAX`. Our ids have at most 64 bytes.
+# This limit keeps an introduction below `frames.GREETING_SIZE_MAX`. Real ids have at most 64 bytes.
 TEXT_SIZE_MAX = 200
 
 
 class Introduction(NamedTuple):
-    """One end of a connection: its ids, and the number of the connection."""
+    """Identifies the node, the process and the connection attempt at one end of a connection."""
 
     node_id: str
-    cluster_id: str  # empty: it belongs to no cluster yet
+    cluster_id: str  # empty if the node belongs to no cluster yet
     disk_id: str
-    incarnation: bytes  # random, one for each start of the process
-    generation: int  # grows with every dial of that process
+    incarnation: bytes  # a random value that the process chooses at startup
+    generation: int  # increases with each connection that the process opens
 
 
 def encode_introduction(own: Introduction, to: str, nonce: bytes, version: int = FORMAT) -> bytes:
-    """The payload of a Hello or Challenge to node `to`. Raises ValueError for texts that are too
-    long (`TEXT_SIZE_MAX` bytes of UTF-8 each)."""
+    """Returns the payload of a HELLO or CHALLENGE frame for the node `to`.
+
+    Raises `ValueError` if an id is longer than `TEXT_SIZE_MAX` bytes in UTF-8.
+    """
     fixed = _FIXED.pack(MAGIC, version, nonce, own.incarnation, own.generation)
     texts = [text.encode() for text in (own.node_id, own.cluster_id, own.disk_id, to)]
     for text in texts:
@@ -49,16 +51,16 @@ def encode_introduction(own: Introduction, to: str, nonce: bytes, version: int =
 
 
 class Introduced(NamedTuple):
-    """The content of an introduction. It is not proved yet."""
+    """A decoded introduction, whose sender is not authenticated yet."""
 
     peer: Introduction
-    to: str
+    to: str  # the id of the node that the sender wants to reach
     nonce: bytes
     version: int
 
 
 def decode_introduction(payload: bytes) -> Introduced:
-    """Reads what `encode_introduction` made. Raises FrameError for anything else."""
+    """Decodes an introduction. Raises `FrameError` if the payload is invalid."""
     if len(payload) < _FIXED.size:
         raise FrameError(f"an introduction of {len(payload)} bytes")
     magic, version, nonce, incarnation, generation = _FIXED.unpack_from(payload)
@@ -70,6 +72,7 @@ def decode_introduction(payload: bytes) -> Introduced:
 
 
 def _texts(payload: bytes) -> list[str]:
+    """Returns the strings that follow the fixed-size fields."""
     texts = []
     position = _FIXED.size
     for _ in range(_TEXT_COUNT):

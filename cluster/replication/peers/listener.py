@@ -1,9 +1,13 @@
-"""The port to which the other nodes connect: which connections are admitted and heard.
+"""Accepts connections from other nodes on the Raft port, and decides which to admit.
 
-Each peer has at most one admitted connection, the newest. When a peer has proved itself on a new
-one, no message of its older ones is delivered any more (A4). Connections that are not authenticated
-yet are limited in number, size and time, TLS handshakes included. If there are too many, the oldest
-is closed. A copy of a peer is turned away (`copies.py`).
+Each peer has at most one admitted connection. Once a peer has authenticated on a new connection, no
+more messages from its older connection are delivered (rule A4 in `cluster/DESIGN.md`).
+
+Unauthenticated connections, including TLS handshakes, are limited in number, frame size and
+duration. If there are too many, the oldest is closed.
+
+A *copy* is a second process with a peer's id, and is refused (see `copies.py`). Processes are told
+apart by their random *incarnation*. Each process numbers its connections with a *generation*.
 """
 
 from __future__ import annotations
@@ -19,8 +23,7 @@ from collections.abc import Callable, Container
 from typing import Protocol
 
 from cluster.listening import listen
-from cluster.replication.peers.copies import Admittance as Place
-from cluster.replication.peers.copies import Copies
+from cluster.replication.peers.copies import Admittance, Copies
 from cluster.replication.peers.errors import FrameError
 from cluster.replication.peers.handshake import (
     Accepting,
@@ -43,10 +46,9 @@ from taskq.limits import NAME_PATTERN
 BACKLOG = 256
 # The form of `raft.node_id`. Other names are not admitted.
 _NODE_ID = re.compile(NAME_PATTERN)
-# While a copy of a peer runs, it connects several times a second. If it did not for this time, it
-# has ended. Seconds.
+# A running copy connects several times a second. After this long without an attempt, it has ended.
 COPY_SECS = 10.0
-# The pause after a failed accept: no descriptor was free, or the connection broke. Seconds.
+# The pause after `accept` has failed, for example because no file descriptor was free.
 ACCEPT_PAUSE_SECS = 0.05
 
 
@@ -54,30 +56,29 @@ class Receiver(Protocol):
     """Gets the events of admitted connections. Its methods must not raise."""
 
     def heard(self, peer_id: str, message: bytes) -> None:
-        """The next message of a peer."""
+        """Handles a complete message from a peer."""
 
     def heard_part(self, peer_id: str) -> None:
-        """More bytes of a peer's next message, which is still incomplete."""
+        """Handles the arrival of bytes that do not complete a message yet."""
 
     def told(self, peer_id: str, table: Table) -> None:
-        """A peer told where nodes are."""
+        """Handles a table of node addresses from a peer."""
 
     def greeted(self, peer: Introduction, host: str) -> None:
-        """A peer opened a connection from that IP address. Undelivered messages of its older ones
-        are dropped."""
+        """Handles a new connection from the IP address `host`, which replaces any older one."""
 
     def silenced(self, peer_id: str) -> None:
-        """The peer's connection is closed, and it has no newer one."""
+        """Handles the end of a peer's connection, if no newer connection has replaced it."""
 
 
 class Listener:
-    """Accepts connections of other nodes, and passes on the messages of those it admits.
+    """Accepts connections from other nodes, and passes their messages to `receiver`.
 
-    `own()`: introduces this node as it is now.
-    `known`: the ids of all peers.
-    `non_member_count_max`: at most this many nodes that are not in `known` are admitted.
-    `found(peer_id)`: the process that this node reached at the peer's address, and that address;
-    None if there is no connection to it.
+    - `own`: returns this node's current ids.
+    - `known`: the ids of all peers.
+    - `non_member_count_max`: how many nodes that are not in `known` may be connected.
+    - `found`: returns the (incarnation, address) at the other end of the outgoing connection to a
+      peer, or None if there is no such connection.
     """
 
     def __init__(
@@ -101,37 +102,41 @@ class Listener:
         self._loop = asyncio.get_running_loop()
         self._listeners: list[socket.socket] = []
         self._accepting: list[asyncio.Task[None]] = []
-        # In order of arrival. Each task attaches the socket to its link, and ends when the TLS
-        # handshake is done.
+
+        # The unauthenticated connections, oldest first. Each has a task that attaches its socket
+        # and performs any TLS handshake.
         self._unauthenticated: dict[ReceivingLink, asyncio.Task[None]] = {}
         self._deadlines: dict[ReceivingLink, asyncio.TimerHandle] = {}
+
         self._admitted: dict[str, ReceivingLink] = {}
-        # The newest connection of each peer, as (incarnation, generation). A Hello of an older one
-        # that arrives late is refused.
+        # (incarnation, generation) of each peer's newest connection. It is used to refuse an older
+        # connection whose handshake finishes late.
         self._newest: dict[str, tuple[bytes, int]] = {}
         self._paused: set[str] = set()
-        self._denials: Counter[str] = Counter()  # peer -> wrong proofs in a row
+        self._denials: Counter[str] = Counter()  # consecutive authentication failures per peer
         self._found = found
         self._copies = Copies(self._found_process)
-        self._turned_away: dict[
-            str, tuple[float, str]
-        ] = {}  # copies of peers: when, and from where
+        # (time, address) of the last refused copy of each peer.
+        self._turned_away: dict[str, tuple[float, str]] = {}
 
     async def open(self, host: str, port: int) -> int:
-        """Listens on every address of `host` and returns the port, which matters if `port` is 0.
+        """Listens on every address of `host`, and returns the port. Port 0 selects a free port.
 
-        Raises OSError. Raises ValueError if other machines can reach the port without a secret or
-        certificates."""
-        places = await look_up(host, port)
-        for _, address in places:
+        Raises `OSError` if it cannot listen. Raises `ValueError` if other machines could reach the
+        port without a secret or certificates.
+        """
+        endpoints = await look_up(host, port)
+        for _, address in endpoints:
             if self._trust.loopback_only and not ipaddress.ip_address(address[0]).is_loopback:
                 text = (
                     f"without a secret or certificates, anyone who can reach {address[0]} can"
                     " connect as a node"
                 )
                 raise ValueError(f"{text}: set raft.secret or raft.cert_file, or use 127.0.0.1")
-        self._listeners = listen(places, port, BACKLOG)
-        self._accepting = [self._loop.create_task(self._accept(one)) for one in self._listeners]
+        self._listeners = listen(endpoints, port, BACKLOG)
+        self._accepting = [
+            self._loop.create_task(self._accept(listener)) for listener in self._listeners
+        ]
         return int(self._listeners[0].getsockname()[1])
 
     async def close(self) -> None:
@@ -158,9 +163,10 @@ class Listener:
                 self._tally.note("accept", UNAUTHENTICATED, str(error))
                 await asyncio.sleep(ACCEPT_PAUSE_SECS)
                 continue
-            self._let_in(stream, address[0], address[1])
+            self._start_handshake(stream, address[0], address[1])
 
-    def _let_in(self, stream: socket.socket, host: str, port: int) -> None:
+    def _start_handshake(self, stream: socket.socket, host: str, port: int) -> None:
+        """Starts the handshake on an accepted socket, with a deadline."""
         if len(self._unauthenticated) >= self._timings.unauthenticated_count_max:
             oldest = next(iter(self._unauthenticated))
             self._drop(oldest, "crowded", "too many unauthenticated connections")
@@ -187,6 +193,7 @@ class Listener:
     def _attached(
         self, link: ReceivingLink, stream: socket.socket, done: asyncio.Task[None]
     ) -> None:
+        """Cleans up if `_attach` has failed or was cancelled."""
         if done.cancelled():
             error: BaseException | None = asyncio.CancelledError()
         else:
@@ -216,7 +223,7 @@ class Listener:
     # --- called by the links ----------------------------------------------------------------------
 
     def judge(self, link: ReceivingLink) -> Verdict:
-        """The verdict for a peer that has just proved its id."""
+        """Returns whether a peer that has just authenticated is welcome, or why it is refused."""
         peer = link.accepting.peer
         assert peer is not None
         own = self._own()
@@ -249,17 +256,17 @@ class Listener:
     def _refuse_copy(self, link: ReceivingLink, peer: Introduction) -> None:
         """Raises Refused for a second process with the id of a peer that is connected."""
         present = self._admitted.get(peer.node_id)
-        place = self._copies.judge(
+        admittance = self._copies.judge(
             peer.node_id,
             peer.incarnation,
             self.process_of(peer.node_id),
             0.0 if present is None else present.heard_at,
             self.now(),
         )
-        if place is Place.WAITS:
+        if admittance is Admittance.WAITS:
             text = f"another process with the id {peer.node_id} was active a moment ago"
             raise Refused(Verdict.SUPERSEDED, text)
-        if place is Place.COPY:
+        if admittance is Admittance.COPY:
             self._turned_away[peer.node_id] = self.now(), link.address
             found = self._found(peer.node_id)
             kept = f"the process at {found[1]}" if found else "the process that connected first"
@@ -271,24 +278,27 @@ class Listener:
         return None if found is None else found[0]
 
     def copy_of(self, peer_id: str) -> str:
-        """The address of a copy of the peer that was turned away lately; empty if there was
-        none."""
-        at, address = self._turned_away.get(peer_id, (-COPY_SECS, ""))
-        return address if self.now() - at < COPY_SECS else ""
+        """Returns the address of a recently refused copy of the peer, or "" if there is none."""
+        refused_at, address = self._turned_away.get(peer_id, (-COPY_SECS, ""))
+        return address if self.now() - refused_at < COPY_SECS else ""
 
     def now(self) -> float:
-        """The loop's time, in seconds."""
+        """Returns the loop's time, in seconds."""
         return self._loop.time()
 
     def _admits_non_member(self, peer_id: str) -> bool:
-        """Whether one more node that is not a peer may connect, under this name."""
+        """Returns whether an unknown node has a valid id and is within the non-member limit."""
         if not _NODE_ID.fullmatch(peer_id):
             return False
-        others = [one for one in self._admitted if one not in self._known and one != peer_id]
+        others = [
+            node_id
+            for node_id in self._admitted
+            if node_id not in self._known and node_id != peer_id
+        ]
         return len(others) < self._non_member_count_max
 
     def admit(self, link: ReceivingLink) -> None:
-        """From now on only this connection of the peer is heard."""
+        """Makes `link` the peer's only admitted connection, and closes any older one."""
         peer = link.accepting.peer
         assert peer is not None
         assert len(peer.incarnation) == INCARNATION_SIZE
@@ -303,45 +313,52 @@ class Listener:
         link.pause(peer.node_id in self._paused)
 
     def deliver(self, link: ReceivingLink, message: bytes) -> None:
-        """A message of an admitted connection."""
+        """Passes a message to the receiver."""
         self._receiver.heard(link.peer_id, message)
 
     def deliver_part(self, link: ReceivingLink) -> None:
-        """A part of a message arrived on an admitted connection."""
+        """Notifies the receiver that part of a message has arrived."""
         self._receiver.heard_part(link.peer_id)
 
     def deliver_places(self, link: ReceivingLink, data: bytes) -> None:
-        """A table of an admitted connection. Raises FrameError if it is invalid."""
+        """Passes a table of addresses to the receiver. Raises `FrameError` if it is invalid."""
         self._receiver.told(link.peer_id, decode_table(data))
 
     def offended(self, link: ReceivingLink, error: FrameError) -> None:
-        """The other side sent something that no node sends: its connection is closed."""
-        peer_id, kind = link.peer_id, "protocol"
+        """Closes a connection after a protocol or authentication error, and records the failure."""
+        peer_id = link.peer_id
+        kind = "protocol"
         if isinstance(error, NotAuthenticated) and link.accepting.is_misdirected:
             kind = "misdirected"
         elif isinstance(error, NotAuthenticated):
-            # The id that it told is not proved, but it helps to find the node.
+            # The claimed id is unverified, but it helps an operator to find the node.
             claimed = link.accepting.claimed_id
-            peer_id, kind = (claimed if claimed in self._known else peer_id), "secret"
-            if claimed in self._known and self._may_have_another(claimed):
-                self._tally.counts[kind] += 1
-                link.close()
-                return
+            kind = "secret"
+            if claimed in self._known:
+                peer_id = claimed
+                if self._tolerates_denial(claimed):
+                    self._tally.counts[kind] += 1
+                    link.close()
+                    return
         self._tally.note(kind, peer_id, f"{link.address}: {error}")
         link.close()
 
-    def _may_have_another(self, peer_id: str) -> bool:
-        """Whether the peer may still try another secret: it has two while the secret is changed."""
+    def _tolerates_denial(self, peer_id: str) -> bool:
+        """Counts a failed authentication, and returns whether it is too early to log it.
+
+        While the secret is being rotated, a peer has two secrets and may try the wrong one first.
+        """
         self._denials[peer_id] += 1
         return self._denials[peer_id] < DENIALS_MIN
 
     def left(self, link: ReceivingLink, exc: Exception | None) -> None:
-        """A connection was closed."""
+        """Cleans up after a connection has closed."""
         self._forget(link)
         if self._admitted.get(link.peer_id) is link:
             del self._admitted[link.peer_id]
             if link.peer_id not in self._known:
-                self._newest.pop(link.peer_id, None)  # non-members may use many names
+                # This limits memory, because non-members can use any number of ids.
+                self._newest.pop(link.peer_id, None)
             self._tally.note("left", link.peer_id, f"{link.address}: {exc or 'closed'}")
             self._receiver.silenced(link.peer_id)
 
@@ -349,32 +366,40 @@ class Listener:
 
     @property
     def unauthenticated_count(self) -> int:
-        """Connections that are not authenticated yet."""
+        """The number of connections that are not authenticated yet."""
         return len(self._unauthenticated)
 
     def is_copy(self, peer: Introduction) -> bool:
-        """Whether this process was turned away as a copy."""
+        """Returns whether this process was turned away as a copy."""
         return self._copies.is_copy(peer.node_id, peer.incarnation)
 
     def process_of(self, peer_id: str) -> bytes | None:
-        """The incarnation of the process whose connection is admitted, if there is one."""
+        """Returns the incarnation of the process whose connection is admitted, if there is one."""
         link = self._admitted.get(peer_id)
         peer = None if link is None else link.accepting.peer
         return None if peer is None else peer.incarnation
 
     def place(self, source: str) -> tuple[str, int]:
-        """Where this node listens, for a peer that it connects to from the IP address `source`."""
-        bound = [one.getsockname()[:2] for one in self._listeners]
-        host, port = next((one for one in bound if one[0] == source), bound[0])
-        return (source if ipaddress.ip_address(host).is_unspecified else host), port
+        """Returns the (IP address, port) at which a peer can reach this listener.
+
+        `source` is the local IP address of this node's outgoing connection to that peer.
+        """
+        bound = [listener.getsockname()[:2] for listener in self._listeners]
+        host, port = next((address for address in bound if address[0] == source), bound[0])
+        if ipaddress.ip_address(host).is_unspecified:
+            host = source
+        return host, port
 
     def heard(self) -> set[str]:
-        """Peers with an admitted connection."""
+        """Returns the peers with an admitted connection."""
         return set(self._admitted)
 
     def pause(self, peer_id: str, paused: bool) -> None:
         """Pauses or resumes a peer's messages, on its later connections, too."""
-        (self._paused.add if paused else self._paused.discard)(peer_id)
+        if paused:
+            self._paused.add(peer_id)
+        else:
+            self._paused.discard(peer_id)
         link = self._admitted.get(peer_id)
         if link is not None:
             link.pause(paused)

@@ -1,4 +1,4 @@
-"""A peer's address as text. Its name is looked up again at every dial (A13)."""
+"""Parses the addresses of other nodes, and re-exports the client's DNS resolver."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ __all__ = ["Names", "Place", "Resolver", "look_up", "may_move", "parse_address"]
 
 
 def parse_address(address: str) -> tuple[str, int]:
-    """Host and port of `HOST:PORT` or `[IPV6]:PORT`. Raises ValueError."""
+    """Splits `HOST:PORT` or `[IPV6]:PORT` into host and port. Raises `ValueError` if invalid."""
     host, _, port = address.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
     elif ":" in host:
-        host = ""
-    if not (host and port.isascii() and port.isdigit() and 0 < int(port) < 1 << 16):
+        host = ""  # an IPv6 address without brackets is invalid
+    if not (host and port.isascii() and port.isdigit() and 0 < int(port) <= 65_535):
         raise ValueError(f"{address!r} is not HOST:PORT")
     return host, int(port)
 
 
 def may_move(address: str) -> bool:
-    """Whether the address has a name that may lead to another machine tomorrow."""
+    """Returns whether the address has a host name that may later resolve to another machine."""
     return names.may_move(parse_address(address)[0])

@@ -1,9 +1,13 @@
-"""All connections of a node with the other nodes.
+"""Manages all connections between this node and the other nodes.
 
-There is one connection for each direction: a node sends on the one that it dialled, and receives on
-those that it accepted (A13). Messages may be lost if a connection breaks or a buffer is full; Raft
-repeats what matters. Within a connection they arrive once and in order. None arrives after a
-message of a newer connection of the same peer (A4).
+Two nodes have one connection for each direction. A node sends on the connection that it has
+dialled, and receives on the one that it has accepted (rule A13 in `cluster/DESIGN.md`).
+
+Messages may be lost if a connection breaks or a buffer is full, and Raft repeats them where
+necessary. They are never duplicated or reordered, even across reconnections (rule A4).
+
+Nodes also share the IP addresses at which they see each other, in case DNS is outdated (see
+`whereabouts.py`).
 """
 
 from __future__ import annotations
@@ -38,36 +42,39 @@ from cluster.replication.peers.whereabouts import Guess, Table, Whereabouts, enc
 
 log = structlog.get_logger(__name__)
 
-# How often unsent bytes are checked. A stalled connection lives at most this much longer. Seconds.
+# The interval between checks for stalled connections and absent peers.
 REVIEW_SECS = 0.5
+# How long `stop` waits for queued messages to be sent.
 CLOSE_SECS = 0.5
-# A process that runs connects again in less, if another one took its connection. Seconds.
+# When a new process connects with a peer's id, the old process has this long to reconnect. After
+# that, it is considered gone.
 SUCCESSION_SECS = 1.0
 NOWHERE: Mapping[str, str] = MappingProxyType({})
 
 
 def _ignore(_: Any) -> None:
-    """The default callback."""
+    """Does nothing. This is the default for optional callbacks."""
 
 
 class PeerNetwork:
-    """A listener and one dialler for each peer, behind one interface.
+    """Combines a listener with one dialler for each peer.
 
-    It is made and used on one loop. Every callback is called on that loop, and none after `stop`.
+    Create and use it on one event loop. Callbacks run on that loop, and never after `stop`.
 
-    `on_message(peer_id, message)`: a message arrived.
-    `on_part(peer_id)`: a part of a message arrived. Its seal is checked only when it is whole.
-    `on_connected(peer_id)`: messages can be sent from now on; everything sent before may be lost.
-    `on_disconnected(peer_id)`: no more messages can be sent.
-    `on_hello(introduction)`: a peer opened the connection on which it sends. The introduction has
-    its disk id and cluster id.
-    `on_silence(peer_id)`: that connection is closed.
-    `on_failure(error)`: a callback raised, which is a bug. The message counts as delivered.
-    `is_member(peer_id)`: for the log.
-    `non_member_count_max`: at most this many nodes that are not peers are admitted. They must have
-    the secret, and belong to this cluster or to none.
-    `discovery`: `HOST:PORT` that leads to any node, or empty.
-    `file`: where the peers' IP addresses are kept for the next start.
+    - `on_message`: called with (peer id, message) for each message.
+    - `on_connected`: called when messages can be sent to a peer. Earlier messages may have been
+      lost.
+    - `on_disconnected`: called when messages can no longer be sent to a peer.
+    - `on_part`: called when part of a message has arrived. That part is not authenticated yet.
+    - `on_hello`: called with a peer's ids when its incoming connection is admitted.
+    - `on_silence`: called when a peer's incoming connection has closed.
+    - `on_failure`: called with any exception from another callback. The message is not delivered
+      again.
+    - `is_member`: returns whether to call a peer a member in log messages.
+    - `non_member_count_max`: how many unknown nodes may connect. They must authenticate, and must
+      not belong to another cluster.
+    - `discovery`: a `HOST:PORT` that reaches an arbitrary node of the cluster, or "".
+    - `file`: where the peers' IP addresses are saved for the next start.
     """
 
     def __init__(
@@ -92,9 +99,9 @@ class PeerNetwork:
         resolver: Resolver = look_up,
     ) -> None:
         self._own = Introduction(
-            node_id, cluster_id, disk_id, secrets.token_bytes(INCARNATION_SIZE), 0
+            node_id, cluster_id, disk_id, secrets.token_bytes(INCARNATION_SIZE), generation=0
         )
-        encode_introduction(self._own, node_id, bytes(NONCE_SIZE))  # raises for ids too long
+        encode_introduction(self._own, node_id, bytes(NONCE_SIZE))  # raises if an id is too long
         timings = timings or Timings()
         self._on_message = on_message
         self._on_part = on_part
@@ -109,7 +116,7 @@ class PeerNetwork:
         self._tally.absences.is_member = is_member
         self._whereabouts = Whereabouts(file)
         self._diallers: dict[str, Dialler] = {}
-        self._ready: dict[str, SendingLink] = {}
+        self._ready: dict[str, SendingLink] = {}  # the authenticated outgoing connections
         self._listener = Listener(
             own=lambda: self._own,
             known=self._diallers,
@@ -137,40 +144,44 @@ class PeerNetwork:
         self._running = False
         self._stopped = False
 
-    # --- life -------------------------------------------------------------------------------------
+    # --- lifecycle --------------------------------------------------------------------------------
 
     async def start(self, host: str, port: int) -> int:
-        """Listens, dials, and returns the port, which matters if `port` is 0.
+        """Starts listening and dialling, and returns the port. Port 0 selects a free port.
 
-        Raises OSError. Raises ValueError if other machines can reach `host` and `trust` does not
-        allow that. Nothing runs after an error.
+        Raises `OSError` if it cannot listen. Raises `ValueError` if other machines can reach `host`
+        and `trust` does not allow that. Nothing keeps running after an error.
         """
-        taken = await self._listener.open(host, port)
+        bound_port = await self._listener.open(host, port)
         self._running = True
         for dialler in self._diallers.values():
             dialler.start()
         self._review()
-        return taken
+        return bound_port
 
     async def stop(self) -> None:
-        """Sends queued messages for at most half a second, then closes everything. No callback is
-        called after this call began."""
-        self._running, self._stopped = False, True
+        """Disables all callbacks, briefly tries to send queued messages, and closes everything."""
+        self._running = False
+        self._stopped = True
         self._tally.absences.end()
         if self._reviewing is not None:
             self._reviewing.cancel()
-        tasks = [task for one in self._diallers.values() for task in one.stop()]
+        tasks = [task for dialler in self._diallers.values() for task in dialler.stop()]
         links = list(self._ready.values())
         for link in links:
             link.close()
-        if ending := [*(link.lost for link in links), *filter(None, [self._save()])]:
+        ending = [link.lost for link in links]
+        saving = self._save()
+        if saving is not None:
+            ending.append(saving)
+        if ending:
             await asyncio.wait(ending, timeout=CLOSE_SECS)
         for link in links:
             link.abort()
         await self._listener.close()
         await asyncio.gather(*tasks, return_exceptions=True)
         self._names.stop()
-        await asyncio.sleep(0)  # closed transports leave the loop in its next round
+        await asyncio.sleep(0)  # let the event loop finish closing the transports
 
     def _review(self) -> None:
         now = self._loop.time()
@@ -181,7 +192,10 @@ class PeerNetwork:
         self._reviewing = self._loop.call_later(REVIEW_SECS, self._review)
 
     def _save(self) -> asyncio.Future[None] | None:
-        return self._whereabouts.save(name for name, one in self._diallers.items() if one.may_move)
+        """Starts saving the IP addresses of the peers that are configured by host name."""
+        return self._whereabouts.save(
+            peer_id for peer_id, dialler in self._diallers.items() if dialler.may_move
+        )
 
     # --- peers ------------------------------------------------------------------------------------
 
@@ -191,21 +205,23 @@ class PeerNetwork:
         spare: Mapping[str, str] = NOWHERE,
         anew: Collection[str] = (),
     ) -> None:
-        """Sets the other nodes: node id -> `HOST:PORT`. This node itself may be among them.
+        """Sets the nodes to dial, and disconnects former peers.
 
-        `spare`: a second address for some of them, which is dialled if the first one fails.
-        `anew`: peers that must be reached at their address. A connection to another one is closed.
+        - `addresses`: maps node ids to `HOST:PORT`. This node's own entry is ignored.
+        - `spare`: fallback addresses for some of the nodes.
+        - `anew`: peers that must be reached at exactly their given address. A connection to another
+          address is closed.
 
-        Connections with other nodes are closed. A new address of a connected peer is used from the
-        next dial on, because the peer has proved its id. Raises ValueError, and then changes
-        nothing.
+        Any other connected peer keeps its connection if its address changes. Raises `ValueError`,
+        without changing anything, if an address is invalid.
         """
         for address in (*addresses.values(), *spare.values()):
             parse_address(address)
-        for peer_id in [one for one in self._diallers if one not in addresses]:
+        former_peers = [peer_id for peer_id in self._diallers if peer_id not in addresses]
+        for peer_id in former_peers:
             self._diallers.pop(peer_id).stop()
             self._hang_up(peer_id)
-            self._listener.pause(peer_id, False)
+            self._listener.pause(peer_id, paused=False)
             self._tally.absences.forget(peer_id)
             if self._listener.process_of(peer_id) is None:
                 self._whereabouts.forget(peer_id)
@@ -214,24 +230,28 @@ class PeerNetwork:
                 self._set_peer(peer_id, (address, spare.get(peer_id, "")), peer_id in anew)
 
     def _set_peer(self, peer_id: str, places: tuple[str, str], anew: bool) -> None:
-        known, link = self._diallers.get(peer_id), self._ready.get(peer_id)
-        if known is not None:
+        """Updates the peer's dialler, or replaces it if it may be using an unwanted address."""
+        existing = self._diallers.get(peer_id)
+        link = self._ready.get(peer_id)
+        if existing is not None:
             if link is None:
-                stays = known.places == places and known.exact >= anew
+                can_keep = existing.places == places and (existing.exact or not anew)
             else:
-                stays = not anew or known.dialled == places[0]
-            if stays:
-                known.places, known.exact = places, anew
+                can_keep = not anew or existing.dialled == places[0]
+            if can_keep:
+                existing.places = places
+                existing.exact = anew
                 return
             if link is not None:
                 link.abort()
-            known.stop()
-        dialler = self._diallers[peer_id] = Dialler(peer_id, places, anew, self._shared)
+            existing.stop()
+        dialler = Dialler(peer_id, places, anew, self._shared)
+        self._diallers[peer_id] = dialler
         if self._running:
             dialler.start()
 
     def set_cluster(self, cluster_id: str) -> None:
-        """This node now belongs to that cluster. All connections are made again with its id."""
+        """Sets this node's cluster id, and reconnects to all peers with it."""
         if cluster_id != self._own.cluster_id:
             self._own = self._own._replace(cluster_id=cluster_id)
             for peer_id in {*self._diallers, *self._listener.heard()}:
@@ -250,43 +270,50 @@ class PeerNetwork:
     # --- messages ---------------------------------------------------------------------------------
 
     def send(self, peer_id: str, message: bytes) -> bool:
-        """Queues a message; never waits. Returns false, and drops the message, if there is no
-        connection or too many bytes are queued. Raises ValueError above `MESSAGE_SIZE_MAX`."""
+        """Queues a message without blocking.
+
+        Returns false, and drops the message, if there is no connection or its buffer is full.
+        Raises `ValueError` if the message exceeds `MESSAGE_SIZE_MAX`.
+        """
         link = self._ready.get(peer_id)
         if link is None:
             return False
         if link.send(message):
             return True
-        if not link.is_closing:  # else `_disconnected` follows in a moment
+        if not link.is_closing:  # a closing link is reported by `_disconnected` instead
             self._tally.note("full", peer_id, "its send buffer is full")
         return False
 
     def flush(self) -> None:
-        """Writes queued messages now, instead of in the next round of the loop."""
+        """Writes queued messages now, instead of in the next iteration of the event loop."""
         for link in self._ready.values():
             link.flush()
 
     def pause_reading(self, peer_id: str) -> None:
-        """Delivers no messages of this peer until `resume_reading`. Unread messages wait in the
-        buffers of both systems, then at the peer. If that takes longer than `Timings.stall_secs`,
-        the peer closes the connection, and the messages in it are lost."""
-        self._listener.pause(peer_id, True)
+        """Stops delivering a peer's messages until `resume_reading` is called.
+
+        The messages pile up in the socket buffers and then at the peer. If the peer cannot send for
+        `Timings.stall_secs`, it closes the connection, and those messages are lost.
+        """
+        self._listener.pause(peer_id, paused=True)
 
     def resume_reading(self, peer_id: str) -> None:
         """Ends `pause_reading`. Messages may be delivered before this returns."""
-        self._listener.pause(peer_id, False)
+        self._listener.pause(peer_id, paused=False)
 
     def connected(self) -> set[str]:
-        """Peers to which messages can be sent."""
+        """Returns the peers to which messages can be sent."""
         return set(self._ready)
 
     def heard_from(self) -> set[str]:
-        """Peers that can send to this node."""
+        """Returns the peers that can send to this node."""
         return self._listener.heard()
 
     def obstacle(self, peer_id: str) -> Obstacle | None:
-        """Why this node cannot reach a peer, or None. A copy of the peer that is turned away is
-        reported, too, although the peer can be reached."""
+        """Returns why this node cannot reach a peer, or None.
+
+        It also reports a refused second process with the peer's id, even if the peer is reachable.
+        """
         dialler = self._diallers.get(peer_id)
         if dialler is not None and dialler.obstacle is not None:
             return dialler.obstacle
@@ -294,12 +321,13 @@ class PeerNetwork:
         return Obstacle("twice", copy) if copy else None
 
     def expect_stop(self, peer_id: str, stops: bool) -> None:
-        """Whether a peer is about to be stopped, so that its absence is no surprise."""
+        """Records whether a peer is about to stop, which delays the warning about its absence."""
         self._tally.absences.expect(peer_id, stops and peer_id in self._diallers)
 
     def _found(self, peer_id: str) -> tuple[bytes, str] | None:
-        """The process that this node reached by dialling, and its address."""
-        link, dialler = self._ready.get(peer_id), self._diallers.get(peer_id)
+        """Returns the random id and the address of the process that was dialled, if connected."""
+        link = self._ready.get(peer_id)
+        dialler = self._diallers.get(peer_id)
         if link is None or link.is_closing or link.peer is None or dialler is None:
             return None
         return link.peer.incarnation, dialler.dialled
@@ -311,7 +339,7 @@ class PeerNetwork:
 
     @property
     def unauthenticated_count(self) -> int:
-        """Connections to the port that are not authenticated yet."""
+        """The number of incoming connections that are not authenticated yet."""
         return self._listener.unauthenticated_count
 
     # --- called by the links ----------------------------------------------------------------------
@@ -325,46 +353,46 @@ class PeerNetwork:
         self._ready[link.peer_id] = link
         self._tally.absences.back(link.peer_id, Way.TO)
         self._tally.mended(link.peer_id)
-        self._tell_places([link])
-        self._tell(self._on_connected, link.peer_id)
+        self._send_addresses([link])
+        self._notify(self._on_connected, link.peer_id)
 
     def _disconnected(self, link: SendingLink) -> None:
         if self._ready.get(link.peer_id) is link:
             del self._ready[link.peer_id]
-            self._tell(self._on_disconnected, link.peer_id)
+            self._notify(self._on_disconnected, link.peer_id)
 
     def heard(self, peer_id: str, message: bytes) -> None:
-        """A message of a peer arrived."""
-        self._tell(self._on_message, peer_id, message)
+        """Handles a complete message from a peer."""
+        self._notify(self._on_message, peer_id, message)
 
     def heard_part(self, peer_id: str) -> None:
-        """A part of a peer's next message arrived."""
-        self._tell(self._on_part, peer_id)
+        """Handles the arrival of bytes that do not complete a message yet."""
+        self._notify(self._on_part, peer_id)
 
     def greeted(self, peer: Introduction, host: str) -> None:
-        """A peer connected to this node."""
+        """Handles a peer's new incoming connection from the IP address `host`."""
         self._tally.absences.back(peer.node_id, Way.FROM)
         self._whereabouts.connected(peer.node_id, host)
-        self._spread(peer.node_id)
+        self._share_address(peer.node_id)
         link = self._ready.get(peer.node_id)
         if link is not None and link.peer is not None and link.peer.incarnation != peer.incarnation:
-            self._loop.call_later(SUCCESSION_SECS, self._succeed, link, peer.incarnation)
-        self._tell(self._on_hello, peer)
+            self._loop.call_later(SUCCESSION_SECS, self._close_if_replaced, link, peer.incarnation)
+        self._notify(self._on_hello, peer)
 
     def silenced(self, peer_id: str) -> None:
-        """The connection on which a peer sent is closed."""
+        """Handles the end of a peer's incoming connection."""
         self._whereabouts.silenced(peer_id)
-        if peer_id not in self._diallers:  # non-members may use many names
+        if peer_id not in self._diallers:  # limits memory, as non-members can use any number of ids
             self._whereabouts.forget(peer_id)
-        self._tell(self._on_silence, peer_id)
+        self._notify(self._on_silence, peer_id)
 
     # --- where the peers are ----------------------------------------------------------------------
 
     def told(self, peer_id: str, table: Table) -> None:
-        """A peer told where it is, and where the nodes are that are connected to it."""
+        """Handles a peer's table with its own address and those of the nodes connected to it."""
         self._hurry(table)
         if self._whereabouts.told(peer_id, table):
-            self._spread(peer_id)
+            self._share_address(peer_id)
 
     def _met(self, peer_id: str, place: Guess) -> None:
         if peer_id in self._diallers:
@@ -374,25 +402,27 @@ class PeerNetwork:
         for peer_id in self._diallers.keys() & peer_ids:
             self._diallers[peer_id].hurry()
 
-    def _spread(self, peer_id: str) -> None:
-        """There is news of this peer."""
+    def _share_address(self, peer_id: str) -> None:
+        """Passes a peer's new address on to its dialler and to all other peers."""
         self._hurry([peer_id])
-        self._tell_places(link for link in self._ready.values() if link.peer_id != peer_id)
+        self._send_addresses(link for link in self._ready.values() if link.peer_id != peer_id)
 
-    def _tell_places(self, links: Iterable[SendingLink]) -> None:
+    def _send_addresses(self, links: Iterable[SendingLink]) -> None:
         others = self._whereabouts.first_hand(self._listener.heard())
         for link in links:
             if link.version >= FORMAT_OF_PLACES and not self._stopped:
                 own = {self._own.node_id: [self._listener.place(link.near_end[0])]}
                 link.send(encode_table({**own, **others}), PLACES)
 
-    def _succeed(self, link: SendingLink, successor: bytes) -> None:
-        """Closes a connection to a process that another one has replaced. If its machine is gone,
-        the system would take `Timings.stall_secs` to notice."""
+    def _close_if_replaced(self, link: SendingLink, successor: bytes) -> None:
+        """Closes the connection to a peer's old process, if `successor` has replaced that process.
+
+        If the old machine is gone, the connection would otherwise hang for `Timings.stall_secs`.
+        """
         if not self._stopped and self._listener.process_of(link.peer_id) == successor:
             link.abort()
 
-    def _tell(self, callback: Callable[..., None], *arguments: Any) -> None:
+    def _notify(self, callback: Callable[..., None], *arguments: Any) -> None:
         if self._stopped:
             return
         try:

@@ -1,9 +1,8 @@
-"""The connection on which a node receives from one peer. The peer dialled it.
+"""Implements an incoming connection, on which this node receives messages from one peer.
 
-    UNAUTHENTICATED --Proof, verdict welcome--> ADMITTED --> CLOSED     anything unexpected: CLOSED
-
-Before the peer is admitted, only the handshake is read. Then messages are delivered one by one, in
-order. After `close` none is delivered, even if it was read already (A4).
+The connection starts with a handshake, after which the `Listener` admits or refuses the peer. An
+admitted peer's messages are delivered in order. Any protocol error closes the connection. After
+`close`, no message is delivered, even if it was already read (rule A4 in `cluster/DESIGN.md`).
 """
 
 from __future__ import annotations
@@ -26,14 +25,14 @@ class ReceivingLink(asyncio.Protocol):
     """The asyncio protocol of a connection that a peer has dialled."""
 
     def __init__(self, listener: Listener, accepting: Accepting, host: str, port: int) -> None:
-        self.accepting = accepting
+        self.accepting = accepting  # the state of the handshake
         self.host = host
         self.address = str(Address(host, port))
         self.ssl_object: ssl.SSLObject | None = None
         self._listener = listener
         self._transport: asyncio.Transport | None = None
         self._reader = FrameReader()
-        self._opener: Opener | None = None
+        self._opener: Opener | None = None  # verifies messages; None until the peer is admitted
         self._paused = False
         self._closed = False
         self._in_delivery = False
@@ -41,14 +40,14 @@ class ReceivingLink(asyncio.Protocol):
 
     @property
     def peer_id(self) -> str:
-        """The proved id of the peer; `UNAUTHENTICATED` before."""
+        """The peer's id, or `UNAUTHENTICATED` until the peer has authenticated."""
         return UNAUTHENTICATED if self.accepting.peer is None else self.accepting.peer.node_id
 
     # --- called by the transport ------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Waits for the Hello."""
-        # uvloop's transports are no subclasses of asyncio's.
+        """Stores the transport. The peer sends the first frame of the handshake."""
+        # uvloop's transports do not inherit from `asyncio.Transport`.
         self._transport = cast("asyncio.Transport", transport)
         self.ssl_object = transport.get_extra_info("ssl_object")
         if self._closed:
@@ -60,25 +59,26 @@ class ReceivingLink(asyncio.Protocol):
             return
         self.heard_at = self._listener.now()
         self._reader.feed(data)
-        self._go_on()
+        self._process_frames()
         if self._reader.pending and self._opener is not None and not self._closed:
             self._listener.deliver_part(self)
 
     def eof_received(self) -> bool:
-        """The peer has ended: close."""
+        """Returns false, which makes asyncio close the connection."""
         return False
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Undelivered messages are dropped."""
+        """Notifies the listener. Undelivered messages are dropped."""
         self._transport = None
         self._closed = True
         self._listener.left(self, exc)
 
     # --- frames -----------------------------------------------------------------------------------
 
-    def _go_on(self) -> None:
+    def _process_frames(self) -> None:
+        """Processes the buffered frames, until the connection is paused or closed."""
         if self._in_delivery:
-            return  # a callback resumed this connection: the loop below sees it
+            return  # this is a nested call from a callback, and the outer call continues
         self._in_delivery = True
         try:
             while not (self._closed or self._paused):
@@ -86,7 +86,7 @@ class ReceivingLink(asyncio.Protocol):
                 if frame is None:
                     return
                 if self._opener is None:
-                    self._greet(self.accepting.receive(frame))
+                    self._continue_handshake(self.accepting.receive(frame))
                 elif frame[0] == MESSAGE:
                     self._listener.deliver(self, self._opener.open(frame))
                 else:
@@ -96,7 +96,8 @@ class ReceivingLink(asyncio.Protocol):
         finally:
             self._in_delivery = False
 
-    def _greet(self, answer: bytes) -> None:
+    def _continue_handshake(self, answer: bytes) -> None:
+        """Sends a handshake reply. Once the peer has authenticated, admits or refuses it."""
         transport = self._transport
         if transport is None:
             return
@@ -105,7 +106,7 @@ class ReceivingLink(asyncio.Protocol):
         if self.accepting.peer is None:
             return
         if self._reader.pending:
-            # A node waits for the verdict.
+            # A correct peer sends nothing more until it has received the verdict.
             raise FrameError("unexpected data after the authentication proof")
         verdict = self._listener.judge(self)
         transport.write(self.accepting.verdict(verdict))
@@ -128,7 +129,7 @@ class ReceivingLink(asyncio.Protocol):
             self._transport.pause_reading()
         else:
             self._transport.resume_reading()
-            self._go_on()
+            self._process_frames()
 
     def close(self) -> None:
         """Closes the connection at once. No message is delivered after this call."""

@@ -1,9 +1,9 @@
-"""The connection on which a node sends to one peer. The node dialled it, and receives only the
-handshake on it.
+"""Implements an outgoing connection, on which this node sends messages to one peer.
 
-    CONNECTED --Verdict(welcome)--> READY --> LOST       anything unexpected: LOST
+The connection starts with a handshake (see `handshake.py`). After that, the peer must not send
+anything on it. Any protocol error closes the connection.
 
-Messages of one round of the loop leave in one write.
+All messages from one iteration of the event loop are sent in a single write.
 """
 
 from __future__ import annotations
@@ -24,13 +24,10 @@ from cluster.replication.peers.trust import Trust
 class SendingLink(asyncio.Protocol):
     """The asyncio protocol of a connection that this node has dialled.
 
-    `ready`: done when messages can be sent. If the connection ended before that, it has the
-    FrameError or ConnectionError.
-    `lost`: done when the connection is closed.
-    `near_end`, `far_end`: IP address and port of this side and the other.
-    `on_answer(link, peer)`: the other side gave its ids. If this raises FrameError, the connection
-    is closed before this side has proved anything.
-    `on_ready(link)`, `on_lost(link)`: called at once; `on_lost` only after `on_ready`.
+    - `on_answer`: called with (link, peer) when the other side has stated its ids. It may raise
+      `FrameError` to close the connection before this node authenticates.
+    - `on_ready`: called with the link when the handshake has succeeded.
+    - `on_lost`: called with the link when the connection closes after a successful handshake.
     """
 
     def __init__(
@@ -45,10 +42,14 @@ class SendingLink(asyncio.Protocol):
     ) -> None:
         loop = asyncio.get_running_loop()
         self.peer_id = peer_id
+        # Completes when messages can be sent, or fails with the error that ended the handshake.
         self.ready: asyncio.Future[None] = loop.create_future()
+        # Completes when the connection has closed.
         self.lost: asyncio.Future[None] = loop.create_future()
         self.failure: Exception | None = None  # why this side closed the connection, if it did
-        self.near_end = self.far_end = "", 0
+        self.near_end = ("", 0)  # the local IP address and port
+        self.far_end = ("", 0)  # the peer's IP address and port
+
         self._loop = loop
         self._dialling = dialling
         self._trust = trust
@@ -58,13 +59,14 @@ class SendingLink(asyncio.Protocol):
         self._on_lost = on_lost
         self._transport: asyncio.Transport | None = None
         self._reader = FrameReader()
-        self._sealer: Sealer | None = None
-        self._out: list[bytes] = []
-        self._out_size = 0
+        self._sealer: Sealer | None = None  # authenticates messages; None during the handshake
+
+        self._out: list[bytes] = []  # frames that wait for the next `flush`
+        self._out_size = 0  # their total size
         self._written = 0  # bytes ever given to the transport
         self._unsent = 0  # bytes in the transport's buffer, as of the last check
-        self._moved = 0
-        self._moved_at = loop.time()
+        self._sent_size = 0  # bytes that had left the transport's buffer, as of the last `review`
+        self._progress_at = loop.time()  # when sending last made progress
 
     @property
     def own(self) -> Introduction:
@@ -73,7 +75,7 @@ class SendingLink(asyncio.Protocol):
 
     @property
     def peer(self) -> Introduction | None:
-        """The introduction of the peer. It is proved when `ready` is done without an error."""
+        """The peer's introduction. It is unverified until `ready` has succeeded."""
         return self._dialling.peer
 
     @property
@@ -84,8 +86,8 @@ class SendingLink(asyncio.Protocol):
     # --- called by the transport ------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Sends the Hello."""
-        # uvloop's transports are no subclasses of asyncio's.
+        """Starts the handshake."""
+        # uvloop's transports do not inherit from `asyncio.Transport`.
         self._transport = cast("asyncio.Transport", transport)
         self.near_end = (transport.get_extra_info("sockname") or self.near_end)[:2]
         self.far_end = (transport.get_extra_info("peername") or self.far_end)[:2]
@@ -118,7 +120,7 @@ class SendingLink(asyncio.Protocol):
             self._on_ready(self)
 
     def _check_answer(self, transport: asyncio.Transport) -> None:
-        """Raises FrameError unless the node that answered is to get this node's proof."""
+        """Raises `FrameError` if this node should not authenticate to the node that answered."""
         assert self.peer is not None
         self._on_answer(self, self.peer)
         ssl_object = cast("ssl.SSLObject | None", transport.get_extra_info("ssl_object"))
@@ -127,24 +129,27 @@ class SendingLink(asyncio.Protocol):
             raise Refused(Verdict.WRONG_CERTIFICATE, text)
 
     def eof_received(self) -> bool:
-        """The peer has ended: close."""
+        """Returns false, which makes asyncio close the connection."""
         return False
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Ends `ready` and `lost`."""
+        """Drops the queued messages, and completes the futures `ready` and `lost`."""
         self._transport = None
         self._out.clear()
         if not self.ready.done():
             self.ready.set_exception(self.failure or self._why_closed(exc))
-            self.ready.exception()  # marks the error as read, because no task may wait for it
+            self.ready.exception()  # prevents asyncio's warning if nobody awaits the future
         if not self.lost.done():
             self.lost.set_result(None)
         if self._sealer is not None:
             self._on_lost(self)
 
     def _why_closed(self, exc: Exception | None) -> Exception:
-        """A node with another secret closes the connection when it receives the proof. A node that
-        ends at that moment does, too."""
+        """Returns the error for a connection that the peer has closed during the handshake.
+
+        Closing right after our proof usually means that the peer has a different secret. However,
+        the peer may also just have exited.
+        """
         if self._dialling.waits_for_verdict and self._trust.certificates is None:
             return SecretRefused("it closed the connection when this node authenticated")
         text = (
@@ -155,21 +160,25 @@ class SendingLink(asyncio.Protocol):
 
     @property
     def is_closing(self) -> bool:
-        """Whether the connection is closing: it accepts no messages, and `lost` follows."""
+        """Whether the connection is closing or closed, and so accepts no messages."""
         return self._transport is None or self._transport.is_closing()
 
     # --- messages ---------------------------------------------------------------------------------
 
     def send(self, message: bytes, kind: int = MESSAGE) -> bool:
-        """Queues a message. Returns false if there is no room for it, or no connection. Raises
-        ValueError if it exceeds `MESSAGE_SIZE_MAX`."""
-        transport, sealer = self._transport, self._sealer
+        """Queues a message. Returns false if the buffer is full or the connection is not ready.
+
+        Raises `ValueError` if the message exceeds `MESSAGE_SIZE_MAX`.
+        """
+        transport = self._transport
+        sealer = self._sealer
         if transport is None or sealer is None or transport.is_closing():
             return False
-        room = self._timings.unsent_size_max - len(message) - OVERHEAD
-        if self._out_size + self._unsent > room:
+        backlog_max = self._timings.unsent_size_max - len(message) - OVERHEAD
+        if self._out_size + self._unsent > backlog_max:
+            # `_unsent` may be outdated, so check again before refusing the message.
             self._unsent = transport.get_write_buffer_size()
-            if self._out_size + self._unsent > room:
+            if self._out_size + self._unsent > backlog_max:
                 return False
         frame = sealer.seal(message, kind)
         if not self._out:
@@ -179,12 +188,12 @@ class SendingLink(asyncio.Protocol):
         return True
 
     def flush(self) -> None:
-        """Writes the queued messages. It is called in the next round of the loop, or sooner."""
+        """Writes the queued messages. `send` schedules this, but it may be called sooner."""
         transport = self._transport
         if transport is None or not self._out:
             return
         if not self._unsent:
-            self._moved_at = self._loop.time()
+            self._progress_at = self._loop.time()
         data = self._out[0] if len(self._out) == 1 else b"".join(self._out)
         self._out.clear()
         self._out_size = 0
@@ -192,23 +201,24 @@ class SendingLink(asyncio.Protocol):
         transport.write(data)
         self._unsent = transport.get_write_buffer_size()
 
-    # --- the end ----------------------------------------------------------------------------------
+    # --- closing ----------------------------------------------------------------------------------
 
     def review(self, now: float) -> None:
-        """Called regularly: closes the connection if its unsent bytes do not move."""
+        """Closes the connection if sending has stalled for too long. Call this regularly."""
         transport = self._transport
         if transport is None:
             return
         self._unsent = transport.get_write_buffer_size()
-        moved = self._written - self._unsent
-        if not self._unsent or moved != self._moved:
-            self._moved, self._moved_at = moved, now
-        elif now - self._moved_at > self._timings.stall_secs:
+        sent_size = self._written - self._unsent
+        if not self._unsent or sent_size != self._sent_size:
+            self._sent_size = sent_size
+            self._progress_at = now
+        elif now - self._progress_at > self._timings.stall_secs:
             text = f"{self._unsent} bytes could not be sent for {self._timings.stall_secs:g} s"
             self._fail(TimeoutError(text))
 
     def close(self) -> None:
-        """Closes the connection when all queued bytes were written. `lost` tells when."""
+        """Closes the connection after sending all queued bytes. Await `lost` for the end."""
         if self._transport is not None:
             self.flush()
             self._transport.close()

@@ -1,4 +1,4 @@
-"""Failures of connections between nodes: all are counted, and some are logged.
+"""Counts the failures of connections between nodes, and logs them at a limited rate.
 
 An unauthenticated client or a wrong configuration can fail a hundred times a second, and the log
 must stay readable. Members that are away are logged by `absences.py`.
@@ -16,12 +16,12 @@ from cluster.replication.peers.absences import Absences, Way
 
 log = structlog.get_logger(__name__)
 
-UNAUTHENTICATED = "unauthenticated"  # replaces the id of a peer that has not proved one
-# Kinds that mean a missing connection, and its direction.
+UNAUTHENTICATED = "unauthenticated"  # used as the id of a peer that has not authenticated
+# The kinds of failure that mean a missing connection, each with that connection's direction.
 _ABSENCES = {"unreachable": Way.TO, "lost": Way.TO, "left": Way.FROM}
-# The peer connects again in a moment and is admitted then, or it has lost interest.
-_PASSING = frozenset({"superseded", "hung_up"})
-# Log lines of the other kinds. A verdict that is missing here has `_REFUSED`.
+# Harmless kinds, which are not logged. The peer either retries in a moment or has given up.
+_HARMLESS = frozenset({"superseded", "hung_up"})
+# The log message for each other kind. Kinds that are not listed use `_REFUSED`.
 _TEXTS = {
     "secret": "a node has a different raft.secret and cannot connect: set the same raft.secret on"
     " all nodes",
@@ -46,65 +46,72 @@ _TEXTS = {
     "bug": "connecting to a node failed because of a bug and will be retried",
 }
 _REFUSED = "a connection between nodes was refused"
-# These stay wrong until a person corrects something: they are logged once, and repeated rarely.
+# Kinds that persist until an operator fixes them. Their messages are repeated less often.
 _LASTING = frozenset({"secret", "certificate", "twice", "copy"})
 
-# Each kind and peer has a line, the next one after this time, then after twice the time. Seconds.
+# The first pause between messages about the same kind and peer. It doubles up to `LOG_SECS_MAX`.
 LOG_SECS = 10.0
 LASTING_LOG_SECS = 600.0
 LOG_SECS_MAX = 3600.0
-# Any node with the secret can choose new names, so the number of remembered lines is limited.
+# The most (kind, peer) pairs to remember. An authenticated node can use any number of ids.
 REMEMBERED_MAX = 1_000
 
 
 @dataclass(slots=True)
-class _Said:
-    """The last log line for one kind and peer."""
+class _RateLimit:
+    """The rate limit for log messages about one kind of failure with one peer."""
 
-    until: float  # until then failures are only counted
-    pause_secs: float
-    more: int = 0  # failures since that line
+    until: float  # no message is logged before this time
+    pause_secs: float  # the pause after the next message
+    more: int = 0  # the number of failures since the last message
 
 
 class Tally:
-    """Counts failures, and keeps repeated ones from filling the log.
+    """Counts failures by kind, and keeps repeated failures from filling the log.
 
-    `counts`: failures by kind. `clock()`: seconds.
+    `clock` returns the time in seconds.
     """
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self.counts: Counter[str] = Counter()
         self.absences = Absences(clock)
         self._clock = clock
-        self._logged: dict[tuple[str, str], _Said] = {}
+        self._logged: dict[tuple[str, str], _RateLimit] = {}
 
     def note(self, kind: str, peer: str, text: str) -> None:
-        """A failure of this kind with `peer`, a node id or `UNAUTHENTICATED`."""
+        """Counts a failure, and logs it if that is due.
+
+        `peer` is a node id or `UNAUTHENTICATED`.
+        """
         self.counts[kind] += 1
         way = _ABSENCES.get(kind)
         if way is not None:
             self.absences.lost(peer, way, text)
             return
-        if kind in _PASSING:
+        if kind in _HARMLESS:
             return
         self.absences.explain(peer, text)
         now = self._clock()
-        said = self._logged.get((kind, peer))
-        if said is not None and now < said.until:
-            said.more += 1
+        limit = self._logged.get((kind, peer))
+        if limit is not None and now < limit.until:
+            limit.more += 1
             return
-        if said is None:
+        if limit is None:
             if len(self._logged) >= REMEMBERED_MAX:
                 self._logged.clear()
             lasting = kind in _LASTING and peer != UNAUTHENTICATED
-            said = _Said(now, LASTING_LOG_SECS if lasting else LOG_SECS)
-            self._logged[kind, peer] = said
-        more, said.more = said.more, 0
-        said.until = now + said.pause_secs
-        said.pause_secs = min(said.pause_secs * 2, LOG_SECS_MAX)
-        log.warning(_TEXTS.get(kind, _REFUSED), kind=kind, peer=peer, reason=text, more=more)
+            limit = _RateLimit(now, LASTING_LOG_SECS if lasting else LOG_SECS)
+            self._logged[kind, peer] = limit
+        suppressed_count = limit.more
+        limit.more = 0
+        limit.until = now + limit.pause_secs
+        limit.pause_secs = min(limit.pause_secs * 2, LOG_SECS_MAX)
+        log.warning(
+            _TEXTS.get(kind, _REFUSED), kind=kind, peer=peer, reason=text, more=suppressed_count
+        )
 
     def mended(self, peer: str) -> None:
-        """The peer can be reached again: the next failure is logged at once."""
+        """Resets the rate limits of a peer's persistent failures, because it is reachable again."""
+        # A duplicate process ("twice") may still be running while the real peer is reachable.
         for kind in _LASTING - {"twice"}:
             self._logged.pop((kind, peer), None)

@@ -1,4 +1,4 @@
-"""Limits of connections between nodes: times, bytes and counts. Passed by argument."""
+"""Defines the timeouts and limits of connections between nodes."""
 
 from __future__ import annotations
 
@@ -6,32 +6,33 @@ from dataclasses import dataclass
 
 from taskq.limits import MIB
 
-# A peer that ends just when it receives our proof looks like one with another secret. So does a
-# peer that has two secrets and tries the other one first. After this many times in a row it has
-# another secret.
+# A wrong secret is reported only after this many consecutive authentication failures. A single
+# failure can also mean that the peer has just exited, or that it has a second secret to try.
 DENIALS_MIN = 3
 
 
 @dataclass(frozen=True, slots=True)
 class Timings:
-    """Seconds, bytes and counts, each with its reason."""
+    """The timeouts and limits that a `PeerNetwork` uses."""
 
-    # An address without a machine does not answer. By the next dial the name may have a new one.
+    # The timeout for resolving a name, and for connecting. It is short, because the name may
+    # resolve to a better address at the next attempt.
     dial_secs: float = 1.5
-    # The handshake takes two round trips and two HMACs. TLS before it has the same time again.
+    # The timeout for the handshake, which takes two round trips after any TLS handshake.
     handshake_secs: float = 5.0
     # The pause before each further dial is a random time between these, so that nodes do not dial
-    # at the same moments. A peer that is back is dialled within 300 ms (A13).
+    # at the same moments. A peer that is back is dialled within 300 ms (rule A13 in
+    # `cluster/DESIGN.md`).
     redial_secs_min: float = 0.05
     redial_secs_max: float = 0.25
-    # A connection whose unsent bytes did not move for this long is closed: Raft's repeated messages
-    # would only wait after them.
+    # A connection is closed if none of its queued bytes could be sent for this long. Raft's retries
+    # would only queue up behind them.
     stall_secs: float = 10.0
-    # For this long a stranger at a peer's name is put down to an old answer of the name server.
-    # Kubernetes keeps answers for 30 s, and a machine may have a cache in front of that.
+    # For this long, a wrong node at a peer's host name is blamed on a stale DNS record. Kubernetes
+    # caches records for 30 s, and a machine may have its own cache as well.
     stale_secs: float = 60.0
     # How many bytes may wait for one peer: sixteen batches of entries, or two of the largest
     # frames.
     unsent_size_max: int = 64 * MIB
-    # How many unauthenticated connections there may be. With one more the oldest is closed.
+    # The limit for unauthenticated connections. Beyond it, the oldest one is closed.
     unauthenticated_count_max: int = 64

@@ -1,9 +1,11 @@
-"""How a node proves that it belongs to the cluster: by a shared secret, by certificates, or by
-running on this machine.
+"""Holds the credentials with which the nodes of a cluster authenticate each other.
 
-The handshake of `handshake.py` always runs. It tells the nodes apart, orders their connections and
-seals their messages. Without a secret its key is public. Then the certificates, or the loopback
-address, keep other programs out.
+Nodes use a shared secret or TLS certificates. Without either, they may listen only on a loopback
+address.
+
+The handshake in `handshake.py` runs in all three cases, because it also identifies the nodes and
+orders their connections. Without a secret it uses a publicly known key. Then only the certificates
+or the loopback address keep other programs out.
 """
 
 from __future__ import annotations
@@ -20,40 +22,46 @@ from taskq.text.spelling import plain_secret
 if TYPE_CHECKING:
     from cluster.certificates.port_certificates import PortCertificates
 
-# The least length, as for `raft.secret`. Quotes around the secret do not count. Characters.
+# The minimum length of `raft.secret` in characters, not counting any quotes around it.
 SECRET_LENGTH_MIN = 16
-# The cost of each guess at the secret of a recorded handshake: 16 MiB and about 40 ms.
+# The scrypt cost. An attacker who has recorded a handshake needs 16 MiB and about 40 ms per guess.
 _SCRYPT_N = 1 << 14
+# The handshake's key if there is no secret.
 _PUBLIC_KEY = bytes(32)
 
 
 class SharedSecrets:
-    """The keys of the secrets that this node accepts: one, or two while the secret is changed. They
-    can be replaced while the node runs: each handshake reads them again."""
+    """The keys derived from the current secret, and from the previous secret during a rotation.
+
+    They can be replaced while the node runs, because each handshake reads them again.
+    """
 
     def __init__(self, secret: str, previous: str = "") -> None:
         self.keys: tuple[bytes, ...] = ()
         self.take(secret, previous)
 
     def take(self, secret: str, previous: str = "") -> None:
-        """Accepts these secrets from now on. Takes about 40 ms for each.
+        """Replaces the accepted secrets. Deriving each key takes about 40 ms.
 
-        The previous one is the first to be proved, because all nodes accept it until the last node
-        has the new secret. Each secret is also accepted without quotes and spaces around it:
-        another node may have the same secret without them."""
-        written = [one for one in (previous, secret) if one]
-        plain = [one for one in map(plain_secret, written) if len(one) >= SECRET_LENGTH_MIN]
-        self.keys = tuple(_key_of(one) for one in dict.fromkeys((*written, *plain)))
+        The previous secret is tried first, because all nodes accept it until the rotation is
+        complete. Each secret is also accepted without surrounding quotes and spaces, because
+        another node's configuration may omit them.
+        """
+        configured = [text for text in (previous, secret) if text]
+        unquoted = [
+            text for text in map(plain_secret, configured) if len(text) >= SECRET_LENGTH_MIN
+        ]
+        unique_secrets = dict.fromkeys((*configured, *unquoted))
+        self.keys = tuple(_key_of(text) for text in unique_secrets)
 
 
 @dataclass(frozen=True, slots=True)
 class Trust:
-    """Made by the functions below. `loopback_only`: no other machine may reach the port. `secrets`:
-    the secrets, if they can change; else `key` is the only one."""
+    """A node's credentials. Create them with one of the `trust_...` functions below."""
 
-    key: bytes = field(repr=False)
+    key: bytes = field(repr=False)  # the handshake's key, unless `secrets` is set
     certificates: PortCertificates | None = None
-    loopback_only: bool = False
+    loopback_only: bool = False  # whether the node may listen only on loopback addresses
     secrets: SharedSecrets | None = field(default=None, repr=False, compare=False)
 
     @property
@@ -63,31 +71,38 @@ class Trust:
 
     @property
     def server_context(self) -> ssl.SSLContext | None:
-        """For one accepted connection. Read it again for each, because the files may change."""
+        """The TLS context for an incoming connection.
+
+        Do not cache it, as certificates can change.
+        """
         return None if self.certificates is None else self.certificates.server
 
     @property
     def client_context(self) -> ssl.SSLContext | None:
-        """For one dialled connection."""
+        """The TLS context for an outgoing connection."""
         return None if self.certificates is None else self.certificates.client
 
     def certifies(self, ssl_object: ssl.SSLObject | None, node_id: str) -> bool:
-        """Whether the peer may have this id. Without certificates it may have any."""
+        """Returns whether the peer's certificate allows this id. Without TLS, any id is allowed."""
         own = self.certificates
         if own is None:
             return True
+        # The wildcard names of this node's certificate, if all nodes share that certificate.
         shared = own.files.sharing.shared_names(own.names)
         if not shared:
             return certifies(ssl_object, node_id)
         if all(certifies(ssl_object, wildcard) for wildcard in shared):
             return True
-        # While a cluster changes between the two kinds, the shared certificate lists the ids.
+        # While a cluster switches between shared and individual certificates, the shared
+        # certificate also lists the node ids.
         return node_id in own.names and certifies(ssl_object, node_id)
 
 
 def trust_secret(secret: str, previous: str = "") -> Trust:
-    """Trusts nodes that know `raft.secret`, or the previous secret if there is one. Takes about 40
-    ms for each: call it once."""
+    """Returns credentials that trust the nodes which know `secret` or `previous`.
+
+    Deriving each key takes about 40 ms, so call this only once.
+    """
     secrets = SharedSecrets(secret, previous)
     return Trust(secrets.keys[-1], secrets=secrets)
 
@@ -105,29 +120,32 @@ def trust_certificates(
     node_id: str | None = None,
     sharing: Sharing = NOT_SHARED,
 ) -> Trust:
-    """Trusts nodes with a certificate of that authority. A node's id must be a DNS name in its
-    certificate. This node's certificate must name `node_id`, if that is given. `sharing` says when
-    one certificate stands for all nodes instead.
+    """Returns credentials that trust the nodes with a certificate from the CA in `ca_file`.
 
-    Raises CertificatesRefused for files that cannot be used.
+    A node's id must be a DNS name in its certificate, unless `sharing` allows one certificate for
+    all nodes. If `node_id` is given, this node's own certificate is checked against it.
+
+    Raises `CertificatesRefused` if the files cannot be used.
     """
-    # The library that reads certificates is loaded only if there are any.
+    # Imported here, so that nodes without TLS do not load the certificate library.
     from cluster.certificates.port_certificates import PortCertificates, PortFiles
 
     files = PortFiles("raft", cert_file, key_file, ca_file, named=node_id, sharing=sharing)
-    # `certifies` compares the names: addresses change, and node ids need not be host names.
+    # Host names are not verified, because addresses change. `certifies` checks node ids instead.
     certificates = PortCertificates(files, least=ssl.TLSVersion.TLSv1_3, dials=True)
     return Trust(_PUBLIC_KEY, certificates)
 
 
 def trust_loopback() -> Trust:
-    """Every process of this machine is trusted, and no other machine can reach the port."""
+    """Returns credentials that trust every local process, and allow only loopback addresses."""
     return Trust(_PUBLIC_KEY, loopback_only=True)
 
 
 def certifies(ssl_object: ssl.SSLObject | None, node_id: str) -> bool:
-    """Whether the peer's verified certificate names `node_id`, exactly: no wildcard, no case, no
-    common name."""
+    """Returns whether the peer's verified certificate has exactly `node_id` as a DNS name.
+
+    The comparison is case-sensitive. Wildcards are not expanded, and the common name is ignored.
+    """
     certificate = ssl_object.getpeercert() if ssl_object is not None else None
     names = certificate.get("subjectAltName", ()) if certificate else ()
     return ("DNS", node_id) in names

@@ -1,13 +1,15 @@
-"""Where the other nodes may be, if their names do not lead to them (A13).
+"""Remembers the IP addresses of other nodes, in case DNS is outdated or unavailable.
 
-A name server repeats an old answer for a while, and may be down. So a node collects *guesses*:
+These addresses are only *guesses*: a node dials them, and the handshake shows who is there. They
+come from three sources:
 
-    where a peer's admitted connection comes from, and where the peer says that it listens
-    what the other peers know of this, as long as they are connected
-    where a peer answered a dial that was meant for another one
+1. A peer's own connection shows its source address, and the peer reports where it listens.
+2. Connected peers send *tables* of the addresses that they have learned in that way.
+3. A peer may answer a connection that was meant for another node.
 
-A guess proves nothing. It is dialled, and the handshake tells who is there. Guesses of the first
-kind are kept in a file, so that a node which restarts needs no name either.
+Guesses from the first source are saved in a file, so that they are available after a restart.
+
+See rule A13 in `cluster/DESIGN.md`.
 """
 
 from __future__ import annotations
@@ -28,23 +30,24 @@ from taskq.limits import KIB
 log = structlog.get_logger(__name__)
 
 FILE_NAME = "peers.json"
-# Limits of one table, which has a few hundred bytes.
+# The limits for one table. A typical table has a few hundred bytes.
 TABLE_SIZE_MAX = 64 * KIB
 NODE_COUNT_MAX = 64
 GUESS_COUNT_MAX = 2
 
-# An IP address and a port. Port 0: that of the node's configured address.
+# (IP address, port). Port 0 stands for the port of the node's configured address.
 Guess = tuple[str, int]
+# The guesses for each node id.
 Table = dict[str, list[Guess]]
 
 
 def encode_table(table: Mapping[str, Sequence[Guess]]) -> bytes:
-    """The bytes of a table, for the wire and the file."""
+    """Encodes a table as JSON, for sending or saving."""
     return json.dumps(dict(list(table.items())[:NODE_COUNT_MAX])).encode()
 
 
 def decode_table(data: bytes) -> Table:
-    """Reads what `encode_table` made. Raises FrameError for anything else."""
+    """Decodes a table. Raises `FrameError` if `data` is not a valid table."""
     try:
         table = json.loads(data[:TABLE_SIZE_MAX])
         return {
@@ -56,25 +59,25 @@ def decode_table(data: bytes) -> Table:
 
 
 def guess(host: Any, port: Any) -> Guess:
-    """Raises ValueError unless these are an IP address and a port."""
-    if type(host) is not str or type(port) is not int or not 0 <= port < 1 << 16:
+    """Returns a normalized guess. Raises `ValueError` if the IP address or the port is invalid."""
+    if type(host) is not str or type(port) is not int or not 0 <= port <= 65_535:
         raise ValueError(f"{host!r} and {port!r} are not an IP address and a port")
     address = ipaddress.ip_address(host)
-    # A socket that listens on "::" shows IPv4 addresses in this form.
+    # A socket that listens on "::" reports IPv4 peers as "::ffff:a.b.c.d". Convert those back.
     return str(getattr(address, "ipv4_mapped", None) or address), port
 
 
 class Whereabouts:
     """The IP addresses at which other nodes were found or reported.
 
-    `file`: None to keep nothing.
+    They are loaded from `file` and saved to it, unless it is None.
     """
 
     def __init__(self, file: Path | None) -> None:
         self._file = file
-        self._seen: Table = {}
-        self._told_by: dict[str, Table] = {}
-        self._met: dict[str, Guess] = {}
+        self._seen: Table = {}  # each peer's source address, then the address that it reports
+        self._reported_by: dict[str, Table] = {}  # the last table from each connected peer
+        self._met: dict[str, Guess] = {}  # where each peer has answered unexpectedly
         if file is not None:
             with contextlib.suppress(OSError, FrameError), file.open("rb") as opened:
                 self._seen = decode_table(opened.read(TABLE_SIZE_MAX))
@@ -82,47 +85,53 @@ class Whereabouts:
         self._saving: asyncio.Future[None] | None = None
 
     def of(self, peer_id: str) -> list[Guess]:
-        """All guesses for a peer."""
-        found = [*self._seen.get(peer_id, ())]
-        for table in self._told_by.values():
-            found += table.get(peer_id, ())
+        """Returns all guesses for a peer."""
+        guesses = [*self._seen.get(peer_id, ())]
+        for table in self._reported_by.values():
+            guesses += table.get(peer_id, ())
         if peer_id in self._met:
-            found.append(self._met[peer_id])
-        return found
+            guesses.append(self._met[peer_id])
+        return guesses
 
     def first_hand(self, peer_ids: Iterable[str]) -> Table:
-        """What the connections of these peers showed."""
-        return {one: self._seen[one] for one in sorted(peer_ids) if one in self._seen}
+        """Returns the guesses that came from these peers' own connections."""
+        return {
+            peer_id: self._seen[peer_id] for peer_id in sorted(peer_ids) if peer_id in self._seen
+        }
 
     def connected(self, peer_id: str, host: str) -> None:
-        """A connection of the peer from that IP address was admitted."""
+        """Records that the peer has connected from the IP address `host`."""
         self._seen[peer_id] = [guess(host, 0)]
-        self._told_by.pop(peer_id, None)
+        self._reported_by.pop(peer_id, None)
         self._met.pop(peer_id, None)
 
     def told(self, peer_id: str, table: Table) -> bool:
-        """The peer sent a table on its connection. Returns whether it tells news of the peer."""
+        """Stores a table from the peer. Returns whether the peer's own addresses have changed."""
         before = self._seen[peer_id]
-        self._seen[peer_id] = [before[0], *table.pop(peer_id, [])[:1]]
-        self._told_by[peer_id] = table
+        source_address = before[0]
+        reported_addresses = table.pop(peer_id, [])
+        self._seen[peer_id] = [source_address, *reported_addresses[:1]]
+        self._reported_by[peer_id] = table
         return self._seen[peer_id] != before
 
     def met(self, peer_id: str, place: Guess) -> None:
-        """A node that gave this id answered there."""
+        """Records that the peer has answered at `place` when another node was dialled."""
         self._met[peer_id] = place
 
     def silenced(self, peer_id: str) -> None:
-        """The peer's connection is closed."""
-        self._told_by.pop(peer_id, None)
+        """Discards the peer's table, because its connection has closed."""
+        self._reported_by.pop(peer_id, None)
 
     def forget(self, peer_id: str) -> None:
-        """The node is not a peer."""
+        """Discards the addresses of a node that is no longer a peer."""
         self._seen.pop(peer_id, None)
         self._met.pop(peer_id, None)
 
     def save(self, peer_ids: Iterable[str]) -> asyncio.Future[None] | None:
-        """Begins to write the guesses for these peers, if they have changed. Returns the write that
-        is under way, if there is one."""
+        """Starts saving the guesses for these peers, if they have changed.
+
+        Returns the future of the write that is in progress, or None if there is no write.
+        """
         if self._saving is not None and not self._saving.done():
             return self._saving
         table = self.first_hand(peer_ids)
@@ -135,10 +144,10 @@ class Whereabouts:
 
 
 def _write(file: Path, data: bytes) -> None:
-    """Not synced: a file that is lost or damaged only costs time."""
-    new = file.with_name(f"{file.name}.new")
+    """Replaces the file. It is not synced, because losing it only delays reconnecting."""
+    temporary = file.with_name(f"{file.name}.new")
     try:
-        new.write_bytes(data)
-        new.replace(file)
+        temporary.write_bytes(data)
+        temporary.replace(file)
     except OSError as error:
         log.info("the addresses of the other nodes could not be saved", error=str(error))
