@@ -1,21 +1,21 @@
-"""Sends a whole state from the leader to a node that needs entries which the log no longer has
-(A11).
+"""Transfers snapshots from the Raft leader to followers.
 
-    messages   pure: the messages between the two
-    sender     the leader: its transfers, and their repetition after a failure
-    receiver   the follower: which transfer it accepts, and its installation
-    exchange   both sides of one node
-    faces      the interface to the storage
+A *snapshot* is a copy of the leader's whole state. A follower needs one if the entries that it
+lacks are no longer in the leader's log.
 
-    leader                                    follower
-    BEGIN index, terms              ---->
-    CHUNK 0, CHUNK 1, ...           ---->     written aside
-                                    <----     TAKEN 0, TAKEN 1, ...
-    END count, crc                  ---->     checked, synced, swapped in, opened
-                                    <----     INSTALLED index
-    STOP why                        <--->     at any time
+    leader                           follower
+    Begin                   ---->
+    Chunk 0, Chunk 1, ...   ---->    writes the chunks next to its current state
+                            <----    Taken 0, Taken 1, ...
+    End                     ---->    verifies, syncs and installs the snapshot
+                            <----    Installed
 
-Every message names the stream: the leader's term and a number that it never uses twice. Nothing
-here knows Raft: the caller tells the term and the applied index, and asks which entries must stay
-in the log.
+Either side can send `Stop` at any time. Every message identifies its transfer by the leader's term
+and a serial number.
+
+`sender.py` implements the leader's side, and `receiver.py` the follower's. Neither depends on the
+Raft code. Their caller supplies the term and the applied index, and asks which entries the log must
+keep.
+
+See rule A11 in `cluster/DESIGN.md`.
 """

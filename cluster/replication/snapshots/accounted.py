@@ -1,8 +1,10 @@
-"""Checks that a state that is sent or received is complete: its records must match its own counts.
+"""Checks that a snapshot is complete while it is sent or received.
 
-All chunks pass through `Contents`, when they are read from the disk and when they are written to
-it. Only if nothing is missing, the end is sent, or a received state is finished. Both classes have
-the interfaces of `faces.py`, and run in the thread that reads or writes the disk.
+A node's state stores counters of its own contents. `Contents` recounts the records in a snapshot's
+chunks, and compares the totals with those counters. An incomplete snapshot is thus never installed.
+
+The two classes wrap the storage objects that `faces.py` describes. They run in the thread that
+accesses the disk.
 """
 
 from __future__ import annotations
@@ -16,16 +18,18 @@ from taskq.backup.file_format import NotWhole
 
 
 class AccountedExport:
-    """A state on this node's disk that is being read. `directory`: its folder."""
+    """Reads a snapshot of this node's state. `directory` is the state's folder, for errors."""
 
     def __init__(self, state: StateExport, directory: Path) -> None:
         self._state = state
         self._directory = directory
         self._contents = Contents()
-        self.index, self.terms, self.digest = state.index, state.terms, state.digest
+        self.index = state.index
+        self.terms = state.terms
+        self.digest = state.digest
 
     def read(self, size: int) -> bytes:
-        """See `StateExport.read`. Also raises DataDamaged for an incomplete state."""
+        """Returns the next chunk, or b"" at the end. Raises `DataDamaged` if the check fails."""
         chunk = self._state.read(size)
         try:
             if chunk:
@@ -37,28 +41,27 @@ class AccountedExport:
         return chunk
 
     def close(self) -> None:
-        """See `StateExport.close`."""
+        """Closes the snapshot."""
         self._state.close()
 
 
 class AccountedIncoming:
-    """A received state that is being written beside the present one."""
+    """Writes a received snapshot next to the current state."""
 
     def __init__(self, state: IncomingState) -> None:
         self._state = state
         self._contents = Contents()
 
     def add(self, chunk: bytes) -> None:
-        """See `IncomingState.add`. Raises NotWhole, a ValueError, for records that no state has."""
+        """Writes a chunk. Raises `NotWhole`, a `ValueError`, if it contains invalid records."""
         self._contents.add(chunk)
         self._state.add(chunk)
 
     def finish(self) -> None:
-        """See `IncomingState.finish`. Raises NotWhole if something is missing, and then has done
-        nothing."""
+        """Makes the snapshot ready to install. Raises `NotWhole` instead if it is incomplete."""
         self._contents.check()
         self._state.finish()
 
     def discard(self) -> None:
-        """See `IncomingState.discard`."""
+        """Deletes the received data."""
         self._state.discard()

@@ -1,4 +1,7 @@
-"""Both sides of one node: passes messages about snapshots to its sender and its receiver."""
+"""Routes incoming snapshot messages to this node's snapshot sender or receiver.
+
+Every node has both, because it sends snapshots as a leader and receives them as a follower.
+"""
 
 from __future__ import annotations
 
@@ -12,14 +15,17 @@ log = structlog.get_logger(__name__)
 
 
 class SnapshotExchange:
-    """Decodes each message, and gives it to the side that it is for."""
+    """Decodes each message, and passes it to the sender, the receiver or both."""
 
     def __init__(self, sender: SnapshotSender, receiver: SnapshotReceiver) -> None:
         self.sender = sender
         self.receiver = receiver
 
     def receive(self, peer_id: str, data: bytes, term: int) -> None:
-        """A message of a peer. It never raises. `term`: the present term of this node."""
+        """Handles a peer's message. `term` is this node's current Raft term.
+
+        An invalid message is logged, and aborts any transfer with that peer.
+        """
         try:
             message = decode(data)
         except ValueError as error:
@@ -31,12 +37,13 @@ class SnapshotExchange:
             self.sender.offended(peer_id)
             self.receiver.offended(peer_id)
             return
+        # `Stop` can concern a transfer in either direction, so both sides get it.
         if isinstance(message, (Taken, Installed, Stop)):
             self.sender.receive(peer_id, message)
         if not isinstance(message, (Taken, Installed)):
             self.receiver.receive(peer_id, message, term)
 
     def peer_lost(self, peer_id: str) -> None:
-        """A connection with the peer, in either direction, was lost."""
+        """Notifies both sides that a connection to or from the peer was lost."""
         self.sender.peer_lost(peer_id)
         self.receiver.peer_lost(peer_id)

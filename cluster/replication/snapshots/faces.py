@@ -1,5 +1,7 @@
-"""The interface of the storage for a transfer. All calls may block: they run in an executor, one at
-a time for each object."""
+"""Defines the storage interfaces that snapshot transfers use.
+
+All methods may block. They are called in an executor, one at a time for each object.
+"""
 
 from __future__ import annotations
 
@@ -7,39 +9,45 @@ from typing import Protocol
 
 
 class StateExport(Protocol):
-    """The state as it was at one index. Later changes do not affect it."""
+    """A read-only snapshot of a node's state. Later changes to the state do not affect it."""
 
     @property
     def index(self) -> int:
-        """The last entry that it includes."""
+        """The index of the last log entry that the snapshot includes."""
 
     @property
     def terms(self) -> tuple[int, int]:
-        """The terms of entry index - 1 and of entry index."""
+        """The terms of the log entries at `index - 1` and `index`."""
 
     @property
     def digest(self) -> int:
-        """The digest of everything that the entries up to `index` wrote (A14)."""
+        """The checksum of everything that the entries up to `index` have written."""
 
     def read(self, size: int) -> bytes:
-        """The next pairs, packed: at least `size` bytes, fewer at the end, and then empty. Raises
-        DataDamaged and StorageFailed."""
+        """Returns the next chunk of encoded key-value pairs, or b"" at the end.
+
+        Every chunk but the last has at least `size` bytes. Raises `DataDamaged` or `StorageFailed`
+        if the data cannot be read.
+        """
 
     def close(self) -> None:
-        """Closes the state. A second call does nothing."""
+        """Closes the snapshot. A second call does nothing."""
 
 
 class IncomingState(Protocol):
-    """A state that is being written beside the present one."""
+    """A received snapshot that is being written next to the current state.
+
+    Each method raises `StorageFailed` if the disk fails.
+    """
 
     def add(self, chunk: bytes) -> None:
-        """Writes a chunk of `StateExport.read`. The chunks must come in order. Raises ValueError
-        for an invalid one, and StorageFailed."""
+        """Writes the next chunk from `StateExport.read`. Raises `ValueError` if it is invalid."""
 
     def finish(self) -> None:
-        """Syncs the state. The next opening of the folder uses it instead of the present state.
-        Raises StorageFailed."""
+        """Syncs the snapshot. It replaces the state when the data folder is next opened."""
 
     def discard(self) -> None:
-        """Deletes the state, also after `finish` if the folder was not opened again. A second call
-        does nothing. Raises StorageFailed."""
+        """Deletes the snapshot. A second call does nothing.
+
+        This also works after `finish`, as long as the data folder has not been reopened.
+        """

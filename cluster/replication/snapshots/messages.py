@@ -1,7 +1,7 @@
-"""The messages between leader and follower about a snapshot. Pure.
+"""Defines the messages with which a leader transfers a snapshot of its state to a follower.
 
-A message is a msgpack array: its kind, then its fields in the order of its class. Decoding accepts
-only the types and ranges that are given here, and raises ValueError for anything else.
+A message is a msgpack array with the number of its kind, followed by its fields. Decoding checks
+the type and the range of every field.
 """
 
 from __future__ import annotations
@@ -15,23 +15,23 @@ import msgpack
 
 from taskq.limits import FRAME_SIZE_MAX, MIB
 
-# The format of the chunks. A receiver that does not know it refuses the Begin. So the layout of
-# Begin itself never changes.
+# The format version of the chunks. A receiver refuses a `Begin` with an unknown format. For that to
+# work, the layout of `Begin` itself must never change.
 FORMAT = 1
-# A chunk ends with a whole pair. So it may have the intended size and the largest record, with room
-# for its key and head. A payload is at most as large as a frame.
+# Records are never split, so a chunk can exceed its target size by one record. The largest record
+# is about as large as a client's frame.
 CHUNK_SIZE_MAX = FRAME_SIZE_MAX + MIB
 NUMBER_MAX = 2**63 - 1
 CRC_MAX = 2**32 - 1
 
 
 class Why(IntEnum):
-    """Why a stream ended. Numbers are on the wire and never reused."""
+    """The reasons why a transfer can stop. The numbers are sent, and must never be reused."""
 
-    NOT_NEEDED = 1  # the receiver has applied that much already
+    NOT_NEEDED = 1  # the receiver has already applied all entries that the snapshot includes
     OTHER_TERM = 2  # the receiver is in another term than the stream
     OUT_OF_ORDER = 3  # the stream is not known, or a chunk is missing or unexpected
-    MALFORMED = 4  # the chunks are invalid, or not those that the sender read
+    MALFORMED = 4  # the chunks are invalid, or their checksum is wrong
     DISK = 5  # the receiver's disk failed
     OTHER_FORMAT = 6  # the receiver does not know the format of the chunks
     ENDED = 7  # the sender does not lead any more, closes, or cannot read its state
@@ -40,7 +40,7 @@ class Why(IntEnum):
 
 
 class Stream(NamedTuple):
-    """The unique name of a transfer. A later one compares greater."""
+    """Identifies a transfer. Later transfers compare as greater."""
 
     term: int
     number: int
@@ -48,18 +48,19 @@ class Stream(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Begin:
-    """A state follows. It includes the entries up to `index`."""
+    """Starts the transfer of a snapshot that includes the log entries up to `index`."""
 
     stream: Stream
     format: int
     index: int
-    terms: tuple[int, int]  # of entry index - 1 and of entry index
-    digest: int  # CRC-32 of everything that the entries up to `index` wrote (A14)
+    terms: tuple[int, int]  # the terms of the entries at `index - 1` and `index`
+    # CRC-32 of everything that the entries up to `index` wrote (rule A14 in `cluster/DESIGN.md`).
+    digest: int
 
 
 @dataclass(frozen=True, slots=True)
 class Chunk:
-    """Some pairs of the state. `sequence` counts from 0."""
+    """Carries some of the snapshot's key-value pairs. `sequence` counts from 0."""
 
     stream: Stream
     sequence: int
@@ -68,7 +69,7 @@ class Chunk:
 
 @dataclass(frozen=True, slots=True)
 class End:
-    """All `count` chunks were sent. `crc`: the CRC-32 of all their bytes."""
+    """Reports that all `count` chunks were sent. `crc` is the CRC-32 of their data."""
 
     stream: Stream
     count: int
@@ -77,7 +78,7 @@ class End:
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """The follower has written that chunk."""
+    """Acknowledges that the follower has written the chunk `sequence`."""
 
     stream: Stream
     sequence: int
@@ -85,7 +86,7 @@ class Taken:
 
 @dataclass(frozen=True, slots=True)
 class Installed:
-    """The follower has installed the snapshot as its state."""
+    """Reports that the follower has installed the snapshot as its state."""
 
     stream: Stream
     index: int
@@ -93,11 +94,11 @@ class Installed:
 
 @dataclass(frozen=True, slots=True)
 class Stop:
-    """The stream ends. `applied`: the last entry that a receiver has applied; 0 from a sender."""
+    """Aborts a transfer. Either side may send it."""
 
     stream: Stream
     why: Why
-    applied: int
+    applied: int  # the follower's last applied index, or 0 in a message from the leader
 
 
 Message = Begin | Chunk | End | Taken | Installed | Stop
@@ -143,7 +144,8 @@ def _why(value: Any) -> Why:
     return Why(_count(value))
 
 
-# A kind's number is its place here, and is never reused. The functions read its fields.
+# Each message class, with a parser for each of its fields. A class's position, counted from 1, is
+# its number on the wire, so the order must never change.
 _KINDS: tuple[tuple[type[Message], tuple[Callable[[Any], Any], ...]], ...] = (
     (Begin, (_stream, _positive, _positive, _terms, _crc)),
     (Chunk, (_stream, _count, _data)),
@@ -157,14 +159,14 @@ _FIELD_COUNT_MAX = 6
 
 
 def encode(message: Message) -> bytes:
-    """The bytes of a message."""
+    """Encodes a message for sending."""
     fields = (getattr(message, name) for name in message.__match_args__)
     packed: bytes = msgpack.packb((_NUMBERS[type(message)], *fields))
     return packed
 
 
 def decode(data: bytes) -> Message:
-    """Reads what `encode` made. Raises ValueError for anything else."""
+    """Decodes a message. Raises `ValueError` if `data` is not a valid message."""
     try:
         value = msgpack.unpackb(
             data,
@@ -180,8 +182,9 @@ def decode(data: bytes) -> Message:
         raise ValueError(f"not msgpack: {error!r}") from error
     if type(value) is not list or not value or not 1 <= _count(value[0]) <= len(_KINDS):
         raise ValueError("not a snapshot message")
-    message, fields = _KINDS[value[0] - 1]
-    if len(value) != len(fields) + 1:
-        raise ValueError(f"{len(value) - 1} fields instead of {len(fields)}")
-    made: Callable[..., Message] = message
-    return made(*(read(field) for read, field in zip(fields, value[1:], strict=True)))
+    kind, *fields = value
+    message_class, parsers = _KINDS[kind - 1]
+    if len(fields) != len(parsers):
+        raise ValueError(f"{len(fields)} fields instead of {len(parsers)}")
+    construct: Callable[..., Message] = message_class
+    return construct(*(parse(field) for parse, field in zip(parsers, fields, strict=True)))

@@ -1,9 +1,10 @@
-"""The follower's side: receives one snapshot at a time, checks and syncs it, and hands it over.
+"""Receives a snapshot of the leader's state, verifies it, and writes it to disk.
 
-Until the snapshot is complete and correct, any failure drops it. After that it is useful under any
-leader, because its entries are committed. So it is installed even if the connection is lost. If a
-leader begins another snapshot meanwhile, it gets no answer until this one is installed. Then it is
-told that its own is not needed.
+A follower receives one snapshot at a time. The node installs it by reopening its data folder.
+
+Any failure discards an incomplete snapshot. A complete snapshot contains only committed data, so it
+is installed even if the connection is lost or the leader changes. A transfer that begins during the
+installation is *deferred*: it is answered afterwards, with `NOT_NEEDED`.
 """
 
 from __future__ import annotations
@@ -40,18 +41,16 @@ log = structlog.get_logger(__name__)
 
 
 class SnapshotReceiver:
-    """Decides which snapshot to accept, and writes it to disk.
+    """Decides which snapshot to accept, and writes it to disk. Use it on one event loop.
 
-    It is made and used on one loop.
-
-    `send(peer_id, message)`: returns false if the message cannot be sent.
-    `begin_state(index, terms, digest)`: begins to write a state; called in the executor.
-    `applied()`: the index of the last entry that this node has applied.
-    `on_life()`: the leader was heard.
-    `on_ready(index)`: the state is synced, and the next opening of the folder installs it. The
-    owner opens the folder and calls `installed`, or calls `dismiss`.
-    `on_failure(error)`: the content of the disk is unknown, or there is a bug. The node must not go
-    on as it is. The leader got no answer.
+    - `send`: sends bytes to a peer, and returns false if that is not possible.
+    - `begin_state`: creates the storage for a snapshot from its (index, terms, digest). It is
+      called in the executor.
+    - `applied`: returns the index of the last entry that this node has applied.
+    - `on_ready`: called with the snapshot's index once it is synced. The owner must then either
+      reopen the folder and call `installed`, or call `dismiss`.
+    - `on_life`: called whenever a message shows that the leader is alive.
+    - `on_failure`: called after a bug, or after an error that leaves the disk's contents unknown.
     """
 
     def __init__(
@@ -74,10 +73,10 @@ class SnapshotReceiver:
         self._on_failure = on_failure
         self._loop = asyncio.get_running_loop()
         self._current: Incoming | None = None
-        # A stream that began while the present snapshot is being finished or installed.
+        # The (peer id, stream) of the deferred transfer, if there is one.
         self._deferred: tuple[str, Stream] | None = None
-        self._leftovers: deque[IncomingState] = deque()  # states to delete
-        self._call: asyncio.Future[Any] | None = None  # the executor's work, one call at a time
+        self._leftovers: deque[IncomingState] = deque()  # abandoned snapshots to delete
+        self._call: asyncio.Future[Any] | None = None  # the call that is running in the executor
 
     # --- called by the owner ----------------------------------------------------------------------
 
@@ -88,41 +87,46 @@ class SnapshotReceiver:
 
     @property
     def held_index(self) -> int | None:
-        """This node's log must keep the entries after this index, because the next opening of the
-        folder may install the state with that index. None: there is no such state."""
+        """The index of a complete snapshot that may still be installed, or None.
+
+        The log must keep the entries after this index.
+        """
         current = self._current
-        taking = current is None or current.phase is IncomingPhase.TAKING
-        return None if taking or current is None else current.index
+        if current is None or current.phase is IncomingPhase.TAKING:
+            return None
+        return current.index
 
     def installed(self) -> None:
-        """The folder is open with the state that `on_ready` told."""
-        current = self._handed_over()
+        """Tells the leader that the ready snapshot has been installed."""
+        current = self._ready_snapshot()
         self._current = None
         log.info(
             "this node installed a snapshot from the leader",
             peer=current.peer_id,
             index=current.index,
         )
-        self._say(current.peer_id, Installed(current.stream, current.index))
+        self._send_message(current.peer_id, Installed(current.stream, current.index))
         self._answer_deferred()
 
     def dismiss(self) -> None:
-        """This node has applied at least as much as the state that `on_ready` told includes. So the
-        state is deleted. The folder must not be opened until `held_index` is None."""
-        current = self._handed_over()
-        current.phase = IncomingPhase.DISMISSED
-        self._stop(current.peer_id, current.stream, Why.NOT_NEEDED)
-        self._answer_deferred()
-        self._go_on()
+        """Deletes the ready snapshot, because this node has caught up without it.
 
-    def _handed_over(self) -> Incoming:
+        The data folder must not be reopened until `held_index` is None.
+        """
+        current = self._ready_snapshot()
+        current.phase = IncomingPhase.DISMISSED
+        self._send_stop(current.peer_id, current.stream, Why.NOT_NEEDED)
+        self._answer_deferred()
+        self._start_next_step()
+
+    def _ready_snapshot(self) -> Incoming:
         current = self._current
         assert current is not None, "no snapshot is in progress"
         assert current.phase is IncomingPhase.READY, "no snapshot is ready"
         return current
 
     def new_term(self, term: int) -> None:
-        """The node is in `term` now, and refuses snapshots of other terms."""
+        """Aborts incomplete transfers from any term other than `term`."""
         if self._deferred is not None and self._deferred[1].term != term:
             self._deferred = None
         current = self._current
@@ -130,36 +134,38 @@ class SnapshotReceiver:
             self._refuse(current, Why.OTHER_TERM)
 
     def peer_lost(self, peer_id: str) -> None:
-        """A connection with the peer, in either direction, was lost."""
+        """Discards the peer's incomplete transfer, because a connection with it was lost."""
         if self._deferred is not None and self._deferred[0] == peer_id:
             self._deferred = None
         self._forget(peer_id)
 
     def offended(self, peer_id: str) -> None:
-        """The peer sent an invalid message."""
+        """Aborts the peer's incomplete transfer, because it has sent an invalid message."""
         if self._current is not None and self._current.peer_id == peer_id:
             self._refuse(self._current, Why.MALFORMED)
 
     async def reset(self) -> None:
-        """Drops the present snapshot and waits for the disk. Afterwards the folder may be closed or
-        opened again. If the state was finished, the opening installs it; `on_ready` is not
-        called."""
-        current, self._current = self._current, None
+        """Abandons the current transfer, and waits until the data folder can safely be closed.
+
+        A snapshot that is already complete stays on disk. It is installed when the folder is next
+        opened, without a call of `on_ready`.
+        """
+        current = self._current
+        self._current = None
         self._deferred = None
         if current is not None and current.phase in (IncomingPhase.TAKING, IncomingPhase.DISMISSED):
-            self._leave(current)
-        self._go_on()
+            self._queue_deletion(current)
+        self._start_next_step()
         while self._call is not None:
             await asyncio.wait([self._call])
 
     # --- messages ---------------------------------------------------------------------------------
 
     def receive(self, peer_id: str, message: Message, term: int) -> None:
-        """A message of a leader. `term`: the present term of this node."""
+        """Handles a message from a leader. `term` is this node's current term."""
         current = self._current
-        known = current is not None and (peer_id, message.stream) == (
-            current.peer_id,
-            current.stream,
+        is_current = (
+            current is not None and peer_id == current.peer_id and message.stream == current.stream
         )
         match message:
             case Begin():
@@ -167,22 +173,22 @@ class SnapshotReceiver:
             case Stop():
                 if (peer_id, message.stream) == self._deferred:
                     self._deferred = None
-                if known:
+                if is_current:
                     self._forget(peer_id)
-            case Chunk() | End() if current is not None and known:
+            case Chunk() | End() if current is not None and is_current:
                 self._take(current, message, term)
             case Chunk() | End():
                 if (peer_id, message.stream) == self._deferred:
                     self._on_life()
                 else:
-                    self._stop(peer_id, message.stream, Why.OUT_OF_ORDER)
+                    self._send_stop(peer_id, message.stream, Why.OUT_OF_ORDER)
             case _:
                 self.offended(peer_id)
 
     def _begin(self, peer_id: str, begin: Begin, term: int) -> None:
-        why = self._objection(begin, term)
-        if why is not None:
-            self._stop(peer_id, begin.stream, why)
+        reason = self._objection(begin, term)
+        if reason is not None:
+            self._send_stop(peer_id, begin.stream, reason)
             return
         self._on_life()
         current = self._current
@@ -197,9 +203,10 @@ class SnapshotReceiver:
             index=begin.index,
         )
         self._current = Incoming(peer_id, begin)
-        self._go_on()
+        self._start_next_step()
 
     def _objection(self, begin: Begin, term: int) -> Why | None:
+        """Returns the reason to refuse a new transfer, or None to accept it."""
         current = self._current
         if begin.stream.term != term:
             return Why.OTHER_TERM
@@ -220,22 +227,23 @@ class SnapshotReceiver:
             self._refuse(current, Why.OUT_OF_ORDER)
         else:
             self._on_life()
-            self._go_on()
+            self._start_next_step()
 
-    # --- the end of one ---------------------------------------------------------------------------
+    # --- ending a transfer ------------------------------------------------------------------------
 
-    def _refuse(self, current: Incoming, why: Why) -> None:
+    def _refuse(self, current: Incoming, reason: Why) -> None:
         """Drops the snapshot and tells the leader, unless the snapshot is complete."""
         if current.phase is IncomingPhase.TAKING:
             log.warning(
                 "receiving a snapshot was aborted. The leader will retry if needed",
                 peer=current.peer_id,
-                reason=why.name.lower(),
+                reason=reason.name.lower(),
             )
-            self._stop(current.peer_id, current.stream, why)
+            self._send_stop(current.peer_id, current.stream, reason)
             self._forget(current.peer_id)
 
     def _forget(self, peer_id: str) -> None:
+        """Drops the peer's incomplete snapshot, without notifying the peer."""
         current = self._current
         if (
             current is None
@@ -244,12 +252,14 @@ class SnapshotReceiver:
         ):
             return
         self._current = None
-        self._leave(current)
-        self._go_on()
+        self._queue_deletion(current)
+        self._start_next_step()
 
-    def _leave(self, current: Incoming) -> None:
-        """The executor deletes the state when it is free. If the storage is just beginning the
-        state, `_begun` sees to it."""
+    def _queue_deletion(self, current: Incoming) -> None:
+        """Queues a snapshot for deletion.
+
+        If its storage does not exist yet, `_on_created` does that.
+        """
         current.waiting.clear()
         if current.state is not None:
             self._leftovers.append(current.state)
@@ -258,18 +268,21 @@ class SnapshotReceiver:
         if self._deferred is not None:
             peer_id, stream = self._deferred
             self._deferred = None
-            self._stop(peer_id, stream, Why.NOT_NEEDED)
+            self._send_stop(peer_id, stream, Why.NOT_NEEDED)
 
-    def _stop(self, peer_id: str, stream: Stream, why: Why) -> None:
-        self._say(peer_id, Stop(stream, why, self._applied()))
+    def _send_stop(self, peer_id: str, stream: Stream, reason: Why) -> None:
+        self._send_message(peer_id, Stop(stream, reason, self._applied()))
 
-    def _say(self, peer_id: str, message: Message) -> None:
-        """If the message cannot be sent, the leader ends the stream by itself."""
+    def _send_message(self, peer_id: str, message: Message) -> None:
+        """Sends a message.
+
+        A failure is ignored, because the leader then ends the transfer itself.
+        """
         self._send(peer_id, encode(message))
 
     # --- the executor -----------------------------------------------------------------------------
 
-    def _go_on(self) -> None:
+    def _start_next_step(self) -> None:
         """Gives the executor the next piece of work, if it is free."""
         current = self._current
         if self._call is not None:
@@ -280,13 +293,15 @@ class SnapshotReceiver:
             return
         elif current.state is None:
             begin = partial(self._begin_state, current.index, current.terms, current.digest)
-            self._run(begin, partial(self._begun, current), partial(self._not_taken, current))
+            self._run(
+                begin, partial(self._on_created, current), partial(self._on_write_failed, current)
+            )
         elif current.phase is IncomingPhase.DISMISSED:
-            self._run(current.state.discard, self._undone, self._on_failure)
+            self._run(current.state.discard, self._on_dismissed, self._on_failure)
         elif current.waiting:
             done = partial(self._written, current)
             write = partial(current.write, current.waiting[0])
-            self._run(write, done, partial(self._not_taken, current))
+            self._run(write, done, partial(self._on_write_failed, current))
         elif current.is_written and current.index <= self._applied():
             self._refuse(current, Why.NOT_NEEDED)
         elif current.is_written and current.is_whole:
@@ -302,10 +317,11 @@ class SnapshotReceiver:
         done: Callable[[Any], None],
         failed: Callable[[BaseException], None],
     ) -> None:
+        """Runs `work` in the executor, and passes the outcome to `done` or `failed`."""
         self._call = self._loop.run_in_executor(self._executor, work)
-        self._call.add_done_callback(partial(self._called, done, failed))
+        self._call.add_done_callback(partial(self._on_call_done, done, failed))
 
-    def _called(
+    def _on_call_done(
         self,
         done: Callable[[Any], None],
         failed: Callable[[BaseException], None],
@@ -319,19 +335,19 @@ class SnapshotReceiver:
             done(call.result())
         else:
             failed(error)
-        self._go_on()
+        self._start_next_step()
 
-    def _begun(self, current: Incoming, state: IncomingState) -> None:
+    def _on_created(self, current: Incoming, state: IncomingState) -> None:
         current.state = state
         if current is not self._current:
             self._leftovers.append(state)
 
     def _written(self, current: Incoming, _: None) -> None:
         if current is self._current:
-            self._say(current.peer_id, Taken(current.stream, current.written()))
+            self._send_message(current.peer_id, Taken(current.stream, current.written()))
 
-    def _not_taken(self, current: Incoming, error: BaseException) -> None:
-        """The present state was not changed."""
+    def _on_write_failed(self, current: Incoming, error: BaseException) -> None:
+        """Aborts a snapshot that is damaged or cannot be written. The node's state is unchanged."""
         if isinstance(error, ValueError):
             log.error(
                 "the leader's snapshot is damaged and was refused. Check the disk of that node,"
@@ -349,8 +365,8 @@ class SnapshotReceiver:
         else:
             self._on_failure(error)
         if current is self._current:
-            why = Why.MALFORMED if isinstance(error, ValueError) else Why.DISK
-            self._refuse(current, why)
+            reason = Why.MALFORMED if isinstance(error, ValueError) else Why.DISK
+            self._refuse(current, reason)
 
     def _finished(self, current: Incoming, _: None) -> None:
         if current is self._current:
@@ -360,17 +376,20 @@ class SnapshotReceiver:
     def _not_finished(self, current: Incoming, error: BaseException) -> None:
         if isinstance(error, ValueError):  # the state is incomplete, and was not finished
             current.phase = IncomingPhase.TAKING
-            self._not_taken(current, error)
+            self._on_write_failed(current, error)
             return
         if current is self._current:
             self._current = None
         self._on_failure(error)
 
     def _discarded(self, _: None) -> None:
-        """Nothing more to do."""
+        """Does nothing, because a successful deletion needs no further step."""
 
     def _not_discarded(self, error: BaseException) -> None:
-        """The next snapshot, or the next opening of the folder, deletes it."""
+        """Logs a failed deletion.
+
+        It is retried with the next snapshot or when the folder reopens.
+        """
         if not isinstance(error, StorageError):
             self._on_failure(error)
         log.warning(
@@ -378,30 +397,21 @@ class SnapshotReceiver:
             error=str(error),
         )
 
-    def _undone(self, _: None) -> None:
+    def _on_dismissed(self, _: None) -> None:
         self._current = None
 
 
 class IncomingPhase(Enum):
-    """How far a received state is.
+    """The phases of an incoming snapshot, in order."""
 
-    TAKING --all written and checked--> FINISHING --synced--> READY --> installed
-       |                                                        |
-       `--> dropped after any failure                           `--> DISMISSED: not needed any more
-    """
-
-    TAKING = auto()
-    FINISHING = auto()
-    READY = auto()
-    DISMISSED = auto()
+    TAKING = auto()  # chunks are being received and written
+    FINISHING = auto()  # all chunks are written and verified, and are being synced
+    READY = auto()  # the snapshot can be installed
+    DISMISSED = auto()  # the snapshot is no longer needed, and is being deleted
 
 
 class Incoming:
-    """One state that is being received. It counts and checks; `SnapshotReceiver` acts.
-
-    `waiting`: chunks that arrived and are not written yet. `state`: None until the storage has
-    begun it.
-    """
+    """Tracks the progress and the checksum of one incoming snapshot."""
 
     def __init__(self, peer_id: str, begin: Begin) -> None:
         self.peer_id = peer_id
@@ -410,16 +420,18 @@ class Incoming:
         self.terms = begin.terms
         self.digest = begin.digest
         self.phase = IncomingPhase.TAKING
-        self.state: IncomingState | None = None
-        self.waiting: deque[bytes] = deque()
+        self.state: IncomingState | None = None  # None until the storage has been created
+        self.waiting: deque[bytes] = deque()  # chunks that have arrived but are not written yet
         self.end: End | None = None
         self._window = Window()
-        self._arrived = 0
-        self._crc = 0
+        self._arrived = 0  # the number of chunks that have arrived
+        self._crc = 0  # the CRC-32 of the written chunks
 
     def take(self, message: Chunk | End) -> bool:
-        """Keeps the message for the disk. Returns false if it is out of order, or if too much
-        waits."""
+        """Accepts a message.
+
+        Returns false if it is out of order, or too many chunks are waiting.
+        """
         if self.end is not None:
             return False
         if isinstance(message, End):
@@ -433,13 +445,13 @@ class Incoming:
         return True
 
     def write(self, data: bytes) -> None:
-        """Writes the oldest waiting chunk, in the executor. Raises like `IncomingState.add`."""
+        """Writes a chunk. Runs in the executor, and raises the errors of `IncomingState.add`."""
         assert self.state is not None
         self.state.add(data)
         self._crc = zlib.crc32(data, self._crc)
 
     def written(self) -> int:
-        """Called after `write`. Returns the chunk's number."""
+        """Removes the chunk that was just written from the queue, and returns its number."""
         self.waiting.popleft()
         self._window.pop()
         return self._arrived - len(self.waiting) - 1
@@ -451,5 +463,5 @@ class Incoming:
 
     @property
     def is_whole(self) -> bool:
-        """Whether the written bytes are those that the leader read."""
+        """Whether the checksum of the written chunks matches the leader's."""
         return self.end is not None and self.end.crc == self._crc

@@ -1,12 +1,12 @@
-"""The leader's side: sends a snapshot to every peer that needs one, at most two at the same time.
+"""Sends snapshots of the leader's state to followers that are too far behind for the log.
 
-If a transfer fails, it starts from the beginning after a pause that grows, with a new number and a
-newer state. It ends for good if the peer has installed it, does not need it or cannot read it, or
-if there was no progress for 30 s. The caller is told, and may begin again. A peer that cannot read
-the format gets no other snapshot on that connection: after an upgrade it has a new one.
+At most two transfers run at a time. A failed transfer restarts with a fresh snapshot, after a pause
+that grows with each failure. The sender gives up if the peer does not need the snapshot, cannot
+read its format, or makes no progress for 30 s. A peer that cannot read the format is not tried
+again until it reconnects, as it does after an upgrade.
 
-Reading runs in an executor and takes at most a third of a processor. The loop seals and sends one
-chunk at a time.
+The state is read in an executor, and each transfer uses at most a third of a processor for that.
+The event loop sends one chunk at a time.
 """
 
 from __future__ import annotations
@@ -41,43 +41,40 @@ from cluster.replication.snapshots.window import CHUNK_SIZE, Window
 
 log = structlog.get_logger(__name__)
 
-# Each transfer may use a whole core at times, and keeps old data from being compacted.
+# Concurrent transfers are limited, because each uses processor time and blocks compaction.
 STREAM_COUNT_MAX = 2
-# A11: a transfer keeps entries in the log. Without progress it may do that for this long.
+# A stalled transfer is given up after this time, because it keeps the log from being shortened.
 STALL_TIMEOUT_SECS = 30.0
 # The first and the longest pause before the next try. A lost connection is back within 0.3 s; a
 # full disk takes longer.
 PAUSE_SECS = (0.3, 10.0)
-# The pause between two reads, as a multiple of the processor time of the last one: the loop and the
-# other threads share the interpreter with it. Elapsed time would be wrong here: if the loop is
-# busy, nearly all of it was spent waiting for the loop.
+# The pause after a read, as a multiple of the processor time that the read took. It leaves the
+# interpreter lock to other threads. Elapsed time would be a bad measure, because on a busy node it
+# mostly consists of waiting for that lock.
 REST = 2.0
-# After these another try would fail in the same way.
+# The reasons for which a transfer is not retried.
 FINAL = frozenset({Why.NOT_NEEDED, Why.OTHER_FORMAT})
 
 
 @dataclass
 class _Need:
-    """A peer that is to get a snapshot."""
+    """The retry state of a peer that needs a snapshot."""
 
     term: int
     due: float  # when the next try may begin
-    pause_secs: float = PAUSE_SECS[0]
-    moved_at: float | None = None  # the last progress; None before the first try
+    pause_secs: float = PAUSE_SECS[0]  # the pause after the next failure
+    progress_at: float | None = None  # the time of the last progress, or None before the first try
 
 
 class SnapshotSender:
-    """Runs the transfers of a leader, and repeats those that fail.
+    """Runs a leader's snapshot transfers, and retries failed ones. Use it on one event loop.
 
-    It is made and used on one loop.
-
-    `send(peer_id, message)`: returns false if the message cannot be sent.
-    `export()`: opens the state on disk to be read; called in the executor.
-    `on_installed(peer_id, index)`: the peer has installed the state.
-    `on_ended(peer_id, why, applied)`: the transfer ended for good without that. `applied`: the last
-    entry that the peer has applied; 0 if it did not tell.
-    `on_failure(error)`: this node's state could not be read, or there is a bug. All transfers
-    ended.
+    - `send`: sends bytes to a peer, and returns false if that is not possible.
+    - `export`: opens a snapshot of the state on disk. It is called in the executor.
+    - `on_installed`: called with (peer id, index) when a peer has installed its snapshot.
+    - `on_ended`: called with (peer id, reason, the peer's applied index) when the sender gives up.
+      The index is 0 if it is unknown.
+    - `on_failure`: called after a read error or a bug, which ends all transfers.
     """
 
     def __init__(
@@ -102,13 +99,13 @@ class SnapshotSender:
         self._needs: dict[str, _Need] = {}  # in the order in which they are served
         self._running: dict[str, Outgoing] = {}
         self._unable: set[str] = set()  # connected peers that cannot read our format
-        self._number = 0
-        self._calls: set[asyncio.Future[Any]] = set()
+        self._number = 0  # the serial number of the last transfer
+        self._calls: set[asyncio.Future[Any]] = set()  # unfinished calls in the executor
 
     # --- called by the owner ----------------------------------------------------------------------
 
     def begin(self, peer_id: str, term: int) -> None:
-        """The peer needs a state, and this node leads in `term`. A second call changes nothing."""
+        """Schedules a snapshot for the peer, unless one is already scheduled in this term."""
         need = self._needs.get(peer_id)
         if need is not None and need.term == term:
             return
@@ -124,24 +121,24 @@ class SnapshotSender:
 
     @property
     def held_index(self) -> int | None:
-        """The log must keep the entries after this index for a follower. None: no transfer."""
-        return min((one.index for one in self._running.values()), default=None)
+        """The index of the oldest snapshot being sent, or None. The log must keep later entries."""
+        return min((transfer.index for transfer in self._running.values()), default=None)
 
     def peer_lost(self, peer_id: str) -> None:
-        """A connection with the peer, in either direction, was lost."""
+        """Fails the peer's current transfer, because a connection with it was lost."""
         self._unable.discard(peer_id)
         transfer = self._running.get(peer_id)
         if transfer is not None:
-            self._break(transfer, Why.LOST)
+            self._retry_later(transfer, Why.LOST)
 
     def offended(self, peer_id: str) -> None:
-        """The peer sent an invalid message."""
+        """Fails the peer's current transfer, because it has sent an invalid message."""
         transfer = self._running.get(peer_id)
         if transfer is not None:
-            self._break(transfer, Why.MALFORMED)
+            self._retry_later(transfer, Why.MALFORMED)
 
     def end_all(self) -> None:
-        """This node does not lead any more, or leads in a new term. `on_ended` is not called."""
+        """Cancels all transfers without calling `on_ended`, for example when leadership ends."""
         for peer_id in list(self._needs):
             self._forget(peer_id, Why.ENDED)
 
@@ -152,18 +149,20 @@ class SnapshotSender:
             await asyncio.wait(self._calls)
 
     def wake(self, now: float) -> None:
-        """Called regularly: repeats failed transfers, and ends those without progress. `now`: loop
-        time."""
+        """Retries failed transfers, and ends stalled ones.
+
+        Call it regularly with the loop's time.
+        """
         for peer_id, need in list(self._needs.items()):
-            stalled = need.moved_at is not None and now - need.moved_at >= STALL_TIMEOUT_SECS
+            stalled = need.progress_at is not None and now - need.progress_at >= STALL_TIMEOUT_SECS
             if stalled and self._needs.get(peer_id) is need:
-                self._end(peer_id, Why.STALLED)
+                self._give_up(peer_id, Why.STALLED)
         self._start_due()
 
     # --- messages ---------------------------------------------------------------------------------
 
     def receive(self, peer_id: str, message: Message) -> None:
-        """An answer of a peer. It is ignored if it belongs to an earlier stream."""
+        """Handles a peer's reply. Replies to earlier transfers are ignored."""
         transfer = self._running.get(peer_id)
         if transfer is None or transfer.stream != message.stream:
             return
@@ -180,23 +179,24 @@ class SnapshotSender:
                         " this version: upgrade that node",
                         peer=peer_id,
                     )
-                self._end(peer_id, why, applied)
+                self._give_up(peer_id, why, applied)
             case Stop(_, why, _):
-                self._break(transfer, why)
+                self._retry_later(transfer, why)
             case _:
-                self._break(transfer, Why.OUT_OF_ORDER)
+                self._retry_later(transfer, Why.OUT_OF_ORDER)
 
     def _taken(self, transfer: Outgoing, sequence: int) -> None:
         if not transfer.taken(sequence):
-            self._break(transfer, Why.OUT_OF_ORDER)
+            self._retry_later(transfer, Why.OUT_OF_ORDER)
             return
         need = self._needs[transfer.peer_id]
-        need.moved_at, need.pause_secs = self._loop.time(), PAUSE_SECS[0]
-        self._go_on(transfer)
+        need.progress_at = self._loop.time()
+        need.pause_secs = PAUSE_SECS[0]
+        self._read_next_chunk(transfer)
 
     def _installed(self, transfer: Outgoing, index: int) -> None:
         if not transfer.installed(index):
-            self._break(transfer, Why.OUT_OF_ORDER)
+            self._retry_later(transfer, Why.OUT_OF_ORDER)
             return
         self._close(transfer)
         del self._needs[transfer.peer_id]
@@ -223,8 +223,8 @@ class SnapshotSender:
         self._number += 1
         transfer = Outgoing(peer_id, Stream(need.term, self._number))
         self._running[peer_id] = transfer
-        if need.moved_at is None:
-            need.moved_at = now
+        if need.progress_at is None:
+            need.progress_at = now
         self._call(self._export, partial(self._opened, transfer))
 
     def _opened(self, transfer: Outgoing, export: StateExport) -> None:
@@ -237,36 +237,38 @@ class SnapshotSender:
             peer=transfer.peer_id,
             index=begin.index,
         )
-        self._say(transfer, begin)
-        self._go_on(transfer)
+        self._send_message(transfer, begin)
+        self._read_next_chunk(transfer)
 
-    def _go_on(self, transfer: Outgoing) -> None:
+    def _read_next_chunk(self, transfer: Outgoing) -> None:
         if transfer.may_read:
             transfer.reading = True
-            self._call(partial(transfer.read, self._thread_secs), partial(self._read, transfer))
+            self._call(
+                partial(transfer.read, self._thread_secs), partial(self._on_chunk_read, transfer)
+            )
 
-    def _read(self, transfer: Outgoing, found: tuple[bytes, float]) -> None:
+    def _on_chunk_read(self, transfer: Outgoing, result: tuple[bytes, float]) -> None:
         transfer.reading = False
         if transfer.phase is OutgoingPhase.ENDED:
             return
-        data, secs = found
+        data, secs = result
         transfer.pausing = True
-        self._loop.call_later(secs * REST, self._rested, transfer)
-        self._say(transfer, transfer.next(data))
+        self._loop.call_later(secs * REST, self._end_pause, transfer)
+        self._send_message(transfer, transfer.next(data))
 
-    def _rested(self, transfer: Outgoing) -> None:
+    def _end_pause(self, transfer: Outgoing) -> None:
         transfer.pausing = False
-        self._go_on(transfer)
+        self._read_next_chunk(transfer)
 
-    def _say(self, transfer: Outgoing, message: Message) -> None:
+    def _send_message(self, transfer: Outgoing, message: Message) -> None:
         if not self._send(transfer.peer_id, encode(message)):
-            self._break(transfer, Why.LOST)
+            self._retry_later(transfer, Why.LOST)
 
-    # --- the end of one ---------------------------------------------------------------------------
+    # --- ending a transfer ------------------------------------------------------------------------
 
-    def _break(self, transfer: Outgoing, why: Why) -> None:
-        """The transfer failed: it is repeated after a pause, and after the other peers'."""
-        self._close(transfer, why)
+    def _retry_later(self, transfer: Outgoing, reason: Why) -> None:
+        """Closes a failed transfer, and puts its peer at the back of the queue for a retry."""
+        self._close(transfer, reason)
         need = self._needs.pop(transfer.peer_id)
         need.due = self._loop.time() + need.pause_secs
         need.pause_secs = min(need.pause_secs * 2, PAUSE_SECS[1])
@@ -274,41 +276,46 @@ class SnapshotSender:
         log.warning(
             "sending a snapshot to a node failed and will be retried",
             peer=transfer.peer_id,
-            reason=why.name.lower(),
+            reason=reason.name.lower(),
         )
         self._start_due()
 
-    def _end(self, peer_id: str, why: Why, applied: int = 0) -> None:
-        self._forget(peer_id, why)
-        log.info("stopped sending a snapshot to a node", peer=peer_id, reason=why.name.lower())
-        self._on_ended(peer_id, why, applied)
+    def _give_up(self, peer_id: str, reason: Why, applied: int = 0) -> None:
+        """Gives up on a peer's transfer, and calls `on_ended`."""
+        self._forget(peer_id, reason)
+        log.info("stopped sending a snapshot to a node", peer=peer_id, reason=reason.name.lower())
+        self._on_ended(peer_id, reason, applied)
         self._start_due()
 
-    def _forget(self, peer_id: str, why: Why) -> None:
+    def _forget(self, peer_id: str, reason: Why) -> None:
         del self._needs[peer_id]
         transfer = self._running.get(peer_id)
         if transfer is not None:
-            self._close(transfer, why)
+            self._close(transfer, reason)
 
-    def _close(self, transfer: Outgoing, why: Why | None = None) -> None:
+    def _close(self, transfer: Outgoing, reason: Why | None = None) -> None:
         """Closes the state, and tells the peer the reason if there is one."""
         begun = transfer.phase is not OutgoingPhase.OPENING
         transfer.phase = OutgoingPhase.ENDED
         del self._running[transfer.peer_id]
         if transfer.export is not None:
             self._call(transfer.export.close)
-        if begun and why is not None and why is not Why.LOST:
-            self._send(transfer.peer_id, encode(Stop(transfer.stream, why, 0)))
+        if begun and reason is not None and reason is not Why.LOST:
+            self._send(transfer.peer_id, encode(Stop(transfer.stream, reason, 0)))
 
     # --- the executor -----------------------------------------------------------------------------
 
-    def _call(self, work: Callable[[], Any], then: Callable[[Any], None] | None = None) -> None:
-        """Runs `work` in the executor, after its earlier work, and then `then` on the loop."""
+    def _call(
+        self, work: Callable[[], Any], on_result: Callable[[Any], None] | None = None
+    ) -> None:
+        """Queues `work` in the executor, and passes its result to `on_result` on the event loop."""
         call = self._loop.run_in_executor(self._executor, work)
         self._calls.add(call)
-        call.add_done_callback(partial(self._called, then))
+        call.add_done_callback(partial(self._on_call_done, on_result))
 
-    def _called(self, then: Callable[[Any], None] | None, call: asyncio.Future[Any]) -> None:
+    def _on_call_done(
+        self, on_result: Callable[[Any], None] | None, call: asyncio.Future[Any]
+    ) -> None:
         self._calls.discard(call)
         if call.cancelled():
             return
@@ -316,45 +323,37 @@ class SnapshotSender:
         if error is not None:
             self.end_all()  # the other transfers read the same disk
             self._on_failure(error)
-        elif then is not None:
-            then(call.result())
+        elif on_result is not None:
+            on_result(call.result())
 
 
 class OutgoingPhase(Enum):
-    """How far a sent state is.
+    """The phases of an outgoing snapshot, in order."""
 
-    OPENING --Begin--> SENDING --End--> INSTALLING --Installed--> done     at any time: ENDED
-    """
-
-    OPENING = auto()
-    SENDING = auto()
-    INSTALLING = auto()
-    ENDED = auto()
+    OPENING = auto()  # the state is being opened for reading
+    SENDING = auto()  # `Begin` was sent, and the chunks are following
+    INSTALLING = auto()  # `End` was sent, and the peer is installing the snapshot
+    ENDED = auto()  # the transfer has succeeded, or was aborted in any phase
 
 
 class Outgoing:
-    """One state that is being sent to one peer. It counts; `SnapshotSender` acts.
-
-    `index`: the last entry that the state includes; 0 while it is not known. The log must keep the
-    entries after it for the follower.
-    `reading`: the executor reads a chunk.
-    `pausing`: the pause before the next chunk is not over.
-    """
+    """Tracks the progress and the checksum of one outgoing snapshot."""
 
     def __init__(self, peer_id: str, stream: Stream) -> None:
         self.peer_id = peer_id
         self.stream = stream
         self.phase = OutgoingPhase.OPENING
-        self.index = 0
+        self.index = 0  # the last entry that the snapshot includes, or 0 until it is open
         self.export: StateExport | None = None
-        self.reading = self.pausing = False
-        self.size = 0
-        self._window = Window()
-        self._count = 0
-        self._crc = 0
+        self.reading = False  # whether the executor is reading a chunk
+        self.pausing = False  # whether the pause after a read is still running
+        self.size = 0  # the number of bytes sent
+        self._window = Window()  # the chunks that are not acknowledged yet
+        self._count = 0  # the number of chunks sent
+        self._crc = 0  # the CRC-32 of the chunks read so far
 
     def opened(self, export: StateExport) -> Begin:
-        """The state can be read."""
+        """Stores the opened snapshot, and returns the message that starts the transfer."""
         self.phase = OutgoingPhase.SENDING
         self.export = export
         self.index = export.index
@@ -363,12 +362,15 @@ class Outgoing:
     @property
     def may_read(self) -> bool:
         """Whether the next chunk may be read now."""
-        held = self.reading or self.pausing
-        return self.phase is OutgoingPhase.SENDING and not held and self._window.is_open
+        is_busy = self.reading or self.pausing
+        return self.phase is OutgoingPhase.SENDING and not is_busy and self._window.is_open
 
     def read(self, thread_secs: Callable[[], float]) -> tuple[bytes, float]:
-        """Reads the next chunk, in the executor. Returns its data, empty at the end, and the
-        processor time in seconds. Raises like `StateExport.read`."""
+        """Returns the next chunk, and the processor seconds that reading it took.
+
+        The chunk is empty at the end. Runs in the executor, and raises the errors of
+        `StateExport.read`.
+        """
         assert self.export is not None
         began = thread_secs()
         data = self.export.read(CHUNK_SIZE)
@@ -376,7 +378,7 @@ class Outgoing:
         return data, thread_secs() - began
 
     def next(self, data: bytes) -> Chunk | End:
-        """The message for the data that `read` returned."""
+        """Returns the message for the data that `read` returned."""
         if not data:
             self.phase = OutgoingPhase.INSTALLING
             return End(self.stream, self._count, self._crc)
@@ -386,13 +388,13 @@ class Outgoing:
         return Chunk(self.stream, self._count - 1, data)
 
     def taken(self, sequence: int) -> bool:
-        """The follower has written that chunk. Returns false if that is impossible."""
+        """Records a chunk's acknowledgement. Returns false if it is out of order."""
         if not len(self._window) or sequence != self._count - len(self._window):
             return False
         self._window.pop()
         return True
 
     def installed(self, index: int) -> bool:
-        """The follower has installed the state. Returns false if that is impossible."""
-        whole = self.phase is OutgoingPhase.INSTALLING and not len(self._window)
-        return whole and index == self.index
+        """Returns whether an `Installed` message with this index is valid now."""
+        all_acknowledged = self.phase is OutgoingPhase.INSTALLING and not len(self._window)
+        return all_acknowledged and index == self.index

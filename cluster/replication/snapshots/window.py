@@ -1,7 +1,8 @@
-"""How much of a snapshot may be in flight between two nodes. Pure. Both sides use the same limits.
+"""Limits how much of a snapshot may be in flight between the leader and a follower.
 
-Other messages of the leader, such as heartbeats, wait after these bytes on the same connection. The
-follower holds them in memory until they are on its disk.
+The limit is small for two reasons. Heartbeats queue behind the chunks on the same connection, and
+the follower keeps the chunks in memory until it has written them. Both sides enforce the same
+limit.
 """
 
 from __future__ import annotations
@@ -12,12 +13,16 @@ from taskq.limits import KIB, MIB
 
 # The intended size of a chunk. A large record makes it larger, up to `CHUNK_SIZE_MAX`.
 CHUNK_SIZE = 256 * KIB
+# The most chunks, and the most bytes, that may be in flight.
 COUNT_MAX = 4
 SIZE_MAX = MIB
 
 
 class Window:
-    """Chunks that were sent and are not acknowledged, or that arrived and are not written."""
+    """Tracks the sizes of the chunks in flight.
+
+    The sender counts a chunk until it is acknowledged. The receiver counts it until it is written.
+    """
 
     __slots__ = ("_sizes", "size")
 
@@ -34,10 +39,10 @@ class Window:
         return len(self._sizes) < COUNT_MAX and self.size + CHUNK_SIZE <= SIZE_MAX
 
     def push(self, size: int) -> None:
-        """One more chunk is in flight."""
+        """Adds a chunk of `size` bytes."""
         self._sizes.append(size)
         self.size += size
 
     def pop(self) -> None:
-        """The oldest chunk was acknowledged or written."""
+        """Removes the oldest chunk."""
         self.size -= self._sizes.popleft()
