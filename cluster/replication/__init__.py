@@ -1,10 +1,15 @@
-"""Replication: PySyncObj behind our own journal, driver and applier. Used through `Replica`."""
+"""Replicates the broker's state between the nodes of a cluster with Raft.
+
+The package builds on PySyncObj, but has its own log storage, networking and scheduling. The rest of
+the node uses it through the class `Replica` in `replica.py`.
+"""
 
 import _socket
 import socket
 
-import pysyncobj  # noqa: F401  # before anything else of it is imported
+import pysyncobj  # noqa: F401  # imported now, so that its side effect can be undone below
 
 # PySyncObj 0.3.17 replaces `socket.inet_ntop` of the whole process by a function that only works on
 # Windows (`win_inet_pton.py`, whose last line lost its indentation).
+# Restore the original function.
 socket.inet_ntop = _socket.inet_ntop

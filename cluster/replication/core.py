@@ -1,7 +1,11 @@
-"""Everything that is built from the data folder: stores, journal, Raft, applier and driver.
+"""Builds a node's *core*: all the objects that work on the open data folder.
 
-If the disk fails or a state was received, the whole core is thrown away, and a new one is built
-from the disk (L2, A11). After a failed write none of its objects knows for certain what is on disk.
+The core consists of the Raft log, the state that results from applying the log, the Raft algorithm,
+and the driver that runs them.
+
+After a failed write, none of these objects knows for certain what is on disk. `Keeper` therefore
+discards the whole core and builds a new one from the disk (rule L2 in `cluster/DESIGN.md`). It does
+the same to install a snapshot of the leader's state (rule A11).
 """
 
 from __future__ import annotations
@@ -43,40 +47,43 @@ notes = structlog.get_logger(__name__)
 
 @dataclass(frozen=True)
 class DiskPolicy:
-    """How the disk is used."""
+    """Settings for how often the log is synced and shortened."""
 
-    sync_interval_secs: float  # 0: durability `fsync`
+    # How long an acknowledged entry may stay unsynced. It is 0 with `durability: fsync`.
+    sync_interval_secs: float
+    # Old log entries are dropped at this interval.
     checkpoint_interval_secs: float
+    # They are also dropped whenever the log has grown by this many bytes.
     checkpoint_size: int
 
 
 @dataclass(frozen=True)
 class Hooks:
-    """Callbacks; see `Driver`."""
+    """The callbacks through which a core reports to the rest of the node."""
 
+    # Called when an error has stopped the driver.
     on_failure: Callable[[BaseException], None]
-    # A snapshot or a compaction found data that cannot be read. Nothing else needed it yet.
+    # Called when a snapshot or a compaction finds unreadable data. The driver keeps running.
     on_damage: Callable[[BaseException], None]
+    # Called with true when this node starts to lead, and with false when it stops.
     on_leadership: Callable[[bool], None]
+    # Called with the id of the new leader, or with "" if no leader is known.
     on_leader: Callable[[str], None]
 
 
 @dataclass(frozen=True)
 class Others:
-    """The connections with the other members. A single broker has none."""
+    """Everything that a core needs to communicate with the other members of its cluster."""
 
     links: Links
     group: GroupSettings
     receiver: SnapshotReceiver
-    founding: Voters  # the set that founded the cluster
-    on_members: Callable[[], None]  # see `Consensus`
+    founding: Voters  # the members that founded the cluster
+    on_members: Callable[[], None]  # called when the membership changes
 
 
 class Core:
-    """The objects that work on an open data folder, wired together.
-
-    `opened`: how the log was found.
-    """
+    """The objects that work on an open data folder, wired together."""
 
     def __init__(
         self,
@@ -90,8 +97,13 @@ class Core:
         *,
         applies: bool = True,
     ) -> None:
-        """Takes over the open stores, and closes them if it raises. `skips`: see `Applier`.
-        `applies`: see `Raft`."""
+        """Builds the core. It takes ownership of the stores, and closes them on an error.
+
+        - `others`: None for a single broker.
+        - `skips`: the entries that an operator has ordered to be skipped; see `Applier`.
+        - `applies`: false if the state is damaged. The node then stores entries without applying
+          them.
+        """
         self._applies = applies
         self.log, self.state = stores
         self._others = others
@@ -99,11 +111,11 @@ class Core:
         self.on_damage = hooks.on_damage
         self._snapshot_executor: Executor | None = None
         self.exchange: SnapshotExchange | None = None
-        _tell_how_found(self.log, self.state)
+        _log_mismatch(self.log, self.state)
         try:
             self._build(node_id, policy, environment, hooks)
             if others is not None:
-                self._join(others, environment, hooks)
+                self._connect_to_peers(others, environment, hooks)
         except BaseException:
             self._close_stores()
             raise
@@ -111,7 +123,9 @@ class Core:
     def _build(
         self, node_id: str, policy: DiskPolicy, environment: Environment, hooks: Hooks
     ) -> None:
-        others, loop = self._others, asyncio.get_running_loop()
+        """Creates the parts that every node has, including a single broker."""
+        others = self._others
+        loop = asyncio.get_running_loop()
         state = self.state if self._applies else UnreadState(self.state)
         self.applier = Applier(state, environment.build, self._skips)
         machine = self.applier.machine
@@ -130,15 +144,16 @@ class Core:
         )
         self.raft.applies = self._applies
         clock = ClusterClock(environment.monotonic, environment.wall)
-        timings: dict[str, Any] = {}
+        cluster_options: dict[str, Any] = {}
         if others is not None:
-            builds, announced = others.links.builds, others.links.announced
-            timings["on_members"] = others.on_members
-            timings["unfit"] = lambda peer_id: unfit(peer_id, machine.level, builds)
-            timings["announced"] = lambda peer_id: announced.get(peer_id, "")
-            timings["failure"] = others.links.failure
-            timings["election_timeout_secs"] = others.group.election_timeout_secs
-            timings["heartbeat_secs"] = others.group.heartbeat_secs
+            builds = others.links.builds
+            announced = others.links.announced
+            cluster_options["on_members"] = others.on_members
+            cluster_options["unfit"] = lambda peer_id: unfit(peer_id, machine.level, builds)
+            cluster_options["announced"] = lambda peer_id: announced.get(peer_id, "")
+            cluster_options["failure"] = others.links.failure
+            cluster_options["election_timeout_secs"] = others.group.election_timeout_secs
+            cluster_options["heartbeat_secs"] = others.group.heartbeat_secs
         self.consensus = Consensus(
             self.raft,
             clock,
@@ -148,8 +163,8 @@ class Core:
             flush=self._flush_links,
             now=loop.time,
             rng=environment.random,
-            on_lagging=self._lagging,
-            **timings,
+            on_lagging=self._start_snapshot,
+            **cluster_options,
         )
         self._checkpoints = Checkpoints(
             policy.checkpoint_interval_secs, policy.checkpoint_size, loop.time(), self._held_index
@@ -169,22 +184,25 @@ class Core:
         )
 
     def _voters(self, node_id: str) -> Voters:
-        """The members in the state. A single broker is its only member, also if its state comes
-        from a cluster."""
+        """Returns the members that the state records, or else the founding members.
+
+        A single broker is always its own only member, even if its state came from a cluster.
+        """
         if self._others is None:
             return founders([node_id])
         return self.applier.voters() or self._others.founding
 
     # --- the group --------------------------------------------------------------------------------
 
-    def _join(self, others: Others, environment: Environment, hooks: Hooks) -> None:
+    def _connect_to_peers(self, others: Others, environment: Environment, hooks: Hooks) -> None:
+        """Sets up snapshot transfers, and connects Raft to the network."""
         self._snapshot_executor = environment.executor("snapshot")
         sender = SnapshotSender(
             self._send_snapshot,
             self.export,
             self._snapshot_executor,
-            on_installed=self._installed,
-            on_ended=self._not_installed,
+            on_installed=self._resume_entries,
+            on_ended=self._on_snapshot_failed,
             on_failure=hooks.on_damage,
             thread_secs=environment.thread_secs,
         )
@@ -196,8 +214,7 @@ class Core:
             self.consensus.link_up(peer_id)
 
     def export(self) -> AccountedExport:
-        """Opens the state on disk to be read, for another node or a backup. Call it in an
-        executor."""
+        """Opens the state on disk for a snapshot or a backup. Call this in an executor."""
         return AccountedExport(self.state.export(), self.state.directory)
 
     def _transmit(self, peer_id: str, message: bytes) -> bool:
@@ -212,49 +229,59 @@ class Core:
         others = self._others
         return others is not None and others.links.send(SNAPSHOT, peer_id, message)
 
-    def _lagging(self, peer_id: str) -> None:
+    def _start_snapshot(self, peer_id: str) -> None:
+        """Starts sending a snapshot to a peer that is too far behind to catch up from the log."""
         assert self.exchange is not None
         self.exchange.sender.begin(peer_id, self.raft.term)
 
-    def _installed(self, peer_id: str, index: int) -> None:
+    def _resume_entries(self, peer_id: str, index: int) -> None:
+        """Resumes sending entries to a peer whose snapshot transfer has ended."""
         if self.consensus.leading is not None:
             self.consensus.leading.installed(peer_id, index)
         self.driver.wake()
 
-    def _not_installed(self, peer_id: str, why: Why, applied: int) -> None:
+    def _on_snapshot_failed(self, peer_id: str, why: Why, applied: int) -> None:
         notes.warning(
             "a member did not install a snapshot. It is sent again if the member still needs it",
             member=peer_id,
             reason=why.name.lower(),
         )
-        self._installed(peer_id, applied)
+        self._resume_entries(peer_id, applied)
 
     def _held_index(self) -> int | None:
-        """A11: entries above this index stay in the log, because a snapshot is under way."""
+        """Returns the index of the oldest snapshot that is being transferred, or None.
+
+        The entries after that index must stay in the log (rule A11).
+        """
         if self.exchange is None:
             return None
-        held = (self.exchange.sender.held_index, self.exchange.receiver.held_index)
-        return min((one for one in held if one is not None), default=None)
+        held_indexes = (self.exchange.sender.held_index, self.exchange.receiver.held_index)
+        return min((index for index in held_indexes if index is not None), default=None)
 
-    # --- life -------------------------------------------------------------------------------------
+    # --- lifecycle --------------------------------------------------------------------------------
 
     @property
     def opened(self) -> Opened:
-        """How the log was found at opening."""
+        """The condition in which the log was found when it was opened."""
         return self.log.opened
 
     def shorten_log(self, spared_size: int) -> None:
-        """L6: drops entries without waiting for a checkpoint. `spared_size` bytes stay while a
-        member is absent or behind, because its disk may have no room for a snapshot either."""
-        journal, leading, written = self.raft.journal, self.consensus.leading, self.state.index
+        """Drops old log entries immediately, because the disk is nearly full (rule L6).
+
+        If a member is absent or behind, the last `spared_size` bytes are kept. Otherwise that
+        member would need a snapshot, and its disk may be too full for one.
+        """
+        journal = self.raft.journal
+        leading = self.consensus.leading
+        written_index = self.state.index
         tail_size = 0
         if self._others is not None:
-            is_complete = self._others.links.connected().issuperset(self.raft.others)
+            all_caught_up = self._others.links.connected().issuperset(self.raft.others)
             if leading is not None:
                 start = journal.tail_start(SHORT_TAIL_SIZE)
-                is_complete &= all(peer.match >= start for peer in leading.peers.values())
-            tail_size = SHORT_TAIL_SIZE if is_complete else spared_size
-        journal.drop_below(self._checkpoints.start(journal, written, tail_size) or 0)
+                all_caught_up &= all(peer.match >= start for peer in leading.peers.values())
+            tail_size = SHORT_TAIL_SIZE if all_caught_up else spared_size
+        journal.drop_below(self._checkpoints.start(journal, written_index, tail_size) or 0)
 
     async def close(self) -> None:
         """Flushes the log and writes the state, unless the disk failed. Closes the databases."""
@@ -274,17 +301,18 @@ class Core:
         self.state.close()
 
 
-def _tell_how_found(log: LogStore, state: StateStore) -> None:
-    if 1 < state.index > log.last_index:
-        # After a repair, a restored backup or a received state. The state includes the entries.
+def _log_mismatch(log: LogStore, state: StateStore) -> None:
+    """Logs a message if the state is ahead of the Raft log, or is missing."""
+    if state.index > 1 and state.index > log.last_index:
+        # This happens after a repair, a restored backup or an installed snapshot.
         notes.info(
             "the log ends before the state. Nothing is lost: the state has those entries, and the"
             " log continues from there",
             log_ends_at=log.last_index,
             state_is_at=state.index,
         )
-    elif state.index <= 1 < log.last_index:
-        # It was lost, or the node crashed before it wrote a state. The log has everything.
+    elif state.index <= 1 and log.last_index > 1:
+        # The state was lost, or the node crashed before it first wrote the state.
         notes.warning(
             "there is no state on disk. Nothing is lost: it is rebuilt from the log",
             log_ends_at=log.last_index,

@@ -1,8 +1,9 @@
-"""Checks once a second that the data folder exists and has free space (L6).
+"""Checks once a second that the data folder exists and has free space.
 
-The free space is also checked after each MiB of entries. If it is below the reserve, the broker
-refuses commands that need more space: submits, redrives and large results. Completions, releases,
-heartbeats, expiry and retention go on and use the reserve, so that the queues drain.
+The *reserve* is the free space that the broker tries to keep. Below the reserve, it refuses
+commands that need more space: submits, redrives and large results. Completions, releases,
+heartbeats, expiry and retention continue, so that the queues can drain (rule L6 in
+`cluster/DESIGN.md`).
 """
 
 from __future__ import annotations
@@ -17,27 +18,24 @@ from taskq.errors import ErrorCode, Refusal, refuse
 
 log = structlog.get_logger(__name__)
 
+# The interval between two checks.
 LOOK_SECS = 1.0
 # Large payloads could use up the whole reserve within a second. So the space is also checked after
-# this many bytes.
+# this many bytes of log entries.
 LOOK_BYTES = 1 << 20
+# How long a refused client should wait before it retries.
 RETRY_MS = 5_000
-# Commands that need space are accepted again when the free space is the reserve times this. So the
-# broker does not switch back and forth.
+# Commands are accepted again once the free space reaches this multiple of the reserve. The margin
+# keeps the broker from switching back and forth.
 HYSTERESIS = 1.05
 
 
 class DiskSpace:
-    """Knows whether the disk has room for the state to grow.
+    """Tracks whether the disk has enough free space for the data to grow.
 
-    `refusal`: the answer to commands that need space, or None.
-
-    `free()`: free bytes.
-    `check()`: raises StorageFailed if the folder is gone. An idle node would not notice it.
-    `on_failure(error)`: gets that error.
-    `owed()`: bytes that were accepted and are not written yet. They count as used.
-    `merge_size()`: bytes that LevelDB's next merge needs. They stay free even if the reserve is
-    smaller: a database that cannot merge accepts no writes, not even deletions.
+    - `free`: returns the number of free bytes.
+    - `check`: raises `StorageFailed` if the data folder is gone. An idle node would not notice that
+      otherwise.
     """
 
     def __init__(
@@ -48,20 +46,25 @@ class DiskSpace:
     ) -> None:
         self.free = free
         self._check = check
+        # Called with the error that `check` raises.
         self.on_failure: Callable[[StorageFailed], None] = lambda _: None
         self._reserve_bytes = reserve_bytes
+        # Returns the bytes that were accepted but are not written yet. They count as used.
         self.owed: Callable[[], int] = lambda: 0
+        # Returns the bytes that LevelDB's next merge needs. They are kept free even if the reserve
+        # is smaller, because a database that cannot merge rejects all writes, even deletions.
         self.merge_size: Callable[[], int] = lambda: 0
         self._task: asyncio.Task[None] | None = None
-        self._unreadable = ""  # why the free space could not be read last time
+        self._last_read_error = ""  # why the free space could not be read last time
         self.free_bytes = 0
-        self.refused_count = 0  # checks that ended with a refusal
-        # The state is not compacted before this loop time, because that has filled the disk.
+        self.refused_count = 0  # how many checks found too little space
+        # If a compaction of the state fills the disk, the next one waits until this loop time.
         self.compact_after = 0.0
+        # The answer to commands that need space, or None while there is enough.
         self.refusal: Refusal | None = None
 
     def start(self) -> None:
-        """Checks now, and then once a second."""
+        """Checks the free space now, and then once a second."""
         self.look()
         self._task = asyncio.create_task(self._watch())
 
@@ -76,22 +79,22 @@ class DiskSpace:
         try:
             self.free_bytes = self.free()
         except OSError as error:
-            if str(error) != self._unreadable:
-                self._unreadable = str(error)
+            if str(error) != self._last_read_error:
+                self._last_read_error = str(error)
                 log.warning(
                     "the free disk space cannot be read; the last value is used. Check that the"
                     " data folder is mounted",
                     error=str(error),
                 )
             return
-        self._unreadable = ""
-        left = max(self.free_bytes - self.owed(), 0)
+        self._last_read_error = ""
+        available = max(self.free_bytes - self.owed(), 0)
         needed = max(self._reserve_bytes, self.merge_size())
-        if left < needed and self.refusal is None:
-            what = f"less than the reserve of {needed} (persistence.disk_reserve_bytes)"
-            if left >= self._reserve_bytes:
-                what = f"less than the {needed} that are needed to compact the data"
-            text = f"the disk has {left} bytes left, {what}"
+        if available < needed and self.refusal is None:
+            shortage = f"less than the reserve of {needed} (persistence.disk_reserve_bytes)"
+            if available >= self._reserve_bytes:
+                shortage = f"less than the {needed} that are needed to compact the data"
+            text = f"the disk has {available} bytes left, {shortage}"
             self.refusal = refuse(ErrorCode.DISK_FULL, text, RETRY_MS)
             log.error(
                 "the disk is nearly full: submits and large results are refused. Free some space,"
@@ -99,13 +102,14 @@ class DiskSpace:
                 free_bytes=self.free_bytes,
                 reserve_bytes=needed,
             )
-        elif self.refusal is not None and left >= needed * HYSTERESIS:
+        elif self.refusal is not None and available >= needed * HYSTERESIS:
             self.refusal = None
             log.warning(
                 "the disk has enough free space again: all requests are accepted",
                 free_bytes=self.free_bytes,
             )
-        self.refused_count += self.refusal is not None
+        if self.refusal is not None:
+            self.refused_count += 1
 
     async def _watch(self) -> None:
         while True:

@@ -1,15 +1,18 @@
-"""The driver: it gives Raft its inputs, and carries out what Raft decides.
+"""Runs Raft on the event loop: feeds it events, and performs its disk writes and sends.
 
 `Consensus` and `Raft` have no timer, thread or socket, and do nothing until they are called. The
-driver collects what happens (messages of other members, commands of clients, a flush that returns,
-a timer), and handles all of it together in a *round*: one callback on the event loop, which never
-waits. An event only schedules a round. So whatever arrives before that round shares its entries,
-its sync and its messages, and more load makes batches larger, not latency longer.
+driver collects events: messages from other members, commands from clients, completed disk writes
+and timers. It handles them together in a *round*, which is one non-blocking callback on the event
+loop. All events that arrive before a round share its log entries, its disk sync and its messages.
+More load therefore makes the batches larger instead of increasing the latency.
+
+The *journal* holds the newest part of the Raft log in memory. *Flushing* it syncs its changes to
+disk. The *state* is the result of applying the log, and is written to disk separately.
 
 A *whole* round has these steps, in this order:
 
-1. Read the messages of the other members. They come before the timers, so that a node which was
-   busy does not take a heartbeat that waits in its inbox for silence (A5).
+1. Read the messages from the other members. This comes before the timers, so that a busy node does
+   not start an election while a heartbeat is waiting in its inbox (rule A5 in `cluster/DESIGN.md`).
 2. Advance the clock and run the timers: heartbeats, elections, and a leader's check that it still
    reaches a majority. This may change who leads, which must be known before the next step.
 3. Pack the waiting commands into entries, and append them to the journal in memory (group commit).
@@ -22,26 +25,29 @@ A *whole* round has these steps, in this order:
    applies entries for about 2 ms, and leaves the rest to the next.
 7. Flush and send what step 6 has caused, begin a write of the state if one is due, set the timer.
 
-When the flush returns, another round begins. It sends the votes and acknowledgements that waited
-for the disk: nothing is said before the flush that it depends on (A2). With `durability: interval`
-entries count as flushed at once. Term, vote and truncation are always waited for.
+When the flush completes, another round begins. It sends the votes and acknowledgements that were
+waiting for the disk (rule A2). With `durability: interval`, entries count as flushed immediately. A
+new term, a vote or a truncation always waits for the disk.
 
-A small entry costs less than the timers, members and leadership that a whole round looks at. So
-while a group is *steady* (it has a leader, its members are settled and up to date, and only
-entries, heartbeats and their answers pass), rounds are *short*:
+For a small entry, most of a whole round's cost is in checking timers, members and leadership. These
+checks are skipped while the cluster is *steady*. That means that it has a leader, its members are
+unchanged and up to date, and they exchange only entries, heartbeats and replies. Such rounds are
+*short*:
 
 - A follower only flushes and acknowledges, so its answer does not wait for the state machine. It
   applies the entries together, in its next whole round.
-- A leader does steps 3 to 6. It sends the first entry after a whole round to all members, and
-  further small ones only to the fastest majority. The same goes for heartbeats that confirm reads.
+- A leader does steps 3 to 6. It sends the first entry after a whole round to all members. It sends
+  further small entries only to the fastest majority. Heartbeats that confirm reads are sent in the
+  same way.
 
-A short round only postpones work. Any other event makes the next round a whole one (`wake`), and so
-does a timer, `SHORT_ROUNDS_SECS` after the first short round. That round sends the other members
-what they lack, so a member of the fastest majority that stops delays a commit by at most that time.
+A short round only postpones work. A whole round follows after any other kind of event, and at the
+latest after `SHORT_ROUNDS_SECS`. It sends the slower members the entries that they lack. So if one
+of the fastest members stops, a commit is delayed by at most that time.
 
-Everything here runs on the event loop, except `LogStore.write` and `StateStore.write`, which have a
-thread each. After a failed write nobody knows what is on the disk, so the driver stops for good
-(L2). It answers "unknown" to everything that it had appended, and the node builds a new driver.
+Everything here runs on the event loop, except `LogStore.write` and `StateStore.write`, which each
+have a thread. After a failed write the contents of the disk are unknown, so the driver stops
+permanently (rule L2). It reports an unknown outcome for every command that it had appended, and the
+node builds a new driver.
 """
 
 from __future__ import annotations
@@ -74,30 +80,31 @@ from taskq.results import MemberChange
 
 log = structlog.get_logger(__name__)
 
-# The longest time between two rounds, so that cluster time follows the clock (A5). Seconds.
+# The longest time between two rounds. Rounds advance the cluster's time, even on an idle node.
 WAKE_SECS = 0.25
-# After a short round a whole one follows within this time. Seconds.
+# After a short round, a whole round follows within this time.
 SHORT_ROUNDS_SECS = 0.05
-# How long a command of `propose_with_next` waits for another one. Seconds.
+# How long `propose_with_next` holds a command back while it waits for a second command.
 LINGER_SECS = 0.003
-# While entries are committed within this time, a crowd of callers has one under way. Seconds.
+# Commands are held back behind a shared entry only if commits take at most this long.
 QUICK_COMMIT_SECS = 0.005
-# So many commands in a small entry come from such a crowd.
-CROWD_COUNT = 3
-# How far a follower falls behind to wait for its state. It has to catch up before it can lead.
-# At full load on shared cores, a follower is at times two seconds behind anyway.
+# A small entry with at least this many commands counts as shared by several callers.
+SHARED_ENTRY_COUNT_MIN = 3
+# How far a follower may fall behind while it waits for a write of its state. The lag is limited
+# because a follower must catch up before it can lead. At full load on shared cores, a follower is
+# sometimes two seconds behind anyway.
 LAG_MS_MAX = 3_000
-# With so many bytes unwritten it waits however far behind it is, as one that returns may be. With
-# twice as many, every node waits.
+# With this many bytes of unwritten state, a follower stops applying entries regardless of its lag.
+# With twice as many, a leader stops too.
 UNWRITTEN_SIZE_MAX = 48 * MIB
-# A write of the log takes milliseconds, on a busy disk a second. Longer ones are reported. Seconds.
+# A log write that takes longer than this is reported. Even a busy disk needs only about a second.
 LOG_STUCK_SECS = 3.0
-# The same for the state. A leader that has waited for it so long lets another member lead. The
-# others may have disks that are just as slow, so this is well above the election time-out. Seconds.
+# A state write that takes longer than this is reported, and a leader that waits for it steps down.
+# The other members' disks may be just as slow, so this is well above the election timeout.
 STATE_STUCK_SECS = 10.0
-# Bytes of entries that one page of a disk takes.
+# Entries count as small up to this many bytes, which is one disk page.
 SMALL_SIZE = 4_096
-# A clean stop waits this long for the other members to acknowledge the last proposals. Seconds.
+# A clean stop waits this long for the other members to acknowledge the last proposals.
 STOP_SECS = 2.0
 NOT_LEADER_RETRY_MS = 200
 
@@ -105,48 +112,59 @@ NOT_LEADER_RETRY_MS = 200
 class Driver:
     """Drives one node's Raft, from `start` until `stop` or a failure.
 
-    `sync_interval_secs`: 0 for durability `fsync`, else how long an acknowledged entry may wait for
-    the disk.
-    `on_leadership(leads)`: this node may propose from now on, or not any more.
-    `on_leader(node_id)`: the node that may propose has changed; empty if none is known.
-    `log_thread`, `state_thread`: each runs one write at a time. `stop` ends them.
-
-    A command is in one of two places, and that decides what its client is told if this node stops
-    leading or fails:
-
-    - `_proposals` are not in the log yet. They were certainly not carried out, so they can be sent
-      to another leader.
-    - `_proposed` are in the log, by the index of their entry, until that is applied. Another leader
-      may still commit them, so their outcome is unknown.
-
-    A proposal normally waits only for the flush that is under way. Three things hold it longer, so
-    that there are fewer entries or single submits are quicker:
-
-    - `_lingering` is a timer that is set while only a command of `propose_with_next` waits. The
-      next proposal ends it.
-    - `_crowd_index` is the last entry, if it is small and several callers share it; else 0. Short
-      rounds pack nothing until it is applied. It is set only if `_commit_secs`, the time that the
-      last entry took from its proposal to its answers, is short.
-    - `_overtaking` keeps large commands back while single submits come.
-
-    These decide what kind of round comes next, and every whole round sets them anew:
-
-    - `_is_steady`: whether the group was steady after the last whole round, and nothing unusual has
-      happened since. Only then may a round be short.
-    - `_roster_number`: the set of members at that time. An append can bring another set, and looks
-      like any other, so the number is compared.
-    - `_is_whole_round_armed`: whether a short round has set the timer for the next whole one.
-    - `_has_sent_to_all`, `_has_asked_all`: whether a short round has sent an entry, or the
-      heartbeat of a read, to all members. Their answers show which of them are fastest.
-
-    Raft knows of an election at once, but a leader takes commands only when the first entry of its
-    term is applied (A6). So the driver keeps what it has told the rest of the node:
-
-    - `_leading_term`: the term in which this node takes commands; 0 while it takes none.
-    - `leader`: the node that takes commands; empty if none is known.
-    - `_confirmed_term`: the newest term in which this node, as a follower, has seen an entry of
-      that term committed. It saves reading the log again in each round.
+    - `sync_interval_secs`: how long an acknowledged entry may stay unsynced; 0 with `durability:
+      fsync`.
+    - `on_failure`: called with the error that stopped the driver.
+    - `on_leadership`: called with true when this node may start proposing, and with false when it
+      must stop.
+    - `on_leader`: called with the id of the new leader, or with "" if none is known.
+    - `log_thread`, `state_thread`: executors that each run one write at a time. `stop` shuts them
+      down.
     """
+
+    # Commands that are not in the log yet. If this node stops leading, they were certainly not
+    # carried out, so they can be sent to another leader.
+    _proposals: list[Proposal]
+    # Commands that are in the log but not applied, by entry index. If this node stops leading,
+    # their outcome is unknown, because another leader may still commit them.
+    _proposed: dict[int, list[Proposal]]
+
+    # This timer runs while a command from `propose_with_next` is the only one waiting.
+    _linger_timer: asyncio.TimerHandle | None
+    # The index of the last entry if it is small, several callers share it, and commits are
+    # quick; otherwise 0. Short rounds collect new commands until that entry is applied.
+    _shared_entry_index: int
+    # How long the last entry took from being proposed to being applied.
+    _commit_secs: float
+    # Holds large commands back while single submits are arriving, to keep those fast.
+    _overtaking: Overtaking
+    # When this leader began to wait for a write of its state.
+    _waited_from: float | None
+
+    # Whether the cluster has been steady since the last whole round.
+    _is_steady: bool
+    # The version of the member list at the last whole round. It has to be compared, because an
+    # append that changes the members looks like any other append.
+    _roster_number: int
+    # Whether a short round has set the timer for the next whole round.
+    _is_whole_round_armed: bool
+    # Whether an entry was sent to all members since the last whole round.
+    _has_sent_to_all: bool
+    # Whether a heartbeat for reads was sent to all members since the last whole round.
+    _has_asked_all: bool
+    _round_scheduled: bool  # whether the loop is about to call `_round`
+    round_count: int  # lets health probes see that the driver is running
+    _timer: asyncio.TimerHandle | None  # starts the next whole round
+    _timer_at: float  # when that timer fires, in loop time
+
+    # The term in which this node accepts commands, or 0. A new leader accepts commands only
+    # after it has applied the first entry of its term (rule A6).
+    _leading_term: int
+    # The id of the node that accepts commands, or "" if none is known.
+    leader: str
+    # The newest term of which this follower has seen a committed entry. Remembering it saves
+    # reading the log in each round.
+    _confirmed_term: int
 
     def __init__(
         self,
@@ -189,51 +207,55 @@ class Driver:
             on_written=self.wake,
             on_failure=self.fail,
         )
-        # Gets the commands of the next entries. What it proposes goes into them, too.
+        # Called with the commands that are about to be packed. It may propose more to join them.
         self.on_packing: Callable[[list[Any]], None] = lambda commands: None
         self._inbox: list[tuple[str, bytes | memoryview]] = []  # (sender, message)
-        self._proposals: list[Proposal] = []
-        self._proposed: dict[int, list[Proposal]] = {}
-        self._lingering: asyncio.TimerHandle | None = None
-        self._crowd_index = 0
+        self._proposals = []
+        self._proposed = {}
+        self._linger_timer = None
+        self._shared_entry_index = 0
         self._commit_secs = 0.0
         self._overtaking = Overtaking()
-        self._waited_from: float | None = None  # since when this leader is held up by its state
+        self._waited_from = None
         self._is_steady = False
         self._roster_number = 0
         self._is_whole_round_armed = False
         self._has_sent_to_all = False
         self._has_asked_all = False
-        self._round_scheduled = False  # whether the loop is about to call `_round`
-        self.round_count = 0  # shows the probes that the driver runs
-        self._timer: asyncio.TimerHandle | None = None  # for the next whole round
-        self._timer_at = 0.0  # when it rings, in loop time
+        self._round_scheduled = False
+        self.round_count = 0
+        self._timer = None
+        self._timer_at = 0.0
         self._leading_term = 0
         self.leader = ""
         self._confirmed_term = 0
-        self._stopping = False  # `stop` has begun: rounds go on, but new proposals are refused
-        self.stopped = False  # no round runs any more
-        self.failure: BaseException | None = None  # why, if it was not a clean stop
-        self._unapplied_bytes = 0  # of own entries that are not applied yet
-        self.unlooked_bytes = 0  # of entries since the free disk space was last read
+        self._stopping = False  # `stop` has begun: rounds continue, but new proposals are refused
+        self.stopped = False  # no more rounds will run
+        self.failure: BaseException | None = None  # the error that stopped the driver
+        self._unapplied_bytes = 0  # bytes that this node has proposed but not applied yet
+        self.unlooked_bytes = 0  # bytes proposed since the free disk space was last checked
 
     # --- interface --------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """A group of one leads as soon as its no-op is on disk; a larger one elects."""
-        self._arm(0.0)
+        """Schedules the first round. A node without other members then elects itself."""
+        self._set_timer(0.0)
         self.wake()
 
     def receive(self, peer_id: str, message: bytes | memoryview) -> None:
-        """Takes a message of another member for the next round. While the node stops, only a leader
-        still needs them: it waits for acknowledgements."""
+        """Queues a message from another member for the next round.
+
+        A stopping node drops messages unless it is the leader, which still needs acknowledgements.
+        """
         if not self.stopped and (self.consensus.leads or not self._stopping):
             self._inbox.append((peer_id, message))
             self._schedule()
 
     def receive_part(self, peer_id: str) -> None:
-        """Notes that a part of a member's next message has arrived. That changes only timers, so
-        it needs no round."""
+        """Records that part of a message has arrived.
+
+        This only resets timers, and needs no round.
+        """
         if not self.stopped and (self.consensus.leads or not self._stopping):
             self.consensus.receive_part(peer_id)
 
@@ -246,27 +268,29 @@ class Driver:
         self._end_lingering()
 
     def propose_with_next(self, command: Any, sink: Sink, tag: Any) -> None:
-        """As `propose`, but the command waits a moment for another one to share its entry."""
+        """Proposes a command, but waits briefly for a second command to share its entry."""
         if self._proposals or not self.consensus.leads or self.stopped or self._stopping:
             self.propose(command, sink, tag)
             return
         self._proposals.append((command, sink, tag))
-        if self._lingering is None:
-            self._lingering = self._loop.call_later(LINGER_SECS, self._end_lingering)
+        if self._linger_timer is None:
+            self._linger_timer = self._loop.call_later(LINGER_SECS, self._end_lingering)
 
     def _end_lingering(self) -> None:
-        if self._lingering is not None:
-            self._lingering.cancel()
-            self._lingering = None
+        if self._linger_timer is not None:
+            self._linger_timer.cancel()
+            self._linger_timer = None
         self._schedule()
 
     def is_settled(self) -> bool:
-        """Whether everything that was proposed has been applied."""
+        """Returns whether everything that was proposed has been applied."""
         return not self._proposals and self.raft.applied_index == self._journal.last_index
 
     def read(self, reader: Callable[[bool], None]) -> None:
-        """Calls `reader(True)` when the state includes everything that was acknowledged before now
-        (A6), or `reader(False)` if this node does not lead."""
+        """Calls `reader(True)` once the state includes every command acknowledged so far (rule A6).
+
+        Calls `reader(False)` instead if this node is not the leader.
+        """
         if self.stopped:
             reader(False)
             return
@@ -274,8 +298,10 @@ class Driver:
         self._schedule()
 
     def transfer(self, target: str, done: Done) -> None:
-        """A7: hands leadership to `target`; empty: to the member with most of the log. Calls
-        `done(None)`, or `done(refusal)` with the reason."""
+        """Transfers leadership to `target`, or to the most up-to-date member if it is empty.
+
+        Calls `done` with None on success, and with a `Refusal` otherwise.
+        """
         leading = self.consensus.leading
         if leading is None or not self.raft.is_leader or self.stopped:
             done(self._not_leading())
@@ -284,7 +310,7 @@ class Driver:
         self.wake()
 
     def change_members(self, change: AddMember | RemoveMember) -> MemberChange | Refusal:
-        """A10: begins to add or remove a member, or tells how far that is."""
+        """Starts adding or removing a member, or reports the progress of that change."""
         leading = self.consensus.leading
         if leading is None or not self.raft.is_leader or self.stopped:
             return self._not_leading()
@@ -308,29 +334,33 @@ class Driver:
 
     @property
     def writes(self) -> tuple[tuple[bool, int], tuple[bool, int]]:
-        """For log and state: whether a write is under way, how many have ended."""
-        log, state = self._log_writer, self._state_writer
+        """Two pairs of (is writing, number of finished writes): the log's, then the state's."""
+        log = self._log_writer
+        state = self._state_writer
         return (log.writing, log.written_count), (state.write is not None, state.written_count)
 
     @property
     def is_disk_stuck(self) -> bool:
         """Whether a write of the log or the state takes so long that operators should know."""
-        log_secs, state_secs = self._log_writer.stuck_secs(), self._state_writer.stuck_secs()
+        log_secs = self._log_writer.stuck_secs()
+        state_secs = self._state_writer.stuck_secs()
         return log_secs > LOG_STUCK_SECS or state_secs > STATE_STUCK_SECS
 
     @property
     def owed_bytes(self) -> int:
-        """About how many bytes log and state still have to write."""
+        """The approximate number of bytes that the log and the state have yet to write."""
         return self._journal.pending_size + self._unapplied_bytes + self.applier.unwritten_size
 
     async def stop(self) -> None:
-        """Refuses new proposals, flushes the earlier ones, writes the state and ends the executors.
-        After a failed write it writes nothing."""
+        """Refuses new proposals, flushes earlier ones, writes the state and stops the executors.
+
+        Nothing is written if an earlier write has failed.
+        """
         self._stopping = True
-        until = self._loop.time() + STOP_SECS
+        deadline = self._loop.time() + STOP_SECS
         try:
-            # A follower applies entries only in whole rounds, and in each for a bounded time.
-            while self.raft.behind and not self.stopped and self._loop.time() < until:
+            # A follower applies entries only in whole rounds, and each round has a time limit.
+            while self.raft.behind and not self.stopped and self._loop.time() < deadline:
                 self._is_steady = False
                 self._round()
                 if self.raft.behind:
@@ -338,12 +368,13 @@ class Driver:
             while self.failure is None and (
                 self._proposals or self._proposed or self._journal.dirty
             ):
-                if self.raft.others and self._loop.time() >= until:
+                if self.raft.others and self._loop.time() >= deadline:
                     break
                 self._log_writer.hurry()
                 await asyncio.sleep(0.001)
-            self._answer_all("the node is stopping; the outcome is unknown")
-            waiting, self._proposals = self._proposals, []
+            self._answer_unknown("the node is stopping; the outcome is unknown")
+            waiting = self._proposals
+            self._proposals = []
             self._answer(waiting, self._not_leading())
             self.stopped = True
             self._end_leadership()
@@ -356,21 +387,22 @@ class Driver:
             self.stopped = True
             if self._timer is not None:
                 self._timer.cancel()
-            # Also if this was cancelled: a database must not be closed while it is written to.
+            # This must also run on cancellation: a database must not be closed during a write.
             self._log_writer.close()
             self._state_writer.close()
 
     # --- rounds -----------------------------------------------------------------------------------
 
     def _round(self) -> None:
-        """Reads the inbox (step 1), which may show that the round has to be a whole one."""
+        """Reads the inbox (step 1), and then runs either a short or a whole round."""
         self._round_scheduled = False
         self.round_count += 1
         if self.stopped:
             return
         try:
             if self._inbox:
-                inbox, self._inbox = self._inbox, []
+                inbox = self._inbox
+                self._inbox = []
                 for peer_id, message in inbox:
                     if not self.consensus.receive(peer_id, message):
                         self._is_steady = False
@@ -384,50 +416,59 @@ class Driver:
     def _may_be_short(self) -> bool:
         if not self._is_steady or self.raft.roster.number != self._roster_number:
             return False
-        # After a row of entries, a follower applies them as soon as it hears of their commit.
+        # Only whole rounds apply entries on a follower. So run one if committed entries are
+        # waiting, no new entries need flushing, and no whole round is scheduled.
         return self._is_whole_round_armed or self._journal.dirty or not self.raft.behind
 
     def _whole_round(self) -> None:
-        """Steps 2 to 7. Applying an entry can make this node a ready leader, or remove it, so
-        leadership is looked at before the commands are packed, and again after step 6."""
+        """Runs steps 2 to 7 of the list in the module's docstring.
+
+        Leadership is checked twice, because applying an entry in step 6 can make this node ready to
+        lead or remove it from the cluster.
+        """
         consensus = self.consensus
         self._is_steady = True  # unless `wake` is called meanwhile
-        self._is_whole_round_armed = self._has_sent_to_all = self._has_asked_all = False
-        # 2: time.
+        self._is_whole_round_armed = False
+        self._has_sent_to_all = False
+        self._has_asked_all = False
+        # Step 2: advance the clock and run the timers.
         self.clock.advance()
         consensus.turn()
         consensus.judge_disk(max(self._log_writer.overdue_secs(), self._held_up_secs()))
         self._notice_leadership()
-        # 3 to 5: new entries go to the network, and then to the disk.
+        # Steps 3 to 5: send new entries to the network, and then to the disk.
         self._pack()
         consensus.send()
         consensus.release()
-        consensus.outbox.flush()  # before the disk's thread wants the interpreter
+        consensus.outbox.flush()  # before the log's thread competes for the interpreter lock
         self._log_writer.begin()
-        # 6: earlier entries are committed and applied.
+        # Step 6: commit and apply earlier entries.
         is_waiting = self._waits_for_state()
         if is_waiting:
             self._journal.forget_applied(self.raft.applied_index)
         else:
             self.raft.doTick(0)
         consensus.applied()
-        self._tell_clock()
+        self._update_clock()
         self._notice_leadership()
-        # 7: what that has caused, and the next round.
+        # Step 7: write and send the effects of step 6, and schedule the next round.
         self._log_writer.begin()
         consensus.release()
         consensus.outbox.flush()
         self._state_writer.begin()
         self._roster_number = self.raft.roster.number
         self._is_steady = self._is_steady and bool(self.leader) and consensus.is_steady()
-        self._arm(consensus.due())
+        self._set_timer(consensus.due())
         if self.raft.behind and not is_waiting:
             self.wake()
 
     def _waits_for_state(self) -> bool:
-        """Whether to apply nothing now: the overlay is full before its last layer is written. The
-        entries stay in the log meanwhile. Unless another node serves, clients wait too, so that
-        is the last resort: it keeps a slow disk from filling the memory."""
+        """Returns whether to stop applying entries until the current state write has finished.
+
+        This keeps a slow disk from filling the memory with unwritten changes. The entries stay in
+        the log meanwhile. Unless another node is the leader, waiting also delays clients, so the
+        limit is then higher.
+        """
         if self._state_writer.write is None or not self.applier.is_full or self._stopping:
             return False
         if self.leader in ("", self.raft.node_id):
@@ -438,8 +479,10 @@ class Driver:
         return lag_ms < LAG_MS_MAX
 
     def _held_up_secs(self) -> float:
-        """How long this leader has not caught up since it began to wait for its state, if that is
-        too long; else 0."""
+        """Returns how long slow state writes have kept this leader from catching up with its log.
+
+        Returns 0 until that time exceeds `STATE_STUCK_SECS`.
+        """
         is_waiting = self._waits_for_state()
         if not self.consensus.leads or not (is_waiting or self.raft.behind):
             self._waited_from = None
@@ -449,11 +492,11 @@ class Driver:
         return secs if secs > STATE_STUCK_SECS else 0.0
 
     def _short_round(self) -> None:
-        """Moves entries and reads on, and leaves everything else to the next whole round."""
+        """Processes entries and reads, and leaves everything else to the next whole round."""
         consensus = self.consensus
         if not self._is_whole_round_armed:
             self._is_whole_round_armed = True
-            self._arm(self._loop.time() + SHORT_ROUNDS_SECS)
+            self._set_timer(self._loop.time() + SHORT_ROUNDS_SECS)
         leading = consensus.leading
         if leading is None:
             consensus.release()
@@ -463,7 +506,7 @@ class Driver:
         if self._may_pack():
             self._replicate(leading)
         if leading.has_new_reads:
-            self._confirm(leading)
+            self._confirm_reads(leading)
         consensus.outbox.flush()
         self._log_writer.begin()
         if leading.may_advance() and not self._waits_for_state():
@@ -475,16 +518,22 @@ class Driver:
         leading.answer_reads(self._loop.time())
 
     def _may_pack(self) -> bool:
-        """A small entry costs all nodes more than its commands do. So behind one that several
-        callers share, commands gather until it is applied, unless that takes long."""
-        if not self._proposals or self._lingering is not None or self._log_writer.busy:
+        """Returns whether a short round should pack the waiting commands now.
+
+        The fixed cost of a small entry exceeds the cost of its commands. So while an entry from
+        several callers is in progress, new commands are collected to share the next entry.
+        """
+        if not self._proposals or self._linger_timer is not None or self._log_writer.busy:
             return False
-        return self._crowd_index not in self._proposed
+        return self._shared_entry_index not in self._proposed
 
     def _replicate(self, leading: Leading) -> None:
-        """A small entry costs a member little more than the sync. So in a row of them, members that
-        no majority needs get them together, in the next whole round. The first of a row goes to
-        all, and shows which members are fastest."""
+        """Packs the waiting commands, and sends the new entries to the members.
+
+        The first entry after a whole round goes to all members, and their replies show which are
+        fastest. Further small entries go only to the fastest majority. The other members receive
+        them together in the next whole round, which saves them most disk syncs.
+        """
         self.clock.advance()
         self._pack()
         if self._has_sent_to_all and self._journal.pending_size <= SMALL_SIZE:
@@ -493,8 +542,11 @@ class Driver:
             self._has_sent_to_all = True
             leading.send_appends()
 
-    def _confirm(self, leading: Leading) -> None:
-        """In a row of reads, too, only the first asks all members."""
+    def _confirm_reads(self, leading: Leading) -> None:
+        """Sends the heartbeat that waiting reads need to confirm that this node still leads.
+
+        As with entries, only the first one after a whole round goes to all members.
+        """
         if self._has_asked_all:
             leading.beat_majority()
         else:
@@ -502,34 +554,38 @@ class Driver:
             leading.beat(self._loop.time())
 
     def _pack(self) -> None:
-        """Group commit: packs the waiting commands into as few entries as the limits allow. During
-        a flush commands wait here, because an entry would only wait in the journal."""
+        """Packs the waiting commands into as few entries as the limits allow (group commit).
+
+        Nothing is packed during a flush, because the new entry could not be written yet anyway.
+        """
         if not self._proposals or self._log_writer.busy:
             return
         if not self.consensus.leads:
-            waiting, self._proposals = self._proposals, []
+            waiting = self._proposals
+            self._proposals = []
             self._answer(waiting, self._not_leading())
             return
         if not self.raft.is_leader or self.consensus.transfer.holding:
-            return  # they wait for the no-op (A6), or for the next leader (A7)
-        later: list[Proposal] = []
+            return  # wait until this leader is ready, or until the leadership transfer has ended
+        deferred: list[Proposal] = []
         if not self._stopping:
             is_writing = self._state_writer.has_just_begun()
-            self._proposals, later = self._overtaking.split(
+            self._proposals, deferred = self._overtaking.split(
                 self._proposals, self._proposed, is_writing
             )
             if not self._proposals:
-                self._proposals = later
+                self._proposals = deferred
                 return
             count = count_for_round(self._proposals)
             if count < len(self._proposals):
-                later = self._proposals[count:] + later
+                deferred = self._proposals[count:] + deferred
                 self._proposals = self._proposals[:count]
                 self._schedule()
             self.on_packing([proposal[0] for proposal in self._proposals])
-        elapsed, wall = self.clock.elapsed_ms, self.clock.wall_ms
+        elapsed = self.clock.elapsed_ms
+        wall = self.clock.wall_ms
         parts = pack(elapsed, wall, self._proposals, self.applier.machine.level)
-        self._proposals = later
+        self._proposals = deferred
         for part, entry in parts:
             self._propose(part, entry)
 
@@ -540,14 +596,16 @@ class Driver:
         size = len(entry)
         self.unlooked_bytes += size
         self._unapplied_bytes += size
-        began = self._loop.time()
-        is_crowd = len(batch) >= CROWD_COUNT and size <= SMALL_SIZE
-        self._crowd_index = index if is_crowd and self._commit_secs <= QUICK_COMMIT_SECS else 0
+        proposed_at = self._loop.time()
+        is_shared = len(batch) >= SHARED_ENTRY_COUNT_MIN and size <= SMALL_SIZE
+        self._shared_entry_index = (
+            index if is_shared and self._commit_secs <= QUICK_COMMIT_SECS else 0
+        )
 
         def done(result: Applied, applied: bool) -> None:
             assert applied, "a leader's own entry was replaced"
             del self._proposed[index]
-            self._commit_secs = self._loop.time() - began
+            self._commit_secs = self._loop.time() - proposed_at
             self._unapplied_bytes -= size
             reply = self.applier.machine.small_reply
             count = 0
@@ -557,9 +615,10 @@ class Driver:
                     count += 1
                     sink.deliver(tag, answer)
             except BaseException:
-                self._proposed[index] = batch[count:]  # `fail` answers them "unknown"
+                self._proposed[index] = batch[count:]  # `fail` reports their outcome as unknown
                 raise
-            if self._overtaking.holds:  # behind the callbacks that send those answers
+            if self._overtaking.holds:
+                # Pack the held-back commands after the callbacks that send these answers have run.
                 self._schedule()
 
         self.raft.propose(entry, done)
@@ -570,29 +629,32 @@ class Driver:
             sink.deliver(tag, value)
 
     def _flushed(self) -> None:
-        """Answers wait for this round, so it runs at once, unless one is scheduled anyway."""
+        """Runs a round right after a flush, unless one is scheduled. Answers are waiting for it."""
         if not self._round_scheduled and not self.stopped:
             self._round()
 
-    def _arm(self, due: float) -> None:
-        """Sets the timer, unless it already rings early enough."""
+    def _set_timer(self, due: float) -> None:
+        """Sets the timer for the next whole round, unless it already fires early enough."""
         due = min(due, self._loop.time() + WAKE_SECS)
         if self._timer is not None:
             if self._timer_at <= due:
                 return
             self._timer.cancel()
         self._timer_at = due
-        self._timer = self._loop.call_at(due, self._ring)
+        self._timer = self._loop.call_at(due, self._on_timer)
 
-    def _ring(self) -> None:
-        """The round must come after the messages that wait on the sockets. Otherwise a machine that
-        was suspended would take its own pause for the leader's silence (A5). libuv runs timers
-        before it reads sockets, and a callback of a callback afterwards."""
+    def _on_timer(self) -> None:
+        """Schedules a whole round for after the loop has read its sockets.
+
+        Otherwise a node that was suspended would start an election before it reads the leader's
+        heartbeats (rule A5). libuv runs timers before it reads sockets, and the nested `call_soon`
+        delays the round until after the read.
+        """
         self._timer = None
         self._is_steady = False
         self._loop.call_soon(self._loop.call_soon, self.wake)
 
-    def _tell_clock(self) -> None:
+    def _update_clock(self) -> None:
         machine = self.applier.machine
         self.clock.may_go_back = machine.runs(WALL_GOES_BACK)
         self.clock.applied(machine.elapsed_ms)
@@ -600,17 +662,19 @@ class Driver:
     # --- leadership and failure -------------------------------------------------------------------
 
     def _notice_leadership(self) -> None:
-        """Tells the node if it has begun or ceased to lead, or if another node takes commands.
-        Terms are compared, because a node can lose and regain the lead between two looks."""
-        led = self.raft.term if self.raft.is_leader else 0
-        if led != self._leading_term:
+        """Calls `on_leadership` and `on_leader` if the leadership has changed.
+
+        Terms are compared, because a node can lose and regain leadership between two calls.
+        """
+        leading_term = self.raft.term if self.raft.is_leader else 0
+        if leading_term != self._leading_term:
             if self._leading_term:
                 self._leading_term = 0
                 self.clock.ends()
-                self._answer_all("this node is no longer the leader; the outcome is unknown")
+                self._answer_unknown("this node is no longer the leader; the outcome is unknown")
                 self._on_leadership(False)
-            if led:
-                self._leading_term = led
+            if leading_term:
+                self._leading_term = leading_term
                 self.clock.goes_on(self.applier.machine.elapsed_ms, self.applier.machine.wall_ms)
                 self._on_leadership(True)
                 self.wake()  # for commands that waited until this node was ready
@@ -620,7 +684,11 @@ class Driver:
             self._on_leader(leader)
 
     def _ready_leader(self) -> str:
-        """The leader, if it takes commands: it is heard, and an entry of its term is committed."""
+        """Returns the id of the leader if it is ready to accept commands, or else "".
+
+        Another node counts as ready if it was heard from recently and has committed an entry of its
+        term.
+        """
         raft = self.raft
         if raft.role == LEADER:
             return raft.node_id if raft.is_leader else ""
@@ -632,12 +700,13 @@ class Driver:
             self._confirmed_term = raft.term
         return raft.leader
 
-    def _answer_all(self, text: str) -> None:
-        """Answers all proposals that the outcome is unknown."""
-        unknown = Refusal(ErrorCode.NO_LEADER.value, text, 0, True)
+    def _answer_unknown(self, text: str) -> None:
+        """Reports an unknown outcome for every command that is in the log but not applied."""
+        unknown = Refusal(ErrorCode.NO_LEADER.value, text, 0, unknown=True)
         self.raft.forget_proposals()
         self._unapplied_bytes = 0
-        proposed, self._proposed = self._proposed, {}
+        proposed = self._proposed
+        self._proposed = {}
         for batch in proposed.values():
             self._answer(batch, unknown)
 
@@ -645,20 +714,27 @@ class Driver:
         return refuse(ErrorCode.NO_LEADER, "this node is not the leader", NOT_LEADER_RETRY_MS)
 
     def fail(self, error: BaseException) -> None:
-        """L2: stops the driver after a failed write or damaged data. No waiting message goes out,
-        and the outcome of all proposals is unknown."""
+        """Stops the driver after a failed write, damaged data or a bug (rule L2).
+
+        Waiting messages are not sent. Commands that are in the log get an unknown outcome, and the
+        other commands are refused.
+        """
         if self.failure is not None:
             return
         self.stopped = True
         self.failure = error
         unknown = Refusal(
-            ErrorCode.UNAVAILABLE.value, "the node's disk failed; the outcome is unknown", 0, True
+            ErrorCode.UNAVAILABLE.value,
+            "the node's disk failed; the outcome is unknown",
+            0,
+            unknown=True,
         )
         try:
             for batch in self._proposed.values():
                 self._answer(batch, unknown)
             self._proposed.clear()
-            waiting, self._proposals = self._proposals, []
+            waiting = self._proposals
+            self._proposals = []
             text = "the node's disk failed; nothing was changed"
             self._answer(waiting, refuse(ErrorCode.UNAVAILABLE, text, NOT_LEADER_RETRY_MS))
             self._end_leadership()
@@ -666,7 +742,7 @@ class Driver:
             self._on_failure(error)
 
     def _end_leadership(self) -> None:
-        """Tells that this driver neither leads nor knows a leader any more."""
+        """Notifies the node that this driver no longer leads and no longer knows a leader."""
         self.consensus.end()
         if self._leading_term:
             self._leading_term = 0

@@ -1,8 +1,8 @@
-"""Opens the state on disk to be read for a backup, while the node goes on.
+"""Reads the state on disk for a backup, while the node keeps running.
 
-Reads run one after the other in an executor of their own, with a pause after each, as for a
-snapshot: the loop and the disk's threads share the interpreter with them. An open state ends with
-the core that it belongs to, such as after a disk failure or a received state.
+Reads run one at a time in their own executor. Each read is followed by a pause, because it competes
+with the rest of the node for the interpreter lock. An export becomes unreadable when the node
+reopens its data folder, for example after a disk failure.
 """
 
 from __future__ import annotations
@@ -21,30 +21,33 @@ from cluster.replication.snapshots.window import CHUNK_SIZE
 from cluster.storage.errors import DataDamaged, StorageError
 from taskq.errors import ErrorCode, Refusal, refuse
 
-# How often the index of the state on disk is checked. The state is written about once a second.
-# Seconds.
-LOOK_SECS = 0.05
+# The polling interval while waiting for the state to be written, which happens about once a second.
+POLL_SECS = 0.05
 RETRY_AFTER_MS = 1_000
-# The first entries only found the cluster: before this index there is nothing to back up.
+# Earlier log entries only set up the cluster, so there is nothing to back up before this index.
 INDEX_MIN = 2
 
 
 class Export:
-    """A state that is open to be read. It includes the entries up to `index`. `size`: about how
-    many bytes it has."""
+    """A state that is open for reading.
+
+    It includes the log entries up to `index`. `size` is its approximate size in bytes.
+    """
 
     def __init__(self, state: AccountedExport, size: int) -> None:
-        self.index, self.terms, self.digest = state.index, state.terms, state.digest
+        self.index = state.index
+        self.terms = state.terms
+        self.digest = state.digest
         self.size = size
         self.state = state
-        self.free_at = 0.0  # the next read may begin at this loop time
+        self.next_read_at = 0.0  # the next read may begin at this loop time
 
 
 class Exports:
-    """The states that are open for backups.
+    """Opens, reads and closes exports. It must be created and used on one event loop.
 
-    It is made and used on one loop. `core()`: the open core, or None. `on_damage(error)`: the data
-    on disk is damaged.
+    - `core`: returns the objects of the open data folder, or None while the folder is closed.
+    - `on_damage`: called with the error if the data on disk is damaged.
     """
 
     def __init__(
@@ -65,8 +68,11 @@ class Exports:
     def begin(
         self, least_index: int, deadline: float, done: Callable[[Export | Refusal], None]
     ) -> None:
-        """Opens the state as soon as the state on disk includes entry `least_index`. If that is not
-        so at `deadline` (loop time), it refuses."""
+        """Opens an export as soon as the state on disk includes the entry `least_index`.
+
+        Calls `done` with the export. It gets a `Refusal` instead if the state is unreadable, or is
+        still too old at `deadline` (in loop time).
+        """
         core = self._core()
         if self._stopped or core is None or core.driver.stopped:
             done(_unavailable("the state of this node cannot be read now"))
@@ -81,14 +87,16 @@ class Exports:
             )
             done(_unavailable(text))
         else:
-            self._later(LOOK_SECS, partial(self.begin, least_index, deadline, done))
+            self._call_later(POLL_SECS, partial(self.begin, least_index, deadline, done))
 
     def read(self, export: Export, done: Callable[[bytes | Refusal], None]) -> None:
-        """The next chunk, empty at the end. A pause follows each read, in proportion to its
-        time."""
-        rest = export.free_at - self._loop.time()
-        if rest > 0:
-            self._later(rest, partial(self.read, export, done))
+        """Calls `done` with the next chunk, which is empty at the end of the export.
+
+        The pause before the next read is proportional to the processor time of this read.
+        """
+        pause_secs = export.next_read_at - self._loop.time()
+        if pause_secs > 0:
+            self._call_later(pause_secs, partial(self.read, export, done))
             return
         thread_secs = self._environment.thread_secs
 
@@ -96,15 +104,15 @@ class Exports:
             began = thread_secs()
             return export.state.read(CHUNK_SIZE), thread_secs() - began
 
-        def rested(outcome: tuple[bytes, float]) -> bytes:
+        def start_pause(outcome: tuple[bytes, float]) -> bytes:
             data, secs = outcome
-            export.free_at = self._loop.time() + REST * secs
+            export.next_read_at = self._loop.time() + REST * secs
             return data
 
-        self._run(work, rested, done)
+        self._run(work, start_pause, done)
 
     def end(self, export: Export) -> None:
-        """Closes the state, after the present read."""
+        """Closes the export once the current read has finished."""
         self._run(export.state.close, lambda _: None, lambda _: None)
 
     async def stop(self) -> None:
@@ -119,10 +127,12 @@ class Exports:
 
     # --- the executor -----------------------------------------------------------------------------
 
-    def _later(self, secs: float, what: Callable[[], None]) -> None:
+    def _call_later(self, secs: float, callback: Callable[[], None]) -> None:
+        """Runs `callback` after `secs`, unless `stop` is called first."""
+
         def ring() -> None:
             self._timers.discard(timer)
-            what()
+            callback()
 
         timer = self._loop.call_later(secs, ring)
         self._timers.add(timer)
@@ -130,6 +140,7 @@ class Exports:
     def _run(
         self, work: Callable[[], Any], convert: Callable[[Any], Any], done: Callable[[Any], None]
     ) -> None:
+        """Runs `work` in the executor, then calls `done` with `convert(result)` or a `Refusal`."""
         if self._stopped:
             done(_unavailable("the node is stopping"))
             return
@@ -137,14 +148,15 @@ class Exports:
             self._executor = self._environment.executor("backup")
         call = self._loop.run_in_executor(self._executor, work)
         self._calls.add(call)
-        call.add_done_callback(partial(self._called, convert, done))
+        call.add_done_callback(partial(self._on_call_done, convert, done))
 
-    def _called(
+    def _on_call_done(
         self,
         convert: Callable[[Any], Any],
         done: Callable[[Any], None],
         call: asyncio.Future[Any],
     ) -> None:
+        """Delivers the result or the error of a call that `_run` has started."""
         self._calls.discard(call)
         if call.cancelled():
             return

@@ -1,8 +1,11 @@
-"""Raises the cluster's feature level: at its founding, and when an operator orders it (A14).
+"""Raises the cluster's feature level when the cluster is founded, or at an operator's request.
 
-An older version stops at the entry that raises the level. So the level is raised only if every
-member, and every node that is being added, has told on its present connection that it runs the new
-level. A node is added only if it has told that it runs the present level.
+The *feature level* determines which commands and data formats the cluster uses. It lets different
+versions of taskq run in one cluster. A `Build` describes a version and the levels that it supports.
+
+A version that does not support the new level would stop at the log entry that raises it. So every
+member, and every node that is being added, must first report on its current connection that it
+supports the level (rule A14 in `cluster/DESIGN.md`).
 """
 
 from __future__ import annotations
@@ -23,25 +26,26 @@ from taskq.text.refusal_text import RAISE_LEVEL_ADVICE
 
 log = structlog.get_logger(__name__)
 
+# Maps each node's id to its build, or to None if the node has not reported one.
 Builds = Mapping[str, Build | None]
 
-# The leaders of a new cluster wait this long to hear from all members. If none does, the
-# cluster stays at the first level until an operator raises it. Seconds.
+# The leader of a new cluster waits this long for all members to report their builds. After that,
+# the cluster stays at level 1 until an operator raises it.
 FOUNDING_SECS = 10.0
 RETRY_MS = 300
 _BEING_RAISED = refuse(ErrorCode.UNAVAILABLE, "the feature level is being raised", RETRY_MS)
-# Entry 1 is the same in every log.
+# The index of the no-op entry that a cluster's first leader writes. Entry 1 is in every new log.
 FIRST_NO_OP = 2
 
 
 def highest_common(builds: Builds) -> int:
-    """The highest level that all of them can run; 0 if one was not heard from."""
+    """Returns the highest level that all builds support, or 0 if a build is unknown."""
     known = [build.level_max for build in builds.values() if build is not None]
     return min(known) if len(known) == len(builds) else 0
 
 
 def obstacle(level: int, builds: Builds) -> str:
-    """Why not all of them can run that level; empty if they can."""
+    """Returns the reason why some nodes cannot run `level`, or "" if all of them can."""
     silent = sorted(node_id for node_id, build in builds.items() if build is None)
     if silent:
         return f"{', '.join(silent)} cannot be reached, and may run a version that does not have it"
@@ -54,41 +58,44 @@ def obstacle(level: int, builds: Builds) -> str:
 
 
 def unfit(node_id: str, level: int, builds: Mapping[str, Build]) -> str | None:
-    """Why a node cannot be added to a cluster of that level. Empty if it can, None if it was not
-    heard from on its present connection."""
+    """Returns the reason why a node cannot join a cluster at `level`, or "" if it can.
+
+    Returns None if the node has not reported its build on its current connection.
+    """
     if node_id not in builds:
         return None
-    why = obstacle(level, {node_id: builds[node_id]})
-    return why and f"{why}, and the cluster is at {level}"
+    reason = obstacle(level, {node_id: builds[node_id]})
+    if not reason:
+        return ""
+    return f"{reason}, and the cluster is at {level}"
 
 
 def _level_needed(command: Any) -> int:
-    """Returns the lowest level whose versions can all decode a command."""
+    """Returns the lowest level at which every member can decode the command."""
     if type(command) is WriteValues and has_large_value(command):
         return LARGE_VALUES
     return LATER.get(type(command), 0)
 
 
 def too_early(command: Any, level: int) -> Refusal | None:
-    """Refuses a command that members of an older version could not apply."""
-    since = _level_needed(command)
-    if since <= level:
+    """Returns a refusal if the command needs a higher level than `level`, or else None."""
+    needed = _level_needed(command)
+    if needed <= level:
         return None
-    if type(command) is WriteValues and since == LARGE_VALUES:
+    if type(command) is WriteValues and needed == LARGE_VALUES:
         return VALUE_TOO_LARGE
     name = type(command).__name__
-    text = f"{name} needs feature level {since}, and the cluster is at level {level}"
+    text = f"{name} needs feature level {needed}, and the cluster is at level {level}"
     return refuse(ErrorCode.UNKNOWN_MESSAGE, f"{text}: {RAISE_LEVEL_ADVICE}")
 
 
 class FeatureLevel:
-    """Proposes a higher level once all can run it, and refuses commands that come too early.
+    """Proposes higher feature levels, and refuses commands that the current level lacks.
 
-    `machine()`: the applied state.
-    `builds()`: the versions of all members and of nodes that are being added. None for a node that
-    was not heard from on its present connection.
-    `last_builds()`: the same, but a member that is gone counts with what it told last.
-    `propose`: see `Replica.propose`.
+    - `machine`: returns the state machine.
+    - `builds`: returns the builds of all members and of the nodes that are being added.
+    - `last_builds`: like `builds`, but a disconnected member keeps the build that it last reported.
+    - `propose`: see `Replica.propose`.
     """
 
     def __init__(
@@ -103,9 +110,12 @@ class FeatureLevel:
         self._last_builds = last_builds
         self._propose = propose
         self._is_leader = False
+        # Until this loop time, a new cluster raises its level automatically. It is 0 otherwise.
         self._founding_until = 0.0
-        self._raises = 0  # proposals to raise the level that are not applied yet
-        self._proposed_level = 0  # the highest of those
+        self._pending_raise_count = (
+            0  # the number of `RaiseLevel` commands that are proposed but not applied
+        )
+        self._proposed_level = 0  # the highest level among those commands
 
     @property
     def coming(self) -> int:
@@ -113,59 +123,75 @@ class FeatureLevel:
         return max(self._machine().level, self._proposed_level)
 
     def under_way(self) -> Refusal | None:
-        """Refuses to add a node while the level is being raised: it was not checked for the new
-        level."""
-        return _BEING_RAISED if self._raises else None
+        """Returns a refusal while the level is being raised, or else None.
+
+        No node may be added during that time, because it was not checked against the new level.
+        """
+        return _BEING_RAISED if self._pending_raise_count else None
 
     def refusal_of(self, command: Any) -> Refusal | None:
-        """As `too_early`. If the level is about to be raised, the client is told to try again: the
-        first command of a new cluster may need its level."""
+        """Returns a refusal if the command needs a higher level, or else None.
+
+        If the level is about to be raised, the refusal asks the client to retry. This can happen to
+        the first commands of a new cluster.
+        """
         refusal = too_early(command, self._machine().level)
-        if refusal is not None and (self._raises or self._founding_until):
+        if refusal is not None and (self._pending_raise_count or self._founding_until):
             return _BEING_RAISED
         return refusal
 
     def too_new_for(self, node_id: str, command: Any) -> Refusal | None:
-        """Refuses a command that the version of that member does not know. If it has a long list,
-        that member would drop it unanswered, with all that was forwarded beside it."""
+        """Returns a refusal if the version of `node_id` does not know the command, or else None.
+
+        Such a command must not be forwarded. If it contained a long list, that member would drop
+        the whole batch of forwarded requests without an answer.
+        """
         refusal = too_early(command, self._machine().level)
         if refusal is None:
             return None
-        build = self._last_builds().get(node_id)  # this node may only lag behind a raise
-        return refusal if build is not None and _level_needed(command) > build.level_max else None
+        # The level may have been raised by an entry that this node has not applied yet.
+        build = self._last_builds().get(node_id)
+        if build is not None and _level_needed(command) > build.level_max:
+            return refusal
+        return None
 
-    def _raise(self, level: int, done: Callable[[Any], None]) -> None:
-        """`done(value)`: None, or a `Refusal`."""
+    def _propose_raise(self, level: int, done: Callable[[Any], None]) -> None:
+        """Proposes `level`. Calls `done` with None once it is applied, or with a `Refusal`."""
 
         def delivered(value: Any) -> None:
-            self._raises -= 1
-            if not self._raises:
+            self._pending_raise_count -= 1
+            if not self._pending_raise_count:
                 self._proposed_level = 0
             done(value)
 
-        self._raises += 1
+        self._pending_raise_count += 1
         self._proposed_level = max(self._proposed_level, level)
         self._propose(RaiseLevel(level), CallbackSink(delivered), None)
 
     # --- founding ---------------------------------------------------------------------------------
 
     def founded(self, now: float) -> None:
-        """This process has just founded the cluster with the other members. Only such a node, and
-        the first leader, raise the level unasked: later the members may have been upgraded."""
+        """Starts the period in which a newly founded cluster raises its level automatically.
+
+        Later, the members may have been upgraded, and only an operator may raise the level.
+        """
         self._founding_until = now + FOUNDING_SECS
 
     def leads(self, noop_index: int, now: float) -> None:
-        """This node leads from now on, and its no-op is entry `noop_index`; 0: it does not lead any
-        more. The leader of a new cluster proposes the level before anything else, if it has heard
-        from all members."""
+        """Records that this node has started or stopped leading.
+
+        `noop_index` is the index of the first entry of its term, or 0 if it has stopped. If the
+        leader of a new cluster knows all members' builds, it proposes the level before any other
+        command.
+        """
         self._is_leader = noop_index > 0
         if noop_index == FIRST_NO_OP:
             self.founded(now)
         self.look(now)
 
     def look(self, now: float) -> None:
-        """Twice a second."""
-        if not self._founding_until or self._raises:
+        """Raises the level of a new cluster once all builds are known. Called twice a second."""
+        if not self._founding_until or self._pending_raise_count:
             return
         highest = highest_common(self._last_builds())
         if 0 < highest <= self._machine().level:
@@ -178,26 +204,32 @@ class FeatureLevel:
                     " responded. Run `taskq cluster upgrade` to raise it"
                 )
         elif highest and self._is_leader:
-            self._raise(highest, lambda _: None)  # after a refusal, the next leader proposes it
+            # After a refusal, the next leader proposes it.
+            self._propose_raise(highest, lambda _: None)
 
     # --- ordered by an operator -------------------------------------------------------------------
 
     def raise_to(self, level: int, sink: Sink, tag: Any) -> None:
-        """On the leader: raises the level to `level`, 0: to the highest that all of them can run.
-        Delivers (the level before, the level) when the entry is applied, or a `Refusal`."""
-        current, builds = self._machine().level, self._builds()
+        """Raises the feature level. A `level` of 0 means the highest that all nodes support.
+
+        Call this on the leader. It delivers (old level, new level) to `sink` when the entry is
+        applied, or a `Refusal`.
+        """
+        current = self._machine().level
+        builds = self._builds()
+        # If a build is unknown, try the next level, so that the refusal names the missing node.
         target = level or highest_common(builds) or current + 1
 
         def done(value: Any) -> None:
             sink.deliver(tag, value if isinstance(value, Refusal) else (current, target))
 
-        why = obstacle(target, builds)
+        reason = obstacle(target, builds)
         if target < current:
-            why = f"it cannot be lowered to {target}"
+            reason = f"it cannot be lowered to {target}"
         if target == current:
             sink.deliver(tag, (current, current))
-        elif why:
-            text = f"the feature level stays at {current}: {why}"
+        elif reason:
+            text = f"the feature level stays at {current}: {reason}"
             sink.deliver(tag, refuse(ErrorCode.WRONG_STATE, text))
         else:
             log.warning(
@@ -206,4 +238,4 @@ class FeatureLevel:
                 level=target,
                 before=current,
             )
-            self._raise(target, done)
+            self._propose_raise(target, done)

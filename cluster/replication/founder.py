@@ -1,4 +1,8 @@
-"""Carries out the steps of `Founding`: saves to the identity file and sends messages."""
+"""Performs the disk writes and sends the messages that are needed to create a new cluster.
+
+`Founding` implements the protocol by which the first nodes agree on their cluster. It does no I/O,
+and returns a list of steps instead. `Founder` carries out those steps.
+"""
 
 from __future__ import annotations
 
@@ -18,9 +22,10 @@ log = structlog.get_logger(__name__)
 
 
 class Founder:
-    """Connects the pure `Founding` with the data folder and the other nodes.
+    """Connects the `Founding` protocol to the data folder and the network.
 
-    `on_formed()` is called once, when the record is on disk.
+    - `on_formed`: called once, when the data folder records that the cluster is formed.
+    - `mint`: returns a new, unique cluster id.
     """
 
     def __init__(
@@ -40,31 +45,34 @@ class Founder:
         links.handlers[FOUNDING] = self._received
 
     def _from_disk(self) -> Founding:
-        identity, group = self._folder.identity, self._group
+        """Returns a `Founding` that resumes from the record in the data folder."""
+        identity = self._folder.identity
+        group = self._group
         record = record_of(identity)
         return Founding(group.node_id, group.members, identity.disk_id, record, self._mint)
 
     def _received(self, peer_id: str, message: memoryview) -> None:
-        self._take(self.founding.receive(peer_id, bytes(message)))
+        self._carry_out(self.founding.receive(peer_id, bytes(message)))
 
     def link_up(self, peer_id: str) -> None:
-        """Messages to the peer arrive from now on."""
-        self._take(self.founding.connected(peer_id))
+        """Handles a new connection to a peer."""
+        self._carry_out(self.founding.connected(peer_id))
 
     def wake(self, now: float) -> None:
-        """At the start, and about every second. `now`: loop time."""
-        self._take(self.founding.wake(now))
+        """Lets the protocol repeat lost messages. Call this regularly, with the loop's time."""
+        self._carry_out(self.founding.wake(now))
 
-    def _take(self, steps: list[Step]) -> None:
+    def _carry_out(self, steps: list[Step]) -> None:
+        """Carries out the steps in order. If a write fails, the remaining steps are dropped."""
         formed = False
         for step in steps:
             if isinstance(step, Save):
-                # This blocks for a sync. It happens only a few times in the life of a folder.
+                # This blocks the event loop for a disk sync, but only a few times per folder.
                 identity = with_record(self._folder.identity, step.record)
                 try:
                     self._folder.update_identity(identity)
                 except StorageFailed as error:
-                    # The decision is not on disk, so it does not count. Founding tries it again.
+                    # Return to the record that is on disk. The protocol then repeats this step.
                     self.founding = self._from_disk()
                     log.error(
                         "the founding of the cluster could not be written to disk and will be"

@@ -1,13 +1,20 @@
-"""Keeps the node's core open: builds it from the data folder, and builds it again after a failure.
+"""Opens the node's data folder, and reopens it after a failure.
 
-closed --open--> core --a write failed--> closed, opened again until the disk takes writes (L2, L6)
-                      --the folder is gone (member)--> closed, opened again until there is one
-                      --the folder is gone (single broker)--> the node ends
-                      --damaged data (member)--> set aside as soon as the other members can go on
-                                                 without this node; they then send the data (A8)
-                      --a state was received--> installed (A11)
-                      --the state differs from the others'--> set aside, and the node ends (A14)
-                      --a bug, or damaged data (single broker)--> the node ends
+The *core* is the set of objects that work on the open folder. The folder holds the Raft *log* and
+the *state* that results from applying it. Damaged data is *set aside*: it is no longer used, and
+the other members send a replacement.
+
+| Event                            | Reaction                                                   |
+|----------------------------------|------------------------------------------------------------|
+| A write fails.                   | The folder is reopened until writes succeed.               |
+| The folder is gone.              | A member retries until it is back. A single broker exits.  |
+| Data is damaged.                 | A member sets it aside once the others can do without it.  |
+|                                  | A single broker exits.                                     |
+| A snapshot has arrived.          | The folder is reopened with the snapshot as its state.     |
+| The state differs from the rest. | The log and the state are set aside, and the node exits.   |
+| Any other error occurs.          | The node exits.                                            |
+
+See rules L2, L6, A8, A11 and A14 in `cluster/DESIGN.md`.
 """
 
 from __future__ import annotations
@@ -37,29 +44,26 @@ from taskq.membership.condition import Condition
 
 log = structlog.get_logger(__name__)
 
-# The first and the longest pause before the disk is tried again. Seconds.
+# The first and the longest pause before the disk is tried again.
 REOPEN_SECS = (0.2, 2.0)
-# After a disk has worked for this long, the pauses are short again. Seconds.
+# After a disk has worked for this long, the pauses are short again.
 HELD_SECS = 30.0
-# How often the log repeats that the disk still fails in the same way. Seconds.
-SAY_AGAIN_SECS = 60.0
-# Openings at one start: state and log may each be found damaged, one after the other.
+# How often the log repeats that the disk still fails in the same way.
+REPEAT_WARNING_SECS = 60.0
+# How often `open` tries. The state and the log may each be found damaged in one attempt.
 OPENINGS = 3
-# A leader with a damaged state hands over, so that the next leader can send its state to other
-# nodes. The first and the longest pause between two tries: the other members may be no better.
-# Seconds.
+# A leader with a damaged state transfers leadership, because it cannot send snapshots. These are
+# the first and the longest pause between two attempts. The other members may be damaged too.
 HAND_OVER_SECS = (2.0, 300.0)
 
 
 class Keeper:
-    """Opens and closes the core, and decides whether the node can go on after a failure.
+    """Opens and closes the core, and decides whether the node can continue after a failure.
 
-    `core` is None while the folder is closed. `stopped` is set when the node cannot go on, and
-    `fatal` says why.
-
-    `on_open(core)`: a core was built, and is about to start.
-    `on_start_failed(error)`: the core failed. Returns true if `Replica.start` still waits, and
-    raises the error.
+    - `upkeep`: creates the background maintenance for a core.
+    - `on_open`: called with each new core, just before it starts.
+    - `on_start_failed`: called with each error of the core. It returns true if `Replica.start` is
+      still waiting and will raise the error itself.
     """
 
     def __init__(
@@ -88,59 +92,69 @@ class Keeper:
         self._stopping = False
         self._pause_secs = REOPEN_SECS[0]
         self._reopened_at = 0.0
-        # Damage that is set aside when the other members can go on without this node.
+        # Damage that is set aside when the other members can continue without this node.
         self._damage: DataDamaged | None = None
-        self._reads_state = True  # false: the state is damaged, and only the log is used
-        self._hand_over_at, self._hand_over_secs = 0.0, HAND_OVER_SECS[0]
+        self._reads_state = True  # false if the state is damaged, so that only the log is used
+        self._hand_over_at = 0.0
+        self._hand_over_secs = HAND_OVER_SECS[0]
         self.membership: Membership | None = None  # None for a single broker; set before `open`
-        self.core: Core | None = None
-        self.fatal: BaseException | None = None
-        self.folder_gone = False  # whether the last opening found no folder
-        # Why the folder is closed, if nothing has failed: a code of `Note`, and words.
+        self.core: Core | None = None  # None while the folder is closed
+        self.fatal: BaseException | None = None  # the error that makes the node exit
+        self.folder_gone = False  # whether the last attempt to open the folder did not find it
+        # If the folder is closed for a routine reason: (condition code, description).
         self.routine: tuple[str, str] | None = None
-        self.stopped = asyncio.Event()
-        self.reopened = 0
+        self.stopped = asyncio.Event()  # set together with `fatal`
+        self.reopened = 0  # how often the folder was reopened
 
     async def open(self) -> None:
-        """Builds the core. Raises the errors of the storage. A member sets damaged data aside,
-        whether it is found at once or only when it is read (A8)."""
-        for left in reversed(range(OPENINGS)):
+        """Opens the folder and builds the core.
+
+        If a member finds damaged data, it tries again without that data. Other storage errors are
+        raised.
+        """
+        for openings_left in reversed(range(OPENINGS)):
             try:
                 self._build(*await self._read_aside())
                 return
             except DataDamaged as damage:
-                self._survive(damage, left)
+                self._prepare_retry(damage, openings_left)
 
     async def _read_aside(self) -> tuple[LogStore, StateStore]:
-        """Reads the folder outside of the loop. So the loop can answer meanwhile, and tell the
-        progress. If this is cancelled, `_end_reading` closes the stores."""
+        """Opens the stores in another thread, so that the loop can answer requests meanwhile.
+
+        If this is cancelled, `_end_reading` closes the stores.
+        """
         self._reading = asyncio.ensure_future(self._environment.aside(self._read_folder))
         if not self._reading.done():
             await asyncio.wait([self._reading])
-        reading, self._reading = self._reading, None
+        reading = self._reading
+        self._reading = None
         return reading.result()
 
     async def _end_reading(self) -> None:
-        """Waits until a reading that was cancelled no longer uses the folder."""
+        """Waits for the thread of a cancelled `_read_aside`, and closes its stores."""
         if self._reading is None:
             return
         await asyncio.wait([self._reading])
-        reading, self._reading = self._reading, None
+        reading = self._reading
+        self._reading = None
         if reading.exception() is None:
             for store in reading.result():
                 store.close()
 
-    def _survive(self, damage: DataDamaged, openings_left: int) -> None:
+    def _prepare_retry(self, damage: DataDamaged, openings_left: int) -> None:
+        """Prepares another attempt to open the folder, or raises `damage` if none is possible."""
         if self.membership is None or not openings_left:
             raise damage
-        if self._is_of_state(damage) and self._reads_state:
-            # The other members are not connected yet: `look` decides when they are.
+        if self._is_in_state(damage) and self._reads_state:
+            # The other members are not connected yet. `look` sets the state aside later.
             log.error(
                 "the state on disk is damaged. This node keeps voting until the other members can"
                 " replace the state. Recovery is automatic; check the disk",
                 error=str(damage),
             )
-            self._damage, self._reads_state = damage, False
+            self._damage = damage
+            self._reads_state = False
             return
         log.error(
             "data on disk is damaged. It was set aside, and the other members will replace it."
@@ -151,24 +165,25 @@ class Keeper:
 
     def _set_aside(self, damage: DataDamaged) -> None:
         directory = self._directory
-        if self._is_of_state(damage):
+        if self._is_in_state(damage):
             directory.mark_state_lost()
         else:
             directory.mark_log_lost()
 
     def _read_folder(self) -> tuple[LogStore, StateStore]:
-        directory, membership = self._directory, self.membership
+        directory = self._directory
+        membership = self.membership
         if membership is None:
             return directory.open_stores()
-        found = directory.open_member_stores(listed=membership.listed)
-        self._note_unsynced(found.log, found.state)
-        if found.loss:
+        stores = directory.open_member_stores(listed=membership.listed)
+        self._note_unsynced(stores.log, stores.state)
+        if stores.loss:
             log.error(
                 "this node lost data: it has no vote until the other members have resent the data."
                 " Do not stop another member until then",
-                lost=found.loss,
+                lost=stores.loss,
             )
-        return found.log, found.state
+        return stores.log, stores.state
 
     def _build(self, store: LogStore, state: StateStore) -> None:
         membership = self.membership
@@ -196,9 +211,12 @@ class Keeper:
         self._upkeep.add_done_callback(self._upkeep_ended)
 
     def _note_unsynced(self, store: LogStore, state: StateStore) -> None:
-        """A8: with durability `interval`, a crash loses entries that the others count on. Each such
-        loss gets a flag with a new number, because the leader must learn of each one. Closes both
-        stores if it raises."""
+        """Flags the log as possibly incomplete if the node crashed with `durability: interval`.
+
+        Such a crash can lose entries that the node had acknowledged. Each crash gets a flag with a
+        new number, because the leader must learn of every loss (rule A8). Both stores are closed if
+        an error is raised.
+        """
         mark = UnsyncedMark(self._directory.path)
         try:
             if mark.is_there:
@@ -206,8 +224,8 @@ class Keeper:
                     "the node was not stopped cleanly with durability: interval, so it may have"
                     " lost its last acknowledged entries. The other members will resend them"
                 )
-                which = NON_VOTING_FLAG if NON_VOTING_FLAG in store.flags else UNCERTAIN_FLAG
-                store.write(LogBatch(flags={**store.flags, which: new_flag_id()}))
+                flag_name = NON_VOTING_FLAG if NON_VOTING_FLAG in store.flags else UNCERTAIN_FLAG
+                store.write(LogBatch(flags={**store.flags, flag_name: new_flag_id()}))
             if self._policy.sync_interval_secs:
                 mark.put()
             else:
@@ -218,8 +236,8 @@ class Keeper:
             raise
 
     def open_when_formed(self) -> None:
-        """The cluster is founded. The network calls this."""
-        if not self._stopping:  # else the next start finds the record
+        """Starts opening the folder. Called when the cluster has been founded."""
+        if not self._stopping:  # otherwise the folder is opened at the next start
             self.routine = Outside.FOUNDING, "is opening its data folder"
             self._reopening = asyncio.create_task(self._open_formed())
 
@@ -227,13 +245,15 @@ class Keeper:
         try:
             await self.open()
         except Exception as error:  # noqa: BLE001  # no caller could handle it
-            self._reopening = self.routine = None
+            self._reopening = None
+            self.routine = None
             self.failed(error)
         else:
-            self._reopening = self.routine = None
+            self._reopening = None
+            self.routine = None
 
     async def stop(self) -> None:
-        """Flushes, writes the state, closes the folder's databases."""
+        """Flushes the log, writes the state and closes the databases."""
         self._stopping = True
         self.routine = Condition.STOPPING, "is stopping"
         for task in (self._reopening, self._upkeep):
@@ -244,26 +264,31 @@ class Keeper:
         await self._close()
 
     async def _close(self) -> None:
-        """Closes the core, once. The closing goes on if this is cancelled, because a stop may come
-        while the folder is closed to be opened again."""
+        """Closes the core, or waits for a close that is already in progress.
+
+        The work runs in its own task, so that it finishes even if `stop` cancels a reopening.
+        """
         if self.core is None:
             return
         if self._closing is None:
             self._closing = asyncio.create_task(self.core.close())
         await asyncio.wait([self._closing])
-        core, closing = self.core, self._closing
-        self._closing = self.core = None
+        core = self.core
+        closing = self._closing
+        self._closing = None
+        self.core = None
         closing.result()
-        journal, failure = core.raft.journal, core.driver.failure
+        journal = core.raft.journal
+        failure = core.driver.failure
         if failure is None and journal.synced_index == journal.last_index:
             UnsyncedMark(self._directory.path).remove()
 
     # --- failure ----------------------------------------------------------------------------------
 
     def fail(self, error: BaseException) -> None:
-        """The disk failed, or data on it cannot be read."""
+        """Stops the driver because of a disk error. The driver then calls `failed`."""
         if self.core is not None:
-            self.core.driver.fail(error)  # nothing more is written over what is damaged
+            self.core.driver.fail(error)  # prevents further writes over damaged data
 
     def _upkeep_ended(self, task: asyncio.Task[None]) -> None:
         error = None if task.cancelled() else task.exception()
@@ -271,10 +296,9 @@ class Keeper:
             self.fail(error)
 
     def failed(self, error: BaseException) -> None:
-        """L2: after a failed write the folder is opened again. A member also survives damaged data
-        (A8). Any other error ends the node."""
+        """Reacts to an error as the table in the module's docstring describes."""
         if self._stopping and isinstance(error, OtherVersionNeeded):
-            return  # every peer tells it again and again
+            return  # each status message from a peer raises this error again
         if self._stopping:
             log.error("the disk failed while the node stopped", error=str(error))
         elif self._on_start_failed(error):
@@ -285,21 +309,21 @@ class Keeper:
                 " succeed. Check free space and the disk",
                 error=str(error),
             )
-            self._open_again(self._after_a_failure)
-        elif isinstance(error, DataDamaged) and self._is_of_state(error) and self._is_needed(error):
+            self._open_again(self._open_after_pause)
+        elif isinstance(error, DataDamaged) and self._is_in_state(error) and self._is_needed(error):
             log.error(
                 "the state on disk is damaged, and the other members still need this node's log."
                 " It votes but serves no clients. Restart the missing members",
                 error=str(error),
             )
-            self._open_again(lambda: self._without_state(error))
+            self._open_again(lambda: self._reopen_log_only(error))
         elif isinstance(error, DataDamaged) and self.membership is not None:
             log.error(
                 "data on disk is damaged. It is being set aside, and the other members will"
                 " replace it. Recovery is automatic; check the disk",
                 error=str(error),
             )
-            self._open_again(lambda: self._without(error))
+            self._open_again(lambda: self._reopen_without_damage(error))
         elif isinstance(error, StateDiverged):
             log.critical(
                 "the state of this node differs from that of the other members. The node stops."
@@ -308,14 +332,16 @@ class Keeper:
             )
             self._open_again(lambda: self._give_up(error))
         else:
-            self._end(error)
+            self._exit_node(error)
 
     # --- damage that has to wait ------------------------------------------------------------------
 
     def found(self, error: BaseException) -> None:
-        """A scrub or a snapshot found damaged data that nothing else has read yet. A single broker
-        ends. A member goes on while the other members need it: without its data it has no vote, and
-        it may be the only node that has some of it."""
+        """Handles damaged data that a background task has found.
+
+        A single broker exits. A member keeps running while the others need it. Setting its data
+        aside would cost it its vote, and it may have the only copy of some entries.
+        """
         if not isinstance(error, DataDamaged) or not self._is_needed(error):
             self.fail(error)
         elif self._damage is None:
@@ -327,8 +353,11 @@ class Keeper:
             self._damage = error
 
     def look(self, now: float) -> None:
-        """Twice a second: sets damaged data aside if the other members can go on without this node.
-        `now`: loop time."""
+        """Sets damaged data aside if the other members can now continue without this node.
+
+        Until then, a leader tries to transfer its leadership. Called twice a second, with the
+        loop's time.
+        """
         core = self.core
         if self._damage is None or core is None or core.driver.stopped:
             return
@@ -340,35 +369,42 @@ class Keeper:
             core.driver.transfer("", lambda refusal: None)
 
     def _is_needed(self, damage: DataDamaged) -> bool:
-        """Whether the other members may need the data that would be set aside. They need neither
-        the log of a node without a vote, nor a state that the log can build again."""
-        core, membership = self.core, self.membership
+        """Returns whether the other members may need the data that would be set aside.
+
+        They do not need the data of a node without a vote. Nor do they need a state that can be
+        rebuilt from the log.
+        """
+        core = self.core
+        membership = self.membership
         if core is None or membership is None or core.raft.loss or membership.others_suffice():
             return False
-        return not self._is_of_state(damage) or core.raft.journal.first_index > 1
+        return not self._is_in_state(damage) or core.raft.journal.first_index > 1
 
-    def _is_of_state(self, damage: DataDamaged) -> bool:
+    def _is_in_state(self, damage: DataDamaged) -> bool:
+        """Returns whether the damage is in the state rather than in the log."""
         return self._directory.state in (damage.path, *damage.path.parents)
 
-    async def _without_state(self, damage: DataDamaged) -> None:
-        """Opens the folder for its log alone."""
-        self._damage, self._reads_state = damage, False
-        await self._after_a_failure()
+    async def _reopen_log_only(self, damage: DataDamaged) -> None:
+        """Reopens the folder, but uses only its log."""
+        self._damage = damage
+        self._reads_state = False
+        await self._open_after_pause()
 
-    def _end(self, error: BaseException) -> None:
+    def _exit_node(self, error: BaseException) -> None:
+        """Logs the first fatal error, and signals that the node must exit."""
         if self.fatal is not None:
-            return  # it was logged
+            return  # an earlier error is already stopping the node
         trace = None if isinstance(error, OtherVersionNeeded | StorageError) else error
         log.critical("the node stops because of a fatal error", error=str(error), exc_info=trace)
         self.fatal = error
         self.stopped.set()
 
-    def _open_again(self, how: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Closes the core, and builds a new one with `how`."""
+    def _open_again(self, rebuild: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Starts a task that closes the core and then calls `rebuild`, unless one is running."""
         if self._reopening is None:
-            self._reopening = asyncio.create_task(self._reopen(how))
+            self._reopening = asyncio.create_task(self._reopen(rebuild))
 
-    async def _reopen(self, how: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    async def _reopen(self, rebuild: Callable[[], Coroutine[Any, Any, None]]) -> None:
         try:
             if self.membership is not None:
                 self.membership.detach()  # nothing is received for a core that is being closed
@@ -376,50 +412,53 @@ class Keeper:
                 self._upkeep.cancel()
                 await asyncio.gather(self._upkeep, return_exceptions=True)
             await self._close()
-            self._tell()
-            await how()
+            self._report_condition()
+            await rebuild()
             self.reopened += 1
-            self._tell()
-            say = log.warning if self.routine is None else log.info
-            say("the data folder was reopened", index=self._applied_index())
+            self._report_condition()
+            write_log = log.warning if self.routine is None else log.info
+            write_log("the data folder was reopened", index=self._applied_index())
         except Exception as error:  # noqa: BLE001  # any error is logged and ends the node
-            self._end(error)
+            self._exit_node(error)
         finally:
             self._reopening = None
             if not self._stopping:
                 self.routine = None
 
-    def _tell(self) -> None:
-        """Tells the other nodes at once whether this node takes part."""
+    def _report_condition(self) -> None:
+        """Sends this node's current condition to the other nodes."""
         if self.membership is not None:
             self.membership.links.tell()
 
     def _applied_index(self) -> int:
         return 0 if self.core is None else self.core.raft.applied_index
 
-    async def _after_a_failure(self) -> None:
-        """After a failed write."""
+    async def _open_after_pause(self) -> None:
+        """Pauses, and then tries to open the folder until that succeeds."""
         if asyncio.get_running_loop().time() - self._reopened_at > HELD_SECS:
             self._pause_secs = REOPEN_SECS[0]
-        # The pause also grows if the openings succeed and only the writes after them fail.
+        # The pause also grows if the folder opens each time but later writes keep failing.
         await self._pause()
         await self._forget_transfer()
-        await self._insist(self.open)
+        await self._retry_until_written(self.open)
         self._reopened_at = asyncio.get_running_loop().time()
 
     async def _pause(self) -> None:
         await asyncio.sleep(self._pause_secs)
         self._pause_secs = min(self._pause_secs * 2, REOPEN_SECS[1])
 
-    async def _insist(self, step: Callable[[], object]) -> None:
-        """Repeats a step that writes to the disk until it succeeds. A single broker raises
-        FolderGone, because no other node has the data."""
-        said, said_at = "", 0.0
+    async def _retry_until_written(self, step: Callable[[], object]) -> None:
+        """Retries a step that writes to the disk until it succeeds.
+
+        A single broker does not retry after `FolderGone`, because no other node has its data.
+        """
+        logged_error = ""
+        logged_at = 0.0
         while True:
             try:
-                taken = step()
-                if isawaitable(taken):
-                    await taken
+                result = step()
+                if isawaitable(result):
+                    await result
                 self.folder_gone = False
                 return
             except StorageFailed as error:
@@ -428,57 +467,62 @@ class Keeper:
                 if self.folder_gone and self.membership is None:
                     raise
                 now = asyncio.get_running_loop().time()
-                if str(error) != said or now - said_at >= SAY_AGAIN_SECS:
-                    said, said_at = str(error), now
+                if str(error) != logged_error or now - logged_at >= REPEAT_WARNING_SECS:
+                    logged_error = str(error)
+                    logged_at = now
                     log.warning(
                         "writes to the disk still fail; the node will retry. Check free space and"
                         " the disk",
-                        error=said,
+                        error=logged_error,
                     )
             await self._pause()
 
     async def _forget_transfer(self) -> None:
-        """Stops receiving a state: the folder is about to be opened."""
+        """Abandons any snapshot that is being received, before the folder is reopened."""
         if self.membership is not None:
             await self.membership.receiver.reset()
 
-    async def _without(self, damage: DataDamaged) -> None:
-        """Damage was found while the node runs: sets that store aside, and opens the folder
-        again."""
+    async def _reopen_without_damage(self, damage: DataDamaged) -> None:
+        """Sets the damaged store aside, and reopens the folder."""
         self._forget_damage()
         await self._forget_transfer()
-        await self._insist(lambda: self._set_aside(damage))
-        await self._after_a_failure()
+        await self._retry_until_written(lambda: self._set_aside(damage))
+        await self._open_after_pause()
 
     async def _give_up(self, error: StateDiverged) -> None:
-        """A14: neither the state nor the log is read again, because an entry may have been damaged
-        before it was written. At the next start the other members send both (A8). The node ends
-        nevertheless: a person should look at it, and if the state differs again and again, that
-        happens only as often as the node is started."""
+        """Sets the log and the state aside because the state has diverged, and raises `error`.
+
+        The log is included because an entry may have been damaged before it was written (rule A14).
+        The other members replace both at the next start. The node exits so that an operator
+        notices, and so that a recurring fault cannot cause an endless loop.
+        """
         await self._forget_transfer()
-        await self._insist(self._directory.mark_log_lost)
-        await self._insist(self._directory.mark_state_lost)
+        await self._retry_until_written(self._directory.mark_log_lost)
+        await self._retry_until_written(self._directory.mark_state_lost)
         raise error
 
-    # --- a state that was given to this node (A11) ------------------------------------------------
+    # --- installing a snapshot --------------------------------------------------------------------
 
     def take_state(self, index: int) -> None:
-        """A whole state is on disk beside the present one. It is installed if it is newer."""
+        """Installs the snapshot that has just been received, if it is newer than the state."""
         assert self.membership is not None
         if self._reopening is not None or self._stopping:
-            return  # the next opening finds it
+            return  # the snapshot is found when the folder is next opened
         if self.core is not None and index <= self.core.raft.applied_index:
             self.membership.receiver.dismiss()
         else:
             self.routine = Condition.RECEIVING, "is installing the state that it was given"
-            self._open_again(self._swap)
+            self._open_again(self._install_snapshot)
 
     def _forget_damage(self) -> None:
-        self._damage, self._reads_state = None, True
-        self._hand_over_at, self._hand_over_secs = 0.0, HAND_OVER_SECS[0]
+        self._damage = None
+        self._reads_state = True
+        self._hand_over_at = 0.0
+        self._hand_over_secs = HAND_OVER_SECS[0]
 
-    async def _swap(self) -> None:
+    async def _install_snapshot(self) -> None:
+        """Opens the folder, which replaces the state with the received snapshot."""
         assert self.membership is not None
         self._forget_damage()
-        await self._insist(self.open)
+        await self._retry_until_written(self.open)
         self.membership.receiver.installed()

@@ -1,4 +1,7 @@
-"""Logs that there is no leader, and why: after some seconds, and then once a minute (A8)."""
+"""Logs an error when this node has known no Raft leader for several seconds.
+
+The message names the missing members. It is repeated once a minute, and whenever they change.
+"""
 
 from __future__ import annotations
 
@@ -12,15 +15,16 @@ from taskq.results import ClusterStatus, MemberRole, MemberView
 
 log = structlog.get_logger(__name__)
 
-# Elections and the founding of a cluster take less. Seconds.
+# An election, or the founding of a cluster, normally takes less time than this.
 WARN_AFTER_SECS = 5.0
 AGAIN_SECS = 60.0
 # A node that has just started may wait this long for the other founders, or for members of version
-# 0.2.0: they dial it only by its name, and a name server may still give its former address.
+# 0.2.0. That version dials only host names, and DNS may still return this node's old address.
 START_SECS = 60.0
-# A longer time between two looks was spent otherwise, as on reading the log at the start.
-LOOK_SECS_MAX = 1.0
-# This node may be the one that is cut off, while the others serve.
+# At most this much time counts between two checks. A longer gap means that the node was busy, for
+# example with reading its log at startup.
+CHECK_GAP_SECS_MAX = 1.0
+# The advice is cautious, because this node may be cut off while the other members work normally.
 REMEDY = "run `taskq cluster status`: it queries all nodes and suggests what to do"
 _FOUNDING = "waiting for the other nodes, to found or join the cluster"
 _NOT_FOUND = "waiting for members to connect to this node: its name may still have an old address"
@@ -29,69 +33,84 @@ _NOT_FOUND = "waiting for members to connect to this node: its name may still ha
 class LeaderWatch:
     """Measures how long this node has known no leader, and logs it.
 
-    `status()`: the cluster as this node knows it.
+    `status` returns this node's view of the cluster. All times are those of the event loop.
     """
 
     def __init__(self, status: Callable[[], ClusterStatus], now: float) -> None:
         self._status = status
-        self._since = now  # since when no leader is known
+        self._since = now  # when a leader was last known
         self._missing = ""  # the missing members that were logged last
-        self._said_at: float | None = None
-        self._looked_at = now
-        self._is_new = True  # it has not known a leader yet
-        self._waits: set[str] = set()  # what it has logged that it waits for
-        self._waited_at = now - WARN_AFTER_SECS
+        self._logged_at: float | None = None  # when the current outage was last logged
+        self._checked_at = now
+        self._is_new = True  # true until this process has known a leader
+        self._logged_delays: set[str] = set()  # the startup messages that were already logged
+        self._waited_at = now - WARN_AFTER_SECS  # when a normal startup delay was last seen
 
     def look(self, leader: str, now: float) -> None:
-        """Twice a second. `leader`: empty if none is known. `now`: loop time."""
-        if self._said_at is None:
-            self._since += max(now - self._looked_at - LOOK_SECS_MAX, 0.0)
-        self._looked_at = now
+        """Checks for an outage.
+
+        Call this twice a second, with an empty `leader` if none is known.
+        """
+        if self._logged_at is None:
+            self._since += max(now - self._checked_at - CHECK_GAP_SECS_MAX, 0.0)
+        self._checked_at = now
         if not leader:
             if now - self._since >= WARN_AFTER_SECS:
-                self._say(now)
+                self._log_outage(now)
             return
-        if self._said_at is not None:
+        if self._logged_at is not None:
             secs = round(now - self._since, 1)
             log.warning("there is a leader again", leader=leader, after_secs=secs)
-        self._since, self._said_at, self._is_new = now, None, False
+        self._since = now
+        self._logged_at = None
+        self._is_new = False
 
-    def _say(self, now: float) -> None:
+    def _log_outage(self, now: float) -> None:
+        """Logs that there is no leader, unless that is expected or was logged recently."""
         status = self._status()
         members = status.members
-        if any(one.node_id == status.node_id and one.role in OUTSIDE for one in members):
-            # A node that is not a member hears no leader. Its own warning explains that.
-            self._since, self._said_at = now, None
+        if any(member.node_id == status.node_id and member.role in OUTSIDE for member in members):
+            # Leaders send no heartbeats to non-members. `Membership` logs a warning for that case.
+            self._since = now
+            self._logged_at = None
             return
         if self._is_starting(members, now):
             return
-        gone = missing(members) or "none: an election is in progress"
-        if self._said_at is not None and gone == self._missing and now - self._said_at < AGAIN_SECS:
+        missing_members = missing(members) or "none: an election is in progress"
+        if (
+            self._logged_at is not None
+            and missing_members == self._missing
+            and now - self._logged_at < AGAIN_SECS
+        ):
             return
-        self._said_at, self._missing = now, gone
-        counted = sum(one.role in COUNTED for one in members)
+        self._logged_at = now
+        self._missing = missing_members
+        counted = sum(1 for member in members if member.role in COUNTED)
+        advice = {"remedy": REMEDY} if counted < majority(members) else {}
         log.error(
             "NO LEADER is known to this node: it accepts no requests, and its clients wait",
             for_secs=round(now - self._since, 1),
             available=f"{counted} of {len(voters(members))} members",
             needed=majority(members),
-            missing=gone,
-            **({"remedy": REMEDY} if counted < majority(members) else {}),
+            missing=missing_members,
+            **advice,
         )
 
     def _is_starting(self, members: list[MemberView], now: float) -> bool:
-        """Whether the node waits for something that is usual at a start. That is logged once."""
+        """Returns whether a normal startup delay explains why there is no leader."""
         if not self._is_new or now - self._since >= START_SECS:
             return False
-        one_way = [one.node_id for one in members if one.condition == Condition.ONE_WAY]
-        if any(one.role == MemberRole.FOUNDING for one in members):
-            self._wait(_FOUNDING, missing(members), now)
+        one_way = [member.node_id for member in members if member.condition == Condition.ONE_WAY]
+        if any(member.role == MemberRole.FOUNDING for member in members):
+            self._note_delay(_FOUNDING, missing(members), now)
         elif one_way:
-            self._wait(_NOT_FOUND, ", ".join(one_way), now)
-        return now - self._waited_at < WARN_AFTER_SECS  # an election may follow
+            self._note_delay(_NOT_FOUND, ", ".join(one_way), now)
+        # Allow time for an election after the delay has ended.
+        return now - self._waited_at < WARN_AFTER_SECS
 
-    def _wait(self, text: str, members: str, now: float) -> None:
+    def _note_delay(self, text: str, members: str, now: float) -> None:
+        """Records a startup delay, and logs each kind of delay once."""
         self._waited_at = now
-        if text not in self._waits:
-            self._waits.add(text)
+        if text not in self._logged_delays:
+            self._logged_delays.add(text)
             log.info(text, members=members)

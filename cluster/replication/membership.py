@@ -1,6 +1,12 @@
-"""A member's side to the other nodes: connections, founding, members, and receiving a state.
+"""Manages a node's relations with the other nodes of its cluster.
 
-It lives as long as the node. The core behind it is closed and built again after a failure.
+This covers the connections, the founding of the cluster, the member list, and incoming snapshots.
+These parts live as long as the node. In contrast, the *core* (Raft and the open data folder) is
+closed and rebuilt after a disk failure.
+
+A node that is new or has lost its log carries a non-voting *flag* in its log until it has caught up
+(rule A8 in `cluster/DESIGN.md`). A *learner* is a node that receives the log while it is being
+added.
 """
 
 from __future__ import annotations
@@ -32,10 +38,9 @@ from taskq.results import MemberChange
 
 log = structlog.get_logger(__name__)
 
-# How often founding repeats messages that may have been lost, and transfers of states are checked.
-# Seconds.
+# The interval of periodic work, such as repeating founding messages and checking snapshots.
 WAKE_SECS = 0.5
-# Log lines of a node that takes no part as a member.
+# The warning that a node logs for each reason why it is not a voting member.
 _OUTSIDE: dict[str, str] = {
     Outside.REMOVED: "this node was removed from the cluster and serves no clients: stop it",
     Outside.JOINING: "this node is not a member yet: it has no vote until it is added",
@@ -47,14 +52,14 @@ _OUTSIDE: dict[str, str] = {
 
 
 class Membership:
-    """The parts of a member that outlive its core, so that it stays connected meanwhile.
+    """The parts of a member that keep running while its core is rebuilt.
 
-    `note()`: what this node tells the others about itself.
-    `on_formed()`: the node belongs to a cluster now.
-    `on_failure(error)`: the node cannot go on as it is.
-    `on_state(index)`: a state was received.
-    `on_forward(peer_id, payload)`, `on_peer_lost(peer_id)`: see `Replica`.
-    `on_wake(now)`: called twice a second, in loop time.
+    - `note`: returns the status that this node reports to its peers.
+    - `on_formed`: called when the node has become part of a cluster.
+    - `on_failure`: called with an error that the node must recover from or exit on.
+    - `on_state`: called with the index of a snapshot that has been received.
+    - `on_forward`, `on_peer_lost`: see the methods of `Replica` with these names.
+    - `on_wake`: called twice a second, with the loop's time.
     """
 
     def __init__(
@@ -77,10 +82,11 @@ class Membership:
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._core: Core | None = None
-        self._outside = ""  # the code that was last logged
-        self._told = -1  # entry of the set that the other nodes were told last
+        self._outside = ""  # the code from `outside` that was last logged
+        # The log index of the member list that was last sent to the peers.
+        self._sent_list_index = -1
         # Addresses of the members when the process started.
-        self._at_first: dict[str, str] | None = None
+        self._initial_addresses: dict[str, str] | None = None
         self._trusted: set[str] = set()  # connected nodes that were trusted at the last check
         self._trust = PeerTrust(group.node_id, group.members, self._founding_set)
         self.departure = Departure()
@@ -92,8 +98,8 @@ class Membership:
             environment,
             note=note,
             on_part=self._received_part,
-            on_up=self._up,
-            on_down=self._down,
+            on_up=self._on_link_up,
+            on_down=self._on_link_down,
             on_failure=on_failure,
             trusts=self._trust.trusts,
             believes=self._trust.believes,
@@ -110,7 +116,7 @@ class Membership:
             on_life=self._leader_lives,
             on_failure=on_failure,
         )
-        self.links.handlers[SNAPSHOT] = self._snapshot
+        self.links.handlers[SNAPSHOT] = self._receive_snapshot
         self.links.handlers[MEMBERS] = self._receive_members
         self.links.handlers[FORWARD] = lambda peer_id, payload: on_forward(peer_id, bytes(payload))
 
@@ -120,7 +126,7 @@ class Membership:
         self._wake()
 
     async def stop(self) -> None:
-        """After the core was closed."""
+        """Closes the connections and stops the periodic work. Close the core first."""
         if self._timer is not None:
             self._timer.cancel()
         await self.links.stop()
@@ -136,12 +142,12 @@ class Membership:
 
     @property
     def listed(self) -> bool:
-        """Whether its disk is one of those that founded the cluster."""
+        """Whether this node's current disk took part in founding the cluster."""
         return self._founder.founding.listed
 
     @property
     def obstacle(self) -> str:
-        """What the founding waits for, in words."""
+        """A description of what the founding of the cluster is waiting for."""
         return self._founder.founding.obstacle
 
     def _wake(self) -> None:
@@ -149,25 +155,25 @@ class Membership:
         self._founder.wake(self._loop.time())
         if self._core is not None and self._core.exchange is not None:
             self._core.exchange.sender.wake(self._loop.time())
-        self._follow()
+        self._sync_members()
         self._on_wake(self._loop.time())
 
-    # --- members (A10) ----------------------------------------------------------------------------
+    # --- members ----------------------------------------------------------------------------------
 
     @property
     def voters(self) -> Voters:
-        """The members in force: those of the log, or the founding set if there is no log yet."""
+        """The newest member list in the log, or the last known list while the core is closed."""
         core = self._core
         return self._trust.known if core is None else core.raft.roster.newest
 
     def trusts(self, peer_id: str) -> bool:
-        """Whether requests that the node forwards are carried out."""
+        """Returns whether this node carries out requests that the peer forwards."""
         return self._trust.trusts(peer_id)
 
     def _founding_set(self) -> Voters:
         members = self._group.members
         ids = self._founder.founding.record.disks or members
-        return founders({one: members.get(one, "") for one in ids})
+        return founders({node_id: members.get(node_id, "") for node_id in ids})
 
     @property
     def learners(self) -> dict[str, str]:
@@ -176,30 +182,39 @@ class Membership:
 
     @property
     def removed(self) -> str:
-        """That this node was removed, in words; empty if it is a member or is being added."""
+        """A message saying that this node was removed, or "" if it was not."""
         core = self._core
         if core is None or core.raft.roster.is_member or core.raft.journal.flag:
             return ""
-        roster, own = core.raft.roster, self._group.node_id
-        if own in self._trust.known.members and own not in roster.newest.members:
+        roster = core.raft.roster
+        own_id = self._group.node_id
+        if own_id in self._trust.known.members and own_id not in roster.newest.members:
             return ""  # the removal is not committed, and may be undone
         index = max(roster.newest.entry, roster.dismissed_index)
-        return f"{own} was removed from the cluster, by entry {index} of the log"
+        return f"{own_id} was removed from the cluster, by entry {index} of the log"
 
     @property
     def waits(self) -> str:
-        """If this node is not a member yet: how to add it, in words."""
-        core, own = self._core, self._group.node_id
+        """Instructions for adding this node if it is waiting to be added, or else ""."""
+        core = self._core
+        own_id = self._group.node_id
         if core is None or not core.raft.journal.flag or core.raft.roster.is_member:
             return ""
-        return joining_text(add_command(own, self._group.members[own]))
+        return joining_text(add_command(own_id, self._group.members[own_id]))
 
     @property
     def waiting(self) -> dict[str, str]:
         """Connected nodes that wait to be added: node id -> the address that it reports."""
-        links, taken = self.links, {*self.voters.members, *self.learners}
-        joining = {one for one, note in links.notes.items() if note.condition == Outside.JOINING}
-        return {one: at for one, at in links.announced.items() if one in joining - taken}
+        links = self.links
+        accepted = {*self.voters.members, *self.learners}
+        joining = {
+            node_id for node_id, note in links.notes.items() if note.condition == Outside.JOINING
+        }
+        return {
+            node_id: address
+            for node_id, address in links.announced.items()
+            if node_id in joining - accepted
+        }
 
     @property
     def configured(self) -> list[str]:
@@ -207,23 +222,35 @@ class Membership:
         return list(self._group.members)
 
     def completed(self, change: MemberChange) -> MemberChange:
-        """Fills in addresses that the log lacks, such as that of a restored node, and the members
-        that were started with all members in raft.peers."""
-        announced, given = self.links.announced, self._group.members
+        """Returns `change` with details added that are not in the log.
+
+        Missing addresses are filled in, such as that of a restored node. `configured` is set to the
+        members whose `raft.peers` lists every member.
+        """
+        announced = self.links.announced
+        peer_addresses = self._group.members
         rows = [
-            [one, first_usable(address, announced.get(one, ""), given.get(one, ""))]
-            for one, address in change.members
+            [
+                node_id,
+                first_usable(address, announced.get(node_id, ""), peer_addresses.get(node_id, "")),
+            ]
+            for node_id, address in change.members
         ]
-        lists = {one: (note.peers or "").split(",") for one, note in self.links.notes.items()}
-        lists[self._group.node_id] = self.configured
-        ids = [one for one, _ in rows]
-        configured = [one for one in ids if {*ids} <= {*lists.get(one, ())}]
+        peers_by_node = {
+            node_id: (note.peers or "").split(",") for node_id, note in self.links.notes.items()
+        }
+        peers_by_node[self._group.node_id] = self.configured
+        ids = [node_id for node_id, _ in rows]
+        configured = [node_id for node_id in ids if {*ids} <= {*peers_by_node.get(node_id, ())}]
         return change._replace(members=rows, configured=configured)
 
     @property
     def outside(self) -> tuple[str, str]:
-        """Why this node takes no part as a member: a code, and words if the code has none of its
-        own. Both are empty if it does take part."""
+        """The reason why this node is not a voting member, as (code, description).
+
+        The description is empty if the code has a standard text. Both are empty for a regular
+        member.
+        """
         if removed := self.removed:
             return Outside.REMOVED, removed
         if waits := self.waits:
@@ -231,78 +258,90 @@ class Membership:
         core = self._core
         if core is None or core.raft.journal.flag or not core.raft.is_member:
             return "", ""
-        # Without a flag of its own it can only be an older disk: the members know a newer one.
-        return (Condition.SUPERSEDED if core.raft.loss else ""), ""
+        if core.raft.loss:
+            # The node has no flag but may not vote, so its id must belong to a newer disk.
+            return Condition.SUPERSEDED, ""
+        return "", ""
 
     def _changed(self) -> None:
-        """Called within a round of the driver, which must not change connections."""
-        self._loop.call_soon(self._follow)
+        """Schedules `_sync_members`.
 
-    def _follow(self) -> None:
-        """Dials the present members, tells them the newest set, and logs what this node is now."""
+        The driver calls this at a time when connections must not change.
+        """
+        self._loop.call_soon(self._sync_members)
+
+    def _sync_members(self) -> None:
+        """Connects to the current members, sends them the member list, and logs role changes."""
         core = self._core
         if core is None:
             return
         voters = core.raft.roster.newest
-        if self._told < 0:
+        if self._sent_list_index < 0:
             self._compare_with_configuration(voters)
-        given = self._group.members
+        peer_addresses = self._group.members
         addresses = {
-            one: voter.address or given.get(one, "") for one, voter in voters.members.items()
+            node_id: voter.address or peer_addresses.get(node_id, "")
+            for node_id, voter in voters.members.items()
         }
-        # The configuration was read when the process started. So its address for a member is only
-        # tried as a second one if the log's address has not changed since then.
-        self._at_first = addresses if self._at_first is None else self._at_first
-        spare = {
-            one: given[one]
-            for one, address in addresses.items()
-            if given.get(one, address) != address == self._at_first.get(one)
-        }
+        if self._initial_addresses is None:
+            self._initial_addresses = addresses
+        # The configuration was read at startup. A configured address is therefore used as a
+        # fallback only if the member's address in the log has not changed since then.
+        spare = {}
+        for node_id, address in addresses.items():
+            configured_address = peer_addresses.get(node_id, address)
+            if configured_address != address and address == self._initial_addresses.get(node_id):
+                spare[node_id] = configured_address
         learners = self.learners
         self.links.set_members({**learners, **addresses}, spare, learners)
         self._trust.update()
         self._dismiss(core)
         known = self._trust.known.entry
-        if known != self._told:
-            self._told = known
+        if known != self._sent_list_index:
+            self._sent_list_index = known
             for peer_id in sorted(self.links.connected()):
                 self._send_members(peer_id)
         for peer_id in sorted(core.consensus.changes.graces):
             self._send_members(peer_id)
-        self._end_passing()
-        outside, words = self.outside
+        self._drop_untrusted_requests()
+        outside, description = self.outside
         self.departure.look(outside == Outside.REMOVED, core.driver.leader, self._loop.time())
         if outside != self._outside:
             self._outside = outside
             if outside:
-                log.warning(_OUTSIDE[outside], **({"reason": words} if words else {}))
+                details = {"reason": description} if description else {}
+                log.warning(_OUTSIDE[outside], **details)
             else:
                 log.info("this node is a member of the cluster", entry=voters.entry)
 
-    def _end_passing(self) -> None:
-        """A leader drops the requests that a removed node has forwarded."""
-        trusted = {one for one in self.links.connected() if self._trust.trusts(one)}
-        gone, self._trusted = self._trusted - trusted, trusted
+    def _drop_untrusted_requests(self) -> None:
+        """Makes a leader drop the forwarded requests of nodes that it no longer trusts."""
+        trusted = {node_id for node_id in self.links.connected() if self._trust.trusts(node_id)}
+        gone = self._trusted - trusted
+        self._trusted = trusted
         if self._core is not None and self._core.consensus.leads:
             for peer_id in sorted(gone & self.links.connected()):
                 self._on_peer_lost(peer_id)
 
     def _compare_with_configuration(self, voters: Voters) -> None:
-        given, members = sorted(self._group.members), list(voters.members)
-        if given == [self._group.node_id] and len(members) > 1:
+        """Logs a message if `raft.peers` does not match the cluster's member list."""
+        peer_ids = sorted(self._group.members)
+        members = list(voters.members)
+        if peer_ids == [self._group.node_id] and len(members) > 1:
             log.warning(
                 "raft.peers lists only this node, but the cluster has other members. Add them to"
                 " raft.peers: otherwise this node will found a second cluster if it loses its disk",
                 members=", ".join(members),
             )
-        elif voters.entry and given != members:
+        elif voters.entry and peer_ids != members:
             log.info(
                 "raft.peers differs from the cluster's member list; the member list is used",
-                peers=", ".join(given),
+                peers=", ".join(peer_ids),
                 members=", ".join(members),
             )
 
     def _send_members(self, peer_id: str) -> None:
+        """Sends a peer the committed member list. A removed peer also gets its remaining grace."""
         known = self._trust.known
         address = self._group.members[self._group.node_id]
         graces = {} if self._core is None else self._core.consensus.changes.graces
@@ -324,29 +363,31 @@ class Membership:
         if self._trust.trusts(peer_id):
             self.departure.grant(peer_id, message.grace_ms / 1000, self._loop.time())
         self._trust.hear(peer_id, message.entry, message.members)
-        if self._trust.known.entry != self._told:
+        if self._trust.known.entry != self._sent_list_index:
             self._changed()
 
     def _dismiss(self, core: Core) -> None:
-        """Tells the roster if the newest committed set is known to exclude this node."""
-        roster, known = core.raft.roster, self._trust.known
+        """Takes this node's vote away if the newest committed member list excludes it."""
+        roster = core.raft.roster
+        known = self._trust.known
         if known.entry >= roster.newest.entry and self._group.node_id not in known.members:
             roster.dismissed(known.entry)
 
     # --- the core ---------------------------------------------------------------------------------
 
     def others(self) -> Others:
-        """The values that a core needs from here."""
+        """Returns the objects through which a new core reaches the other members."""
         founding = self._founding_set()
         return Others(self.links, self._group, self.receiver, founding, self._changed)
 
     def attach(self, core: Core) -> None:
         """Uses this core from now on."""
-        self._core = self._trust.core = core
+        self._core = core
+        self._trust.core = core
         self._changed()
 
     def detach(self) -> None:
-        """There is no core for a while."""
+        """Stops using the core, which is about to be closed."""
         if self._core is not None:
             self._trust.leave()
             self._core = None
@@ -358,20 +399,26 @@ class Membership:
         if self._core is not None:
             self._core.consensus.leader_lives()
 
-    def _snapshot(self, peer_id: str, payload: memoryview) -> None:
+    def _receive_snapshot(self, peer_id: str, payload: memoryview) -> None:
         core = self._core
         if core is not None and core.exchange is not None:
             core.exchange.receive(peer_id, bytes(payload), core.raft.term)
 
     def others_suffice(self) -> bool:
-        """Whether the cluster could go on without this node, and send it its data again. For that a
-        majority of all members must be connected, vote and have all data, not counting this
-        node."""
+        """Returns whether the cluster could continue without this node and replace its data.
+
+        For that, the other members that are connected, vote and have all data must be a majority.
+        """
         if self._core is None:
             return False
-        links, raft = self.links, self._core.raft
-        fit = [one for one in raft.others if one in links.connected() and one in links.builds]
-        return sum(holds_data(links.notes[one]) for one in fit) >= raft.majority
+        links = self.links
+        raft = self._core.raft
+        fit = [
+            node_id
+            for node_id in raft.others
+            if node_id in links.connected() and node_id in links.builds
+        ]
+        return sum(1 for node_id in fit if holds_data(links.notes[node_id])) >= raft.majority
 
     # --- links ------------------------------------------------------------------------------------
 
@@ -379,20 +426,20 @@ class Membership:
         if self._core is not None:
             self._core.driver.receive_part(peer_id)
 
-    def _up(self, peer_id: str) -> None:
+    def _on_link_up(self, peer_id: str) -> None:
         self._founder.link_up(peer_id)
         self._send_members(peer_id)
         if self._core is not None:
             self._core.consensus.link_up(peer_id)
             self._core.driver.wake()
 
-    def _down(self, peer_id: str, speaks: bool) -> None:
-        """A connection was closed: the one on which this node sends (`speaks`), or the peer's."""
-        if not speaks:
+    def _on_link_down(self, peer_id: str, is_outgoing: bool) -> None:
+        """Handles a closed connection. This node sends only on outgoing connections."""
+        if not is_outgoing:
             self._trust.forget(peer_id)
         core = self._core
         if core is not None:
-            if speaks:
+            if is_outgoing:
                 core.consensus.link_down(peer_id)
             else:
                 core.consensus.silence(peer_id)
@@ -402,11 +449,13 @@ class Membership:
         self._on_peer_lost(peer_id)
 
     def forward(self, peer_id: str, payload: bytes) -> bool:
-        """Sends to the server of another node."""
+        """Sends a message to another node's server. Returns false if it could not be queued."""
         return self.links.send(FORWARD, peer_id, payload)
 
-    def addresses(self, own: str) -> list[tuple[str, str]]:
-        """(node id, client address) of every member."""
-        notes, members = self.links.notes, self.voters.members
-        known = {one: notes[one].address for one in members if one in notes}
-        return [(one, own if one == self._group.node_id else known.get(one, "")) for one in members]
+    def addresses(self, own_address: str) -> list[tuple[str, str]]:
+        """Returns (node id, client address) for every member. An unknown address is empty."""
+        notes = self.links.notes
+        members = self.voters.members
+        known = {node_id: notes[node_id].address for node_id in members if node_id in notes}
+        known[self._group.node_id] = own_address
+        return [(node_id, known.get(node_id, "")) for node_id in members]

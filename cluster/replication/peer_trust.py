@@ -1,17 +1,18 @@
-"""Which messages of a peer this node accepts (A10).
+"""Decides which messages this node accepts from an authenticated peer.
 
-    member      everything. A peer is a member if it is in the newest known set, in a later set of
-                this node's log, or if this node as leader sends it its log (it is being added or
-                removed).
-    named       what it tells about the cluster: the members and the feature level. A peer is named
-                if it is in `raft.peers` and was never a member that left.
-    non-member  its address, and its request to found a cluster. This is any other peer that proved
-                itself to the port.
+There are three degrees of trust:
 
-The newest known set is the newest committed one in this node's log, or a later one that a peer
-tells whose word about the cluster is accepted. So a node that was away learns of members that its
-log does not name, and of its own removal. A node without a vote also believes former members,
-because they may be members again. `Membership` asks this module.
+- A *trusted* peer may send anything. A peer is trusted if it is in the newest known member list, or
+  in a later list in this node's log. A leader also trusts the nodes that it is adding or removing.
+- A *believed* peer may report the cluster's members and feature level. A peer is believed if it is
+  trusted, or if it is in `raft.peers` and is not a former member.
+- Any other peer may only report its address and ask to found a cluster.
+
+The newest known member list comes from this node's committed log or from a believed peer. That is
+how a node that was offline learns of new members, or of its own removal. A node without a vote also
+believes former members, because they may have been added again.
+
+See rule A10 in `cluster/DESIGN.md`.
 """
 
 from __future__ import annotations
@@ -23,100 +24,119 @@ from cluster.replication.members.voters import Voters, founders
 
 
 class PeerTrust:
-    """Decides from the sets of members that it knows which peers are listened to.
+    """Tracks the newest known member list, and derives each peer's degree of trust from it.
 
-    `named`: the ids in `raft.peers`.
-    `founding()`: the set that founded the cluster, or will found it.
-    `core`: None while the data folder is closed.
+    - `named`: the node ids in `raft.peers`.
+    - `founding`: returns the members that founded the cluster, or are about to.
     """
 
     def __init__(self, node_id: str, named: Iterable[str], founding: Callable[[], Voters]) -> None:
         self._node_id = node_id
-        self._named = {*named} - {node_id}
+        self._configured = {*named} - {node_id}
         self._founding = founding
-        self._told_by: dict[str, Voters] = {}  # the set that each peer told last
-        # The newest set that was believed, or that an earlier core knew.
-        self._told: Voters | None = None
-        self._met: set[str] = set()  # nodes that were in any believed set
-        self.core: Core | None = None
+        self._reported_by: dict[str, Voters] = {}  # the member list that each peer last reported
+        # The newest list that a believed peer reported, or that was known when the folder closed.
+        self._reported: Voters | None = None
+        # The nodes in all lists that were accepted from peers.
+        self._reported_members: set[str] = set()
+        self.core: Core | None = None  # None while the data folder is closed
 
     # --- the newest set ---------------------------------------------------------------------------
 
     @property
     def known(self) -> Voters:
-        """The newest committed set that this node knows."""
-        committed, told = self._committed, self._told
-        return committed if told is None or told.entry <= committed.entry else told
+        """The newest committed member list that this node knows."""
+        committed = self._committed
+        reported = self._reported
+        if reported is None or reported.entry <= committed.entry:
+            return committed
+        return reported
 
     @property
     def _committed(self) -> Voters:
         if self.core is None:
-            return self._told or self._founding()
+            return self._reported or self._founding()
         raft = self.core.raft
         return raft.roster.at(raft.applied_index)
 
     def leave(self) -> None:
-        """The core is closed for a while. The set that it knew is kept."""
-        self._told, self.core = self.known, None
+        """Remembers the newest member list, because the data folder is about to be closed."""
+        self._reported = self.known
+        self.core = None
 
     def hear(self, peer_id: str, entry: int, members: Iterable[str]) -> None:
-        """A peer tells the newest committed set that it knows."""
-        told = founders(members)._replace(entry=entry)
-        if told.members:
-            self._told_by[peer_id] = told
+        """Records the committed member list that a peer reports. `entry` is its log index."""
+        reported = founders(members)._replace(entry=entry)
+        if reported.members:
+            self._reported_by[peer_id] = reported
             self.update()
 
     def forget(self, peer_id: str) -> None:
-        """The connection on which the peer sent is closed."""
-        self._told_by.pop(peer_id, None)
+        """Discards a peer's report, because its connection was closed."""
+        self._reported_by.pop(peer_id, None)
 
     def update(self) -> None:
-        """Accepts newer sets from peers that are believed. A newer set may name peers that are then
-        believed, too."""
-        while news := [
-            told
-            for peer_id, told in self._told_by.items()
-            if told.entry > self.known.entry and self.believes(peer_id)
-        ]:
-            self._told = max(news, key=lambda told: told.entry)
-            self._met |= {*self._told.members}
+        """Adopts the newest member list that a believed peer has reported.
+
+        This repeats, because the adopted list may make further peers believed.
+        """
+        while True:
+            newer_lists = [
+                reported
+                for peer_id, reported in self._reported_by.items()
+                if reported.entry > self.known.entry and self.believes(peer_id)
+            ]
+            if not newer_lists:
+                return
+            self._reported = max(newer_lists, key=lambda reported: reported.entry)
+            self._reported_members |= {*self._reported.members}
 
     # --- which messages are accepted --------------------------------------------------------------
 
     def trusts(self, peer_id: str) -> bool:
-        """Whether all its messages are accepted."""
-        known, core = self.known, self.core
+        """Returns whether all messages from the peer are accepted."""
+        known = self.known
+        core = self.core
         if peer_id in known.members:
             return True
         if core is None:
             return False
         leading = core.consensus.leading
-        followed = leading is not None and peer_id in leading.peers
-        return followed or core.raft.roster.names(peer_id, known.entry)
+        receives_log = leading is not None and peer_id in leading.peers
+        return receives_log or core.raft.roster.names(peer_id, known.entry)
 
     def believes(self, peer_id: str) -> bool:
-        """Whether it is believed what the members and the feature level are."""
+        """Returns whether the peer's reports of the members and the feature level are accepted."""
         if self.trusts(peer_id):
             return True
-        named, was = peer_id in self._named, self._was_member(peer_id)
+        is_configured = peer_id in self._configured
+        was_member = self._was_member(peer_id)
         if self._has_vote():
-            return named and not was
-        return named or was or self._knows_nobody()
+            return is_configured and not was_member
+        return is_configured or was_member or self._knows_nobody()
 
     def _was_member(self, peer_id: str) -> bool:
         core = self.core
-        was = core is not None and core.raft.roster.was_member(peer_id)
-        return was or peer_id in self._met or peer_id in self._founding().members
+        was_member = core is not None and core.raft.roster.was_member(peer_id)
+        return (
+            was_member or peer_id in self._reported_members or peer_id in self._founding().members
+        )
 
     def _has_vote(self) -> bool:
-        """Whether this node votes, as far as it knows."""
-        own, known, core = self._node_id, self.known, self.core
+        """Returns whether this node votes, as far as it knows."""
+        own_id = self._node_id
+        known = self.known
+        core = self.core
         if core is None:
-            return own in known.members
-        lost = bool(core.raft.loss) and not core.raft.uncertain
-        return not lost and (own in known.members or core.raft.roster.names(own, known.entry))
+            return own_id in known.members
+        lost_log = bool(core.raft.loss) and not core.raft.uncertain
+        return not lost_log and (
+            own_id in known.members or core.raft.roster.names(own_id, known.entry)
+        )
 
     def _knows_nobody(self) -> bool:
-        """Whether neither its log nor `raft.peers` names another node, as with an empty disk. Then
-        it can only believe the nodes that connect to it."""
-        return not self._named and self.known.members.keys() <= {self._node_id}
+        """Returns whether neither the log nor `raft.peers` names another node.
+
+        This can happen with an empty disk. The node then has to believe every node that connects.
+        """
+        return not self._configured and self.known.members.keys() <= {self._node_id}

@@ -1,7 +1,10 @@
-"""The replicated state, as the rest of the node uses it: propose, read, listen.
+"""Provides `Replica`, the interface between replication and the rest of the node.
 
-It outlives the core. If the disk fails, the core is closed and opened again until the disk takes
-writes (`keeper.py`). Meanwhile all requests are refused with UNAVAILABLE.
+The server uses it to propose commands, read the replicated state and subscribe to events. Results
+are passed to a *sink*, together with a *tag* that the caller chooses to identify its request.
+
+The work is done by the *core*, which consists of Raft and the open data folder. After a disk
+failure, `Keeper` rebuilds the core, and all requests are refused with `UNAVAILABLE` meanwhile.
 """
 
 from __future__ import annotations
@@ -41,16 +44,22 @@ log = structlog.get_logger(__name__)
 limits_log = structlog.get_logger("cluster.replication.sinks")
 
 RETRY_MS = 1_000
-# The client of a removed node tries another one, which needs no pause.
+# The retry delay for clients of a removed node. It is short, because they retry at another node.
 ELSEWHERE_MS = 100
 _NOT_LEADER = refuse(ErrorCode.NO_LEADER, "this node is not the leader", NOT_LEADER_RETRY_MS)
-# A stop that was announced and has not come after this time is forgotten. Seconds.
+# An announced stop is forgotten if the node is still running after this time.
 STOP_NOTICE_SECS = 60.0
 
 
 class Replica:
-    """One node's replicated state. `exports` opens the state on disk for backups. `group`: None for
-    a single broker. `earlier_settings` replace `settings` below the level `LARGE_DEFAULTS`."""
+    """One node's copy of the replicated state.
+
+    - `settings`: the limits that this node applies to the cluster when it becomes the leader.
+    - `compact_secs`: the longest interval between compactions, or None to disable them.
+    - `earlier_settings`: used instead of `settings` while the cluster's feature level is below
+      `LARGE_DEFAULTS`.
+    - `group`: the cluster's settings, or None for a single broker.
+    """
 
     def __init__(
         self,
@@ -80,11 +89,13 @@ class Replica:
             self._environment,
             lambda core: Upkeep(core, space, compact_secs),
             on_open=self._opened,
-            on_leadership=self._leads,
-            on_leader=self._led_by,
+            on_leadership=self._leadership_changed,
+            on_leader=self._leader_changed,
             on_start_failed=self._start_failed,
         )
         space.on_failure = self._keeper.fail
+
+        # The callbacks that were registered with `subscribe` and the `on_...` methods.
         self._listeners: list[Callable[[Applied], None]] = []
         self._leadership: _Listeners[[bool]] = _Listeners()
         self._packing: _Listeners[[list[Any]]] = _Listeners()
@@ -93,6 +104,7 @@ class Replica:
         self._losses: _Listeners[[str]] = _Listeners()
         self._closings: _Listeners[[]] = _Listeners()
         self._removals: _Listeners[[]] = _Listeners()
+
         self._membership: Membership | None = None
         self._machine = Machine(MemoryView())
         self.build = self._environment.build
@@ -102,17 +114,23 @@ class Replica:
             lambda: status.last_builds(self, self._membership),
             self._propose_level,
         )
+        # A single broker's `start` waits for this future, which completes when the node leads.
         self._ready: asyncio.Future[None] | None = None
         self._leader = ""
         self._stop_expected_until = 0.0
         self.exports = Exports(lambda: self._core, self._environment, self._keeper.found)
 
-    # --- life -------------------------------------------------------------------------------------
+    # --- lifecycle --------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Opens the folder and replays the log. A single broker then leads. A member of a cluster
-        listens for the others. Raises the errors of the storage, and OSError or ValueError if it
-        cannot listen."""
+        """Opens the data folder and starts replication.
+
+        A single broker returns once it has replayed its log and leads. A cluster member returns
+        once it listens for its peers.
+
+        Raises a storage error if the folder cannot be opened, and `OSError` or `ValueError` if the
+        node cannot listen.
+        """
         keeper = self._keeper
         if self._group is None:
             self._ready = asyncio.get_running_loop().create_future()
@@ -121,7 +139,7 @@ class Replica:
             await self._ready
             return
         watch = LeaderWatch(self.cluster_status, asyncio.get_running_loop().time())
-        self._membership = keeper.membership = Membership(
+        self._membership = Membership(
             self._group,
             self._directory,
             self._environment,
@@ -131,8 +149,9 @@ class Replica:
             on_state=keeper.take_state,
             on_forward=self._forwards.tell,
             on_peer_lost=self._losses.tell,
-            on_wake=lambda now: self._look(watch, now),
+            on_wake=lambda now: self._run_checks(watch, now),
         )
+        keeper.membership = self._membership
         self._membership.departure.on_closing = self._closings.tell
         self._membership.departure.on_refusing = self._removals.tell
         try:
@@ -145,18 +164,19 @@ class Replica:
             raise
 
     async def stop(self) -> None:
-        """Flushes, writes the state, closes the folder's databases."""
+        """Flushes the log, writes the state, and closes the databases and connections."""
         await self._space.stop()
         try:
             await self.exports.stop()
             await self._keeper.stop()
         finally:
             if self._membership is not None:
-                membership, self._membership = self._membership, None
+                membership = self._membership
+                self._membership = None
                 await membership.stop()
 
     async def hand_over(self) -> None:
-        """Before a planned stop: hands leadership to another member, if this node leads (A7)."""
+        """Transfers leadership to another member before a planned stop, if this node leads."""
         if self._group is None or not self.is_leader():
             return
         handed = asyncio.get_running_loop().create_future()
@@ -188,22 +208,22 @@ class Replica:
         return bool(until) and asyncio.get_running_loop().time() < until
 
     def fail(self, error: BaseException) -> None:
-        """The disk failed, or data on it cannot be read."""
+        """Reports a disk failure or unreadable data. The node then reopens its folder or exits."""
         self._keeper.fail(error)
 
     @property
     def stopped(self) -> asyncio.Event:
-        """Set when the node cannot go on."""
+        """An event that is set when a fatal error has occurred."""
         return self._keeper.stopped
 
     @property
     def fatal(self) -> BaseException | None:
-        """Why the node cannot go on."""
+        """The fatal error, or None."""
         return self._keeper.fatal
 
     @property
     def routine(self) -> tuple[str, str] | None:
-        """Why the folder is closed, if nothing has failed: a code and words."""
+        """(condition code, description) if the folder is closed for a routine reason, else None."""
         return self._keeper.routine
 
     @property
@@ -213,11 +233,11 @@ class Replica:
 
     @property
     def _driver(self) -> Driver:
-        """Use it only if `unavailable` returned None."""
+        """The driver of the open core. Use it only after `unavailable` has returned None."""
         assert self._core is not None
         return self._core.driver
 
-    # Each request reads it several times, and `attrgetter` runs no function in Python.
+    # The open core. Each request reads it several times, and `attrgetter` is faster than a method.
     _core = cast("Core | None", property(attrgetter("_keeper.core")))
 
     def _formed(self) -> None:
@@ -231,37 +251,40 @@ class Replica:
         for listener in self._listeners:
             core.applier.subscribe(listener)
 
-    def _look(self, watch: LeaderWatch, now: float) -> None:
-        # A node cannot use its leader until it has installed the snapshot, which may take minutes.
+    def _run_checks(self, watch: LeaderWatch, now: float) -> None:
+        """Runs the periodic checks of a cluster member."""
+        # Receiving a snapshot may take minutes. Its sender counts as the leader meanwhile.
         sender = "" if self._membership is None else self._membership.receiver.sender
         watch.look(self._leader or sender, now)
         self.level.look(now)
         self._keeper.look(now)
 
     def _start_failed(self, error: BaseException) -> bool:
+        """Makes a waiting `start` raise the error. Returns whether `start` was waiting."""
         if self._ready is None or self._ready.done():
             return False
         self._ready.set_exception(error)
         return True
 
-    def _leads(self, leads: bool) -> None:
+    def _leadership_changed(self, leads: bool) -> None:
+        """Handles the start or the end of this node's leadership."""
         core = self._core
         noop_index = core.raft.noop_index if leads and core is not None else 0
         self.level.leads(noop_index, asyncio.get_running_loop().time())
         if leads and core is not None:
-            # The node is ready after that: the first Hello must not tell the earlier limits.
-            self._configure(self._is_ready)
+            # Apply the settings first, so that the first client is not sent outdated limits.
+            self._configure(self._mark_ready)
         elif leads:
-            self._is_ready()
+            self._mark_ready()
         self._leadership.tell(leads)
 
     def _propose_level(self, command: Any, sink: Sink, tag: Any) -> None:
-        """A feature level may bring settings, which the machine has ignored until then."""
+        """Proposes a higher feature level, and then the settings that the new level may enable."""
         self.propose(command, sink, tag)
         self._configure(lambda: None)
 
     def _configure(self, done: Callable[[], None]) -> None:
-        """Puts this leader's settings in force."""
+        """Proposes this leader's settings if they differ from the cluster's, then calls `done`."""
 
         def configured(value: Any) -> None:
             if isinstance(value, Refusal):
@@ -280,7 +303,7 @@ class Replica:
         else:
             self.propose(Configure(settings.as_map()), CallbackSink(configured), None)
 
-    def _is_ready(self) -> None:
+    def _mark_ready(self) -> None:
         if self._ready is not None and not self._ready.done():
             self._ready.set_result(None)
 
@@ -292,7 +315,7 @@ class Replica:
         return self._machine
 
     def unavailable(self) -> Refusal | None:
-        """Why the state cannot be read now, or None."""
+        """Returns a refusal if the state cannot be read now, or else None."""
         core = self._core
         if core is not None and not core.driver.stopped and core.raft.applies:
             return self.removed()
@@ -306,25 +329,28 @@ class Replica:
         return refuse(ErrorCode.UNAVAILABLE, text, RETRY_MS)
 
     def removed(self) -> Refusal | None:
-        """Why this node serves no clients any more, or None (A10)."""
+        """Returns a refusal if this node was removed and no longer serves clients, or else None."""
         membership = self._membership
-        if membership is None or not (why := membership.removed):
+        if membership is None:
+            return None
+        reason = membership.removed
+        if not reason:
             return None
         if membership.departure.serves(self._leader, asyncio.get_running_loop().time()):
             return None
-        return refuse(ErrorCode.UNAVAILABLE, why, ELSEWHERE_MS)
+        return refuse(ErrorCode.UNAVAILABLE, reason, ELSEWHERE_MS)
 
     def on_closing(self, listener: Callable[[], None]) -> None:
         """Calls `listener` when this node was removed, and will stop serving in a few seconds."""
         self._closings.append(listener)
 
     def on_removed(self, listener: Callable[[], None]) -> None:
-        """Calls `listener` when `removed` has begun to refuse."""
+        """Calls `listener` when this node was removed, and has stopped serving clients."""
         self._removals.append(listener)
 
     @property
     def node_id(self) -> str:
-        """This node."""
+        """The id of this node."""
         return self._directory.identity.node_id
 
     @property
@@ -350,7 +376,7 @@ class Replica:
 
     @property
     def term(self) -> int:
-        """The current term; 0 while the disk is being opened again."""
+        """The current term, or 0 while the data folder is closed."""
         return 0 if self._core is None else self._core.raft.term
 
     @property
@@ -364,19 +390,22 @@ class Replica:
         return 0 if self._core is None else self._core.raft.commit_index
 
     def is_leader(self) -> bool:
-        """Whether this node leads and has applied the no-op of its term (A6)."""
+        """Returns whether this node leads and has applied the first entry of its term."""
         core = self._core
         return core is not None and not core.driver.stopped and core.raft.is_leader
 
     def clocks_jumped(self) -> bool:
-        """Whether the members' clocks are far ahead, and wall time has yet to follow them."""
+        """Returns whether the members' clocks are far ahead, and wall time has not followed yet."""
         core = self._core
         return core is not None and core.driver.clock.jump is not None
 
     def propose(self, command: Any, sink: Sink, tag: Any) -> None:
-        """Puts the command into the next entry. `sink.deliver(tag, value)` is called once, on the
-        loop, in the order of the log. The value is a reply or a `Refusal`. If the refusal is
-        `unknown`, the command may have been carried out."""
+        """Puts the command into the next log entry.
+
+        `sink.deliver(tag, value)` is called once, on the event loop, in log order. The value is a
+        reply or a `Refusal`. If the refusal's `unknown` field is true, the command may have been
+        carried out.
+        """
         refusal = self.unavailable() or self.level.refusal_of(command)
         if refusal is not None:
             sink.deliver(tag, refusal)
@@ -384,7 +413,7 @@ class Replica:
             self._driver.propose(command, sink, tag)
 
     def propose_with_next(self, command: Any, sink: Sink, tag: Any) -> None:
-        """As `propose`, but the command waits a moment for another one to share its entry."""
+        """Proposes a command, but waits briefly for a second command to share its entry."""
         refusal = self.unavailable() or self.level.refusal_of(command)
         if refusal is not None:
             sink.deliver(tag, refusal)
@@ -392,13 +421,16 @@ class Replica:
             self._driver.propose_with_next(command, sink, tag)
 
     def is_settled(self) -> bool:
-        """Whether this node leads, and has applied everything that was proposed."""
+        """Returns whether this node leads, and has applied everything that was proposed."""
         return self.is_leader() and self._driver.is_settled()
 
     def read_barrier(self, sink: Sink, tag: Any) -> None:
-        """Delivers None when `machine` includes everything that was acknowledged before this call
-        (A6): a majority still follows this leader, and it has applied all committed entries. Else
-        it delivers a `Refusal`."""
+        """Delivers None once `machine` includes every command acknowledged before this call.
+
+        For that, a majority must confirm that this node still leads, and the node must have applied
+        the committed entries (rule A6 in `cluster/DESIGN.md`).
+        Otherwise a `Refusal` is delivered.
+        """
         refusal = self.unavailable()
         if refusal is not None:
             sink.deliver(tag, refusal)
@@ -406,8 +438,10 @@ class Replica:
             self._driver.read(partial(_end_barrier, sink, tag))
 
     def transfer(self, target: str, sink: Sink, tag: Any) -> None:
-        """A7: hands leadership to `target`; if it is empty, to the member with most of the log.
-        Delivers None when another node leads, or a `Refusal` with the reason."""
+        """Transfers leadership to `target`, or to the most up-to-date member if it is empty.
+
+        Delivers None when another node leads, or a `Refusal` with the reason.
+        """
         refusal = self.unavailable()
         if refusal is not None:
             sink.deliver(tag, refusal)
@@ -415,25 +449,25 @@ class Replica:
             self._driver.transfer(target, lambda refusal: sink.deliver(tag, refusal))
 
     def change_members(self, change: AddMember | RemoveMember) -> MemberChange | Refusal:
-        """At the leader: begins to add or remove a node, or tells how far that is (A10)."""
-        why_not = self.unavailable()
-        if why_not is None and isinstance(change, AddMember):
-            why_not = self.level.under_way()
-        answer = why_not or self._driver.change_members(change)
+        """Starts adding or removing a node, or reports the progress. Call this on the leader."""
+        refusal = self.unavailable()
+        if refusal is None and isinstance(change, AddMember):
+            refusal = self.level.under_way()
+        answer = refusal or self._driver.change_members(change)
         if self._membership is not None and isinstance(answer, MemberChange):
             return self._membership.completed(answer)
         return answer
 
     def cluster_time_ms(self) -> int:
-        """The leader's cluster time now."""
+        """Returns the cluster's monotonic time, which the leader stamps on entries."""
         if self._core is None:
             return 0
         clock = self._core.driver.clock
-        clock.advance()  # else it shows the time of the last round, up to 250 ms ago
+        clock.advance()  # otherwise the time could be up to 250 ms old
         return max(clock.elapsed_ms, self.machine.elapsed_ms)
 
     def wall_ms(self) -> int:
-        """The cluster's wall time now."""
+        """Returns the cluster's wall time now."""
         if self._core is None:
             return 0
         clock = self._core.driver.clock
@@ -447,8 +481,10 @@ class Replica:
             self._core.applier.subscribe(listener)
 
     def on_packing(self, listener: Callable[[list[Any]], None]) -> None:
-        """Calls `listener` with the commands that are about to be written to the log. Commands
-        that it proposes follow them in the same write."""
+        """Calls `listener` with the commands that are about to be written to the log.
+
+        Any commands that the listener proposes are added to the same write.
+        """
         self._packing.append(listener)
 
     def on_leadership(self, listener: Callable[[bool], None]) -> None:
@@ -459,25 +495,25 @@ class Replica:
         """Calls `listener` with the new leader's node id when it changes; "" if there is none."""
         self._leaders.append(listener)
 
-    def _led_by(self, leader: str) -> None:
+    def _leader_changed(self, leader: str) -> None:
         self._leader = leader
         self._leaders.tell(leader)
 
     def members(self) -> list[tuple[str, str]]:
-        """(node id, client address) of every member. The address is empty if it is not known
-        yet."""
+        """Returns (node id, client address) for every member. An unknown address is empty."""
         if self._membership is None:
             return [(self.node_id, self._address)]
         return self._membership.addresses(self._address)
 
     def send(self, peer_id: str, payload: bytes) -> bool:
         """Sends a message to the server of another node. Returns false if there is no connection.
-        Messages may be lost: `on_peer_lost` tells when."""
+
+        The message may still be lost. The `on_peer_lost` listeners are called in that case.
+        """
         return self._membership is not None and self._membership.forward(peer_id, payload)
 
     def trusts(self, peer_id: str) -> bool:
-        """Whether requests that the node forwards are carried out: it is a member or being
-        added."""
+        """Returns whether this node carries out requests that the peer forwards."""
         return self._membership is not None and self._membership.trusts(peer_id)
 
     def on_forward(self, listener: Callable[[str, bytes], None]) -> None:
@@ -489,7 +525,7 @@ class Replica:
         self._losses.append(listener)
 
     def growth_refused(self) -> Refusal | None:
-        """Why commands that need more space are refused, or None (L6)."""
+        """Returns the refusal for commands that need space if the disk is nearly full, or None."""
         core = self._core
         if core is not None and core.driver.unlooked_bytes >= LOOK_BYTES:
             core.driver.unlooked_bytes = 0
@@ -497,13 +533,14 @@ class Replica:
         return self._space.refusal
 
     def vitals(self) -> Vitals:
-        """The node's progress, for the probes."""
-        found = status.vitals(self, self._core, self._directory.recovery)
+        """Returns the node's progress, for the probes."""
+        vitals = status.vitals(self, self._core, self._directory.recovery)
         removed = "" if self._membership is None else self._membership.removed
-        return found._replace(obstacle=found.obstacle or removed)  # also during a grace
+        # A removed node reports its removal even while it still serves clients.
+        return vitals._replace(obstacle=vitals.obstacle or removed)
 
     def cluster_status(self) -> ClusterStatus:
-        """The cluster as this node knows it now."""
+        """Returns the cluster as this node knows it now."""
         return status.cluster_status(self, self._core, self._membership)
 
     def _owed_bytes(self) -> int:
@@ -517,22 +554,22 @@ class Replica:
         return size + core.driver.owed_bytes
 
     def free_bytes(self) -> int:
-        """Free space for the data folder, as of the last check."""
+        """Returns the free space for the data folder, as of the last check."""
         return self._space.free_bytes
 
     def state_sizes(self) -> tuple[int, int]:
-        """Bytes of the state on disk, and of its live records when they were last measured."""
+        """Returns the state's size on disk, and the last measured size of its live records."""
         if self._core is None or self._core.driver.stopped:
             return 0, 0
         compactor = self._core.state.compactor
         return compactor.disk_size(), compactor.live_size
 
     def in_flight_bytes(self) -> int:
-        """Bytes of entries that wait for the disk."""
+        """Returns the bytes of entries that wait for the disk."""
         return 0 if self._core is None else self._core.driver.in_flight_bytes
 
     def entries_sent(self) -> int:
-        """How many entries this leader has sent to all other nodes in its term."""
+        """Returns how many entries this leader has sent to all other nodes in its term."""
         leading = None if self._core is None else self._core.consensus.leading
         return 0 if leading is None else sum(peer.sent_count for peer in leading.peers.values())
 

@@ -1,8 +1,12 @@
-"""What a node says about itself and its cluster: notes to the other nodes, answers to people,
-and vitals for the probes.
+"""Builds a node's reports about itself and its cluster.
 
-What is wrong with a member is a code (`Condition`). The words for it are made here, if the member
-did not send words of its own with the code.
+- `note` returns the status that the node sends to its peers.
+- `cluster_status` returns the data for `taskq cluster status`.
+- `vitals` returns the data for the health probes.
+
+A member's problem is reported as a *condition* code and a description. The `core` argument holds
+Raft and the stores, and is None while the data folder is closed. The `membership` argument is None
+for a single broker.
 """
 
 from __future__ import annotations
@@ -32,14 +36,14 @@ if TYPE_CHECKING:
     from cluster.replication.replica import Replica
 
 # A member is behind if it has not applied entries that were committed this long ago. A burst of
-# work or a slow disk takes less. Seconds.
+# work or a slow disk causes a shorter delay.
 BEHIND_SECS = 5.0
 
-# With these a member has no vote.
+# The conditions in which a member has no vote.
 _VOTELESS = (Condition.LOST_LOG, Condition.SUPERSEDED)
-# The words go on after the member's name, or begin with "its" or "it". {own} is the node that
-# answers, {detail} what is known beside the code. A code that is missing here comes with words.
-_WORDS: dict[str, str] = {
+# The standard description of each condition, which is shown after the member's name. {own} is the
+# id of the reporting node. For a condition that is not listed, the member sends a description.
+_DESCRIPTIONS: dict[str, str] = {
     Condition.LOST_LOG: "lost its log: it has no vote until it has caught up",
     Condition.SUPERSEDED: (
         "has no vote, because its id now belongs to another disk: empty its data folder, or"
@@ -69,7 +73,7 @@ _WORDS: dict[str, str] = {
 }
 _UNREACHED = "cannot be reached"
 _COMPARED = "its log is being compared with the leader's"
-# Kinds of obstacles between two nodes (`peers/tally.py`).
+# Maps each kind of connection failure (see `peers/tally.py`) to a condition.
 _OBSTACLES = {
     "secret": Condition.OTHER_SECRET,
     "certificate": Condition.OTHER_CERTIFICATE,
@@ -84,12 +88,12 @@ _OBSTACLES = {
 
 
 def note(replica: Replica, core: Core | None, membership: Membership | None) -> Note:
-    """For the other nodes."""
-    condition, words = _own_condition(replica, core, membership)
+    """Returns the status that this node sends to its peers."""
+    condition, description = _own_condition(replica, core, membership)
     build = replica.build
     return Note(
         address=replica.address,
-        words=words,
+        words=description,
         term=replica.term,
         applied=replica.applied_index,
         commit=replica.commit_index,
@@ -108,61 +112,77 @@ def note(replica: Replica, core: Core | None, membership: Membership | None) -> 
 def _own_condition(
     replica: Replica, core: Core | None, membership: Membership | None
 ) -> tuple[str, str]:
-    """What is wrong with this node: a code, and words if the code alone does not tell it."""
+    """Returns this node's (condition, description).
+
+    The description is empty if the standard one applies. Both are empty for a healthy node.
+    """
     if core is None or core.driver.stopped or not core.raft.applies:
         obstacle = "" if membership is None else membership.obstacle
         if obstacle:
             return Outside.FOUNDING, obstacle
         return replica.routine or (Condition.DISK_FAILED, "")
-    condition, words = ("", "") if membership is None else membership.outside
+    condition, description = ("", "") if membership is None else membership.outside
     if condition:
-        return condition, words
+        return condition, description
     if core.raft.loss:
         return Condition.LOST_LOG, ""
     leading = core.consensus.leading
     if leading is not None and leading.differing:
-        return Condition.DIFFERS, _words(
+        return Condition.DIFFERS, _describe(
             Condition.DIFFERS, detail=", ".join(sorted(leading.differing))
         )
     if core.driver.is_disk_stuck:
         return Condition.DISK_STUCK, ""
     if replica.expects_stop:
-        return Condition.STOPPING, _words(Condition.STOPPING)  # version 0.2.0 lacks the words
-    return (Condition.DISK_FULL if replica.growth_refused() is not None else ""), ""
+        # Peers of version 0.2.0 have no standard description for this condition.
+        return Condition.STOPPING, _describe(Condition.STOPPING)
+    if replica.growth_refused() is not None:
+        return Condition.DISK_FULL, ""
+    return "", ""
 
 
 def builds(replica: Replica, membership: Membership | None) -> dict[str, Build | None]:
-    """The versions of all members, and of nodes that are being added. None for a node that was not
-    heard from on its present connection."""
-    asked = [one for one, _ in replica.members()]
+    """Returns the version of each member, and of each node that is being added.
+
+    The value is None for a node that has not reported on its current connection.
+    """
+    member_ids = [node_id for node_id, _ in replica.members()]
     if membership is None:
-        return dict.fromkeys(asked, replica.build)
-    told = {**membership.links.builds, replica.node_id: replica.build}
-    return {one: told.get(one) for one in (*asked, *membership.learners)}
+        return dict.fromkeys(member_ids, replica.build)
+    reported = {**membership.links.builds, replica.node_id: replica.build}
+    return {node_id: reported.get(node_id) for node_id in (*member_ids, *membership.learners)}
 
 
 def last_builds(replica: Replica, membership: Membership | None) -> dict[str, Build | None]:
-    """As `builds`, but a member that is gone counts with the version that it told last."""
+    """Returns the same as `builds`, but a disconnected node keeps its last reported version."""
     notes = {} if membership is None else membership.links.notes
-    last = {one: note.build for one, note in notes.items()}
-    return {one: build or last.get(one) for one, build in builds(replica, membership).items()}
+    last = {node_id: note.build for node_id, note in notes.items()}
+    return {
+        node_id: build or last.get(node_id)
+        for node_id, build in builds(replica, membership).items()
+    }
 
 
 def cluster_status(
     replica: Replica, core: Core | None, membership: Membership | None
 ) -> ClusterStatus:
-    """The leader knows what each member holds; any other node what the others told it last."""
-    own, commit = replica.node_id, replica.commit_index
+    """Returns this node's view of the cluster.
+
+    A leader knows each member's replication progress. Other nodes rely on the members' last
+    reports.
+    """
+    own_id = replica.node_id
+    commit = replica.commit_index
     views = []
-    for node_id, address in _known(replica, membership):
-        if node_id == own:
-            views.append(_own(address, replica, core, membership))
+    for node_id, address in _listed_nodes(replica, membership):
+        if node_id == own_id:
+            views.append(_own_view(address, replica, core, membership))
         elif membership is not None:
-            views.append(_other(node_id, address, replica, core, membership))
+            views.append(_peer_view(node_id, address, replica, core, membership))
     clock, ahead_ms = _clock(replica, core)
     set_wall_ms, set_by_ms = replica.machine.wall_moved or (0, 0)
     return ClusterStatus(
-        node_id=own,
+        node_id=own_id,
         leader=replica.leader,
         term=replica.term,
         commit_index=commit,
@@ -180,22 +200,24 @@ def cluster_status(
 
 
 def _clock(replica: Replica, core: Core | None) -> tuple[str, int]:
-    """How the members' clocks differ from the cluster's wall time, and by how many ms."""
+    """Returns a `ClockState`, and how many ms the members' clocks are ahead of the cluster's."""
     if core is None or not replica.is_leader():
         return ClockState.STEADY, 0
     clock = core.driver.clock
     if clock.jump is not None:
         return ClockState.JUMPED, int(clock.jump.by_ms)
-    return (ClockState.AHEAD, -clock.ahead_ms) if clock.ahead_ms else (ClockState.STEADY, 0)
+    if clock.ahead_ms:
+        return ClockState.AHEAD, -clock.ahead_ms
+    return ClockState.STEADY, 0
 
 
-def _known(replica: Replica, membership: Membership | None) -> list[tuple[str, str]]:
-    """(node id, client address) of the members, of nodes that are being added, and of this node."""
+def _listed_nodes(replica: Replica, membership: Membership | None) -> list[tuple[str, str]]:
+    """Returns (node id, client address) for the members, nodes being added, and this node."""
     known = dict(replica.members())
     if membership is not None:
         notes = membership.links.notes
-        for one in membership.learners:
-            known.setdefault(one, notes[one].address if one in notes else "")
+        for node_id in membership.learners:
+            known.setdefault(node_id, notes[node_id].address if node_id in notes else "")
     known.setdefault(replica.node_id, replica.address)
     return sorted(known.items())
 
@@ -216,45 +238,55 @@ def _own_role(replica: Replica, core: Core | None, membership: Membership | None
     return (MemberRole.CANDIDATE if candidate else MemberRole.FOLLOWER).value
 
 
-def _own(
+def _own_view(
     address: str, replica: Replica, core: Core | None, membership: Membership | None
 ) -> MemberView:
-    """This node, as it sees itself."""
-    told = note(replica, core, membership)
+    """Returns this node's row in the cluster status."""
+    report = note(replica, core, membership)
     waiting = membership.waiting if membership is not None and replica.is_leader() else {}
     return MemberView(
         node_id=replica.node_id,
         address=address,
         role=_own_role(replica, core, membership),
-        match_index=told.applied,
-        applied_index=told.applied,
-        lag=max(told.commit - told.applied, 0),
+        match_index=report.applied,
+        applied_index=report.applied,
+        lag=max(report.commit - report.applied, 0),
         heard_ms_ago=0,
-        free_bytes=told.free_bytes,
-        log_bytes=told.log_bytes,
-        state=told.words or _words(told.condition, replica.node_id) or waiting_text(waiting),
-        version=told.version,
-        level_min=told.level_min,
-        level_max=told.level_max,
-        condition=_for_clients(told.condition),
-        build=_build_of(told),
+        free_bytes=report.free_bytes,
+        log_bytes=report.log_bytes,
+        state=report.words or _describe(report.condition, replica.node_id) or waiting_text(waiting),
+        version=report.version,
+        level_min=report.level_min,
+        level_max=report.level_max,
+        condition=_for_clients(report.condition),
+        build=_build_of(report),
     )
 
 
-def _other(
+def _peer_view(
     node_id: str, address: str, replica: Replica, core: Core | None, membership: Membership
 ) -> MemberView:
-    """Another node, by its connections, by what it says, and by what this node knows as leader."""
-    links, own = membership.links, replica.node_id
-    told, heard = links.notes.get(node_id), _heard_ms_ago(links, node_id)
+    """Returns another node's row in the cluster status.
+
+    The row combines the state of the connections, the node's own report, and the replication
+    progress if this node is the leader.
+    """
+    links = membership.links
+    own_id = replica.node_id
+    report = links.notes.get(node_id)
+    heard_ms_ago = _heard_ms_ago(links, node_id)
     leading = None if core is None else core.consensus.leading
-    known = None if leading is None else leading.peers.get(node_id)
-    role, condition, words = _seen(node_id, replica, membership, heard)
-    if told is not None and not condition and role == MemberRole.FOLLOWER:
-        if told.condition != Outside.JOINING:  # else it said so before it was added
-            condition, words = told.condition, told.words
-        elif not replica.leader:  # it has no log that makes it a member, and nobody to send one
-            condition, words = Condition.LOST_LOG, ""
+    progress = None if leading is None else leading.peers.get(node_id)
+    role, condition, description = _connection_status(node_id, replica, membership, heard_ms_ago)
+    if report is not None and not condition and role == MemberRole.FOLLOWER:
+        # A report of JOINING is outdated, because the node has been added since.
+        if report.condition != Outside.JOINING:
+            condition = report.condition
+            description = report.words
+        elif not replica.leader:
+            # The node lacks the entry that added it, and there is no leader to send that entry.
+            condition = Condition.LOST_LOG
+            description = ""
         if condition == Condition.DISK_FAILED:
             role = MemberRole.UNREACHABLE
         elif condition == Outside.FOUNDING and not replica.leader:
@@ -263,18 +295,23 @@ def _other(
             role = MemberRole.NON_VOTING
     if role == MemberRole.FOLLOWER and node_id == replica.leader:
         role = MemberRole.LEADER
-    elif role == MemberRole.FOLLOWER and known is not None and known.loss:
+    elif role == MemberRole.FOLLOWER and progress is not None and progress.loss:
         role = MemberRole.NON_VOTING
-    applied = match = lag = None
-    if known is not None and core is not None:
-        applied, match = known.applied, known.match
-        lag = max(core.raft.last_index - known.match, 0)
+    applied = None
+    match = None
+    lag = None
+    if progress is not None and core is not None:
+        applied = progress.applied
+        match = progress.match
+        lag = max(core.raft.last_index - progress.match, 0)
         if leading is not None and node_id in leading.differing:
-            condition, words = Condition.DIFFERS, _words(Condition.DIFFERS, detail=own)
-        if not (condition or words) and known.connected:
-            condition, words = _progress(known)
-    elif told is not None:
-        applied, lag = told.applied, max(replica.commit_index - told.applied, 0)
+            condition = Condition.DIFFERS
+            description = _describe(Condition.DIFFERS, detail=own_id)
+        if not (condition or description) and progress.connected:
+            condition, description = _replication_status(progress)
+    elif report is not None:
+        applied = report.applied
+        lag = max(replica.commit_index - report.applied, 0)
     build = links.builds.get(node_id)
     return MemberView(
         node_id=node_id,
@@ -283,22 +320,22 @@ def _other(
         match_index=match,
         applied_index=applied,
         lag=lag,
-        heard_ms_ago=heard,
-        free_bytes=None if told is None else told.free_bytes,
-        log_bytes=None if told is None else told.log_bytes,
-        state=words or _words(condition, own),
+        heard_ms_ago=heard_ms_ago,
+        free_bytes=None if report is None else report.free_bytes,
+        log_bytes=None if report is None else report.log_bytes,
+        state=description or _describe(condition, own_id),
         version="" if build is None else build.version,
         level_min=None if build is None else build.level_min,
         level_max=None if build is None else build.level_max,
         condition=_for_clients(condition),
-        build=_build_of(told),
+        build=_build_of(report),
     )
 
 
-def _build_of(told: Note | None) -> str:
-    if told is None or told.is_compiled is None:
+def _build_of(report: Note | None) -> str:
+    if report is None or report.is_compiled is None:
         return ""
-    return COMPILED if told.is_compiled else PURE
+    return COMPILED if report.is_compiled else PURE
 
 
 def _heard_ms_ago(links: Links, node_id: str) -> int | None:
@@ -308,18 +345,25 @@ def _heard_ms_ago(links: Links, node_id: str) -> int | None:
     return max(int((asyncio.get_running_loop().time() - heard_at) * 1000), 0)
 
 
-def _seen(
+def _connection_status(
     node_id: str, replica: Replica, membership: Membership, heard_ms_ago: int | None
 ) -> tuple[MemberRole, str, str]:
-    """Role, condition and words as the connections show them; FOLLOWER if they work."""
-    links, own = membership.links, replica.node_id
-    obstacle, reached = links.obstacle(node_id), node_id in links.connected()
+    """Returns a peer's (role, condition, description), judging only by its connections.
+
+    The role is FOLLOWER for any member whose connections work.
+    """
+    links = membership.links
+    own_id = replica.node_id
+    obstacle = links.obstacle(node_id)
+    is_connected = node_id in links.connected()
     condition = "" if obstacle is None else _OBSTACLES.get(obstacle.kind, "")
-    words = "" if obstacle is None else _words(condition, own, obstacle.text)
+    description = "" if obstacle is None else _describe(condition, own_id, obstacle.text)
     if membership.formed and node_id not in membership.voters.members:
-        return MemberRole.LEARNER, condition, "" if reached else words or _UNREACHED
-    if not reached:
-        return MemberRole.UNREACHABLE, condition, words
+        if is_connected:
+            return MemberRole.LEARNER, condition, ""
+        return MemberRole.LEARNER, condition, description or _UNREACHED
+    if not is_connected:
+        return MemberRole.UNREACHABLE, condition, description
     if node_id not in links.heard_from():
         return MemberRole.UNREACHABLE, Condition.ONE_WAY, ""
     if heard_ms_ago is not None and heard_ms_ago > SILENT_MS:
@@ -327,44 +371,48 @@ def _seen(
         return (
             MemberRole.UNREACHABLE,
             Condition.SILENT,
-            _words(Condition.SILENT, detail=silent_secs),
+            _describe(Condition.SILENT, detail=silent_secs),
         )
     if not membership.formed:
-        told = links.notes.get(node_id)
-        text = "" if told is None else told.words or _words(told.condition, own)
+        report = links.notes.get(node_id)
+        text = "" if report is None else report.words or _describe(report.condition, own_id)
         return MemberRole.FOUNDING, "", text
-    return MemberRole.FOLLOWER, condition, words
+    return MemberRole.FOLLOWER, condition, description
 
 
-def _progress(known: Progress) -> tuple[str, str]:
-    """Condition and words of a member that is connected, as its leader sees it."""
-    if known.stage is Stage.SNAPSHOT:
+def _replication_status(progress: Progress) -> tuple[str, str]:
+    """Returns a connected member's (condition, description), as its leader sees it."""
+    if progress.stage is Stage.SNAPSHOT:
         return Condition.RECEIVING, ""
-    behind_secs = asyncio.get_running_loop().time() - known.level_at
+    behind_secs = asyncio.get_running_loop().time() - progress.level_at
     if behind_secs > BEHIND_SECS:
-        return Condition.BEHIND, _words(Condition.BEHIND, detail=f"{behind_secs:.0f}")
-    return "", _COMPARED if known.stage is Stage.PROBE else ""
+        return Condition.BEHIND, _describe(Condition.BEHIND, detail=f"{behind_secs:.0f}")
+    if progress.stage is Stage.PROBE:
+        return "", _COMPARED
+    return "", ""
 
 
-def _words(condition: str, own: str = "", detail: str = "") -> str:
-    return _WORDS.get(condition, "").format(own=own, detail=detail)
+def _describe(condition: str, own: str = "", detail: str = "") -> str:
+    return _DESCRIPTIONS.get(condition, "").format(own=own, detail=detail)
 
 
 def _for_clients(condition: str) -> str:
-    """Clients see from the member's role that it takes no part."""
+    """Returns the condition for clients. `Outside` codes are omitted, as the role shows them."""
     return "" if condition in frozenset(Outside) else str(condition)
 
 
 def vitals(replica: Replica, core: Core | None, recovery: Recovery) -> Vitals:
-    """The progress of this node, and whether it has work to do. The probes judge it.
+    """Returns this node's progress and whether it has work, so that probes can detect a stall.
 
-    A leader's proposals are work only while a majority can accept them. Members that receive a
-    state answer heartbeats and accept no entries. If the majority needs them, waiting is no stall.
+    A leader's proposals count as work only while a majority can accept them. A member cannot accept
+    entries while it receives a snapshot, so waiting for such a member is not a stall.
     """
     refusal = replica.unavailable()
     if refusal is not None or core is None:
         return Vitals(str(recovery), "" if refusal is None else refusal.message)
-    raft, driver, leading = core.raft, core.driver, core.consensus.leading
+    raft = core.raft
+    driver = core.driver
+    leading = core.consensus.leading
     target = raft.commit_index if leading is not None else core.consensus.following.told_commit
     recovery.replayed(raft.applied_index, raft.commit_index)
     return Vitals(
@@ -377,19 +425,23 @@ def vitals(replica: Replica, core: Core | None, recovery: Recovery) -> Vitals:
         target=target,
         lost_log=raft.loss != 0,
         owed=raft.commit_index > raft.applied_index or _waits_for_majority(raft, leading),
-        moved=_moved(raft, leading),
+        moved=_progress_marker(raft, leading),
     )
 
 
 def _waits_for_majority(raft: Raft, leading: Leading | None) -> bool:
-    """Whether this leader's proposals wait for a majority that could accept them."""
+    """Returns whether this leader's proposals wait for a majority that could accept them."""
     if leading is None or raft.last_index == raft.commit_index:
         return False
-    able = sum(leading.peers[one].stage is not Stage.SNAPSHOT for one in leading.voting())
-    return able + int(raft.own_disk_counts and raft.is_member) >= raft.majority
+    peers = [leading.peers[node_id] for node_id in leading.voting()]
+    accepting_count = sum(1 for peer in peers if peer.stage is not Stage.SNAPSHOT)
+    if raft.own_disk_counts and raft.is_member:
+        accepting_count += 1
+    return accepting_count >= raft.majority
 
 
-def _moved(raft: Raft, leading: Leading | None) -> tuple[int, ...]:
+def _progress_marker(raft: Raft, leading: Leading | None) -> tuple[int, ...]:
+    """Returns a tuple that changes whenever replication makes progress."""
     own = (raft.term, raft.applied_index, raft.commit_index, raft.journal.flushed_index)
     if leading is None:
         return own

@@ -1,7 +1,10 @@
-"""Slow work on the disk beside the driver: gives back space, searches for silent damage and for
-deleted keys that slow scans down.
+"""Runs the background maintenance of the two LevelDB databases: the Raft log and the state.
 
-It runs in a thread of its own at a low pace. LevelDB works outside the interpreter lock.
+- *Compaction* frees the disk space of deleted records (rule L7 in `cluster/DESIGN.md`).
+- The *scrub* reads all data to detect silent corruption (rule L3).
+- The *gap search* finds ranges of deleted keys, so that scans can skip them.
+
+The work runs slowly, in its own thread. LevelDB releases the interpreter lock while it works.
 """
 
 from __future__ import annotations
@@ -20,42 +23,50 @@ from cluster.storage.state.state_store import StateStore
 
 log = structlog.get_logger(__name__)
 
-# L3: all data is read once a day: one table (2 MiB) at a time, with a pause after each.
+# The scrub runs once a day. It reads one table (2 MiB) at a time, with a pause after each.
 SCRUB_INTERVAL_SECS = 86_400.0
 # The first scrub comes sooner, because a node that is restarted every day would never run one.
 SCRUB_FIRST_SECS = 3_600.0
 SCRUB_PAUSE_SECS = 0.05
-# How often the state is asked whether a scan was slow, and the pause between steps of a search.
+# How often to check whether a slow scan calls for a gap search.
 SEARCH_INTERVAL_SECS = 0.25
+# The pause between two steps of a gap search.
 SEARCH_PAUSE_SECS = 0.005
-# After a read that failed.
+# The pause after a gap search has failed to read the disk.
 SEARCH_RETRY_SECS = 60.0
-# L7: after a pass of compaction a node rests this many times as long as the pass has worked, and at
-# least `REST_SECS`. So small states are compacted soon, and large ones every `compact_secs`.
+# The rest between two compactions is this multiple of the last one's duration, but at least
+# `REST_SECS`. So small states are compacted often, and large states every `compact_secs`.
 REST_FACTOR = 100
 REST_SECS = 30.0
-# The longest rest below the reserve.
+# The longest rest while the disk is nearly full.
 URGENT_REST_SECS = 3.0
-# Steps compete with the loop for the interpreter. So above the reserve, each is followed by a pause
-# that is this many times as long.
+# Compaction competes with the event loop for the interpreter lock. So each step is followed by a
+# pause of this multiple of its duration, unless the disk is nearly full.
 PAUSE_FACTOR = 3
-# Between two batches that delete dropped entries of the log.
+# The pause between two batches that delete old log entries.
 DELETE_PAUSE_SECS = 0.01
 
 
 class Upkeep:
-    """Compacts at least every `compact_secs` (None: never), scrubs once a day, and searches for
-    gaps."""
+    """Runs compaction, the scrub and the gap search on an open data folder.
+
+    `compact_secs` is the longest interval between compactions. None disables them.
+    """
 
     def __init__(self, core: Core, space: DiskSpace, compact_secs: float | None) -> None:
         self._core = core
         self._space = space
         self._compact_secs = compact_secs
         self._executor = ThreadPoolExecutor(1, "upkeep")
-        self._stuck: set[LogStore | StateStore] = set()  # their last pass failed, mostly for room
+        # The stores whose last compaction failed, usually for lack of space.
+        self._stuck: set[LogStore | StateStore] = set()
 
     async def run(self) -> None:
-        """Until cancelled. Raises DataDamaged, and StorageFailed if the folder must be reopened."""
+        """Runs the maintenance until it is cancelled.
+
+        Raises `DataDamaged` if it finds corruption, and `StorageFailed` if the folder must be
+        reopened.
+        """
         duties = [asyncio.create_task(self._scrub_daily()), asyncio.create_task(self._search())]
         if self._compact_secs is not None and self._core.raft.applies:
             duties.append(asyncio.create_task(self._compact_regularly(self._compact_secs)))
@@ -74,19 +85,26 @@ class Upkeep:
                 self._executor.shutdown(wait=True)
 
     async def _compact_regularly(self, interval_secs: float) -> None:
-        loop, space, work_secs = asyncio.get_running_loop(), self._space, 0.0
-        ended_at, urgent_until, refused_count = loop.time(), 0.0, 0
+        loop = asyncio.get_running_loop()
+        space = self._space
+        work_secs = 0.0
+        ended_at = loop.time()
+        urgent_until = 0.0
+        refused_count = 0
         while True:
             await asyncio.sleep(min(interval_secs, LOOK_SECS))
             rest_secs = max(work_secs * REST_FACTOR, REST_SECS)
             if space.refused_count != refused_count:
                 refused_count = space.refused_count
-                urgent_until = loop.time() + REST_SECS  # a deletion may go on above the reserve
+                # The disk is nearly full. Keep compacting often for a while, because a large
+                # deletion may still be in progress after the first space has been freed.
+                urgent_until = loop.time() + REST_SECS
             if loop.time() < urgent_until:
                 rest_secs = min(work_secs, URGENT_REST_SECS)
-            if loop.time() + LOOK_SECS / 2 < ended_at + min(rest_secs, interval_secs):
+            due_at = ended_at + min(rest_secs, interval_secs)
+            if loop.time() + LOOK_SECS / 2 < due_at:  # round to the nearest check
                 continue
-            # The log is first: it needs little room, and makes room for the state.
+            # Start with the log. Compacting it needs little space, and frees space for the state.
             await self._delete_entries()
             try:
                 work_secs = await self._compact(self._core.log)
@@ -99,7 +117,9 @@ class Upkeep:
             log.debug("compacted", secs=round(work_secs, 3))
 
     async def _delete_entries(self) -> None:
-        core, journal = self._core, self._core.raft.journal
+        """Deletes the entries that the log no longer needs from the disk, in batches."""
+        core = self._core
+        journal = self._core.raft.journal
         if self._space.refusal is not None:
             core.shorten_log(SHORT_TAIL_SIZE if self._stuck else TAIL_SIZE)
         first = journal.first_index
@@ -109,13 +129,16 @@ class Upkeep:
             await asyncio.sleep(DELETE_PAUSE_SECS)
 
     async def _compact(self, store: LogStore | StateStore) -> float:
-        """One pass. Returns how long its steps took."""
-        loop, space, work_secs = asyncio.get_running_loop(), self._space, 0.0
+        """Compacts one store step by step. Returns the seconds spent, not counting pauses."""
+        loop = asyncio.get_running_loop()
+        space = self._space
+        work_secs = 0.0
         steps = store.compactor.steps(space.free)
         try:
             is_done: bool | None = False
             while not is_done:
                 began = loop.time()
+                # `next` returns its default, True, after the last step.
                 is_done = await loop.run_in_executor(self._executor, next, steps, True)
                 secs = loop.time() - began
                 work_secs += secs
@@ -123,7 +146,8 @@ class Upkeep:
                     await asyncio.sleep(min(secs * PAUSE_FACTOR, LOOK_SECS))
             self._stuck.discard(store)
         except (StorageError, OSError) as error:
-            if isinstance(error, DataDamaged) or (isinstance(error, StorageError) and store.failed):
+            must_reopen = isinstance(error, StorageError) and store.failed
+            if isinstance(error, DataDamaged) or must_reopen:
                 raise
             if store not in self._stuck:
                 self._stuck.add(store)
@@ -133,11 +157,13 @@ class Upkeep:
                 )
         finally:
             if store is self._core.state and (store.failed or self._core.log.failed):
+                # The compaction may have filled the disk, so do not repeat it immediately.
                 space.compact_after = loop.time() + REST_SECS
         return work_secs
 
     async def _search(self) -> None:
-        loop, state = asyncio.get_running_loop(), self._core.state
+        loop = asyncio.get_running_loop()
+        state = self._core.state
         while True:
             try:
                 while state.wants_search:

@@ -243,7 +243,7 @@ async def test_a_stop_while_the_core_is_closed_to_be_opened_again(tmp_path: Path
             await finish(self)
 
         with mock.patch.object(StateWriter, "finish", slow):
-            victim._keeper._open_again(victim._keeper._after_a_failure)
+            victim._keeper._open_again(victim._keeper._open_after_pause)
             await closing.wait()
             await group.stop(victim.node_id)
         await group.start(victim.node_id)

@@ -56,7 +56,7 @@ def slow_opening(node_id: str, skip: int = 0) -> Iterator[Slow]:
 def fails(group: Members, node_id: str) -> None:
     """Its folder is closed, and opened again."""
     keeper = group.replicas[node_id]._keeper
-    keeper._open_again(keeper._after_a_failure)
+    keeper._open_again(keeper._open_after_pause)
 
 
 async def test_after_a_failed_write(tmp_path: Path) -> None:

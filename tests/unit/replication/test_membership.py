@@ -71,7 +71,7 @@ class Side(Membership):
         """A message about the members arrives."""
         message = MemberMessage(f"{peer_id}:1", entry, list(members))
         self.hear(peer_id, MEMBERS, member_messages.encode(message))
-        self._follow()
+        self._sync_members()
 
     def level(self, peer_id: str, level: int) -> None:
         """A note arrives."""

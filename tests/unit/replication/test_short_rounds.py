@@ -5,9 +5,9 @@ from itertools import count
 import pytest
 
 from cluster.replication.driver import (
-    CROWD_COUNT,
     LINGER_SECS,
     QUICK_COMMIT_SECS,
+    SHARED_ENTRY_COUNT_MIN,
     SHORT_ROUNDS_SECS,
     SMALL_SIZE,
 )
@@ -167,7 +167,7 @@ def under_way(group, tags):
 
 
 def test_commands_gather_behind_the_entry_of_a_crowd(group, row):
-    last = under_way(group, range(10, 10 + CROWD_COUNT))
+    last = under_way(group, range(10, 10 + SHARED_ENTRY_COUNT_MIN))
     assert under_way(group, [6]) == under_way(group, [7]) == last
     group.slow.clear()
     group.flow()
@@ -184,4 +184,4 @@ def test_nothing_waits_behind_a_crowd_if_commits_are_slow(group, row):
     group.tick(2 * QUICK_COMMIT_SECS)
     group.slow.clear()
     group.flow()
-    assert under_way(group, range(10, 10 + CROWD_COUNT)) + 1 == under_way(group, [7])
+    assert under_way(group, range(10, 10 + SHARED_ENTRY_COUNT_MIN)) + 1 == under_way(group, [7])
