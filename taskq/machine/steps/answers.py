@@ -1,11 +1,22 @@
-"""Answers to signals: where they are kept, and how they reach their askers.
+"""Stores the answers to signals, and delivers them to the senders.
 
-An answer is a step of the receiver, `signal/(answer N)`, where N is the number of the signal. A
-restart may drop it in the next entry, so it also leaves a *receipt* for the repeat window.
+A signal is a message to a workflow, identified as `name/key`. An *ask* is a signal whose sender
+waits for an answer. The receiver stores the answer as the step `name/(answer N)`, where N is the
+signal's position among its steps.
 
-A program waits with `ReadAnswer`. A workflow waits with a timer, which is noted in the signal
-(`StoredStep.askers`). That timer gets the answer as its result, or the reason why there is none.
-It goes on waiting while the receiver is dead: an undo would be wrong after that one's redrive.
+The receiver may restart and drop that step immediately, so the answer is also copied to a
+*receipt*. A receipt is a small record that lasts for the *repeat window*, the period in which a
+client may retry a request.
+
+An ordinary program waits for an answer with the query `ReadAnswer`. A workflow waits with a timer,
+which is listed in the signal's `askers`. The timer's result is the answer, or the reason why there
+is none.
+
+An asking workflow keeps waiting while the receiver is dead. If it gave up and ran its compensation,
+a redrive of the receiver could still perform the request afterwards.
+
+A *head* is the summary record of a workflow's steps. A *dead* task has failed permanently, and a
+*redrive* runs it again.
 """
 
 from __future__ import annotations
@@ -30,21 +41,27 @@ from taskq.messages.steps import SEPARATOR, StepOutcome, answer_name
 from taskq.results import TaskState
 
 FAILED: Final[str] = StepOutcome.FAILED.value
-# In place of a signal's name, the receipt of the workflow that has died with a unique key.
+# A reserved receipt name. This receipt records which workflow died while holding a unique key.
 DIED: Final = SEPARATOR
 
-# A question follows so many moves of a signal (`mailbox.py`). Its asker then goes on from there.
+# Signals can move between tasks (`mailbox.py`). One query follows at most this many moves, and the
+# caller continues from the task that the reply names.
 _MOVE_COUNT_MAX: Final = 16
-_NUMBER: Final = re.compile(r"([0-9]{1,18})\)\Z")
+# Extracts N from the step name `name/(answer N)`.
+_SIGNAL_POSITION: Final = re.compile(r"([0-9]{1,18})\)\Z")
 
 
 # --- receipts -------------------------------------------------------------------------------------
 
 
 def keep_receipt(state: State, owner: bytes, name: str, *fields: Any) -> None:
-    """Notes something about the signal `name/key` of a task or a unique key, for the repeat window.
-    A receipt is an id without a task, whose note begins with that id."""
-    digest, ids = _digest(owner, name), state.tasks.forgotten_ids
+    """Creates or updates the receipt for the signal `name`. `owner` is a task id or a unique key.
+
+    Receipts are stored among the ids of deleted tasks, which also expire after the repeat window.
+    A receipt's note begins with its own id, which distinguishes it from the note of a task.
+    """
+    digest = _digest(owner, name)
+    ids = state.tasks.forgotten_ids
     if ids.note_of(digest).startswith(digest):
         ids.change_note(digest, digest + pack(*fields))
     elif not state.tasks.knows(digest):
@@ -52,41 +69,50 @@ def keep_receipt(state: State, owner: bytes, name: str, *fields: Any) -> None:
 
 
 def find_receipt(state: State, owner: bytes, name: str) -> list[Any]:
-    """The fields that `keep_receipt` has noted; empty without a receipt."""
+    """Returns the fields that `keep_receipt` has stored, or an empty list."""
     return fields_of(state, _digest(owner, name))
 
 
 def fields_of(state: State, digest: bytes) -> list[Any]:
-    """The same by the id of the receipt."""
+    """Returns the fields of the receipt with the id `digest`, or an empty list."""
     note = state.tasks.forgotten_ids.note_of(digest)
     return unpack(note[ID_SIZE:]) if note.startswith(digest) else []
 
 
 def dead_holder(state: State, key: bytes) -> Task | None:
-    """The last workflow of a unique key, if it is a dead letter."""
-    died = find_receipt(state, key, DIED)
-    task = state.tasks.load(died[0]) if died else None
-    return task if task is not None and task.state == DEAD else None
+    """Returns the last workflow that held a unique key, if that workflow is dead."""
+    receipt = find_receipt(state, key, DIED)
+    if not receipt:
+        return None
+    task_id = receipt[0]
+    task = state.tasks.load(task_id)
+    if task is None or task.state != DEAD:
+        return None
+    return task
 
 
 def _digest(owner: bytes, name: str) -> bytes:
+    """Returns the id of a receipt."""
     return keyed_id(name, pack("signal", owner))
 
 
 # --- reading --------------------------------------------------------------------------------------
 
 
-def read_answer(state: State, question: ReadAnswer, scope: KeyScope | None) -> Answer | Refusal:
-    """Refused: NOT_FOUND."""
-    return find_answer(state, question.task_id, question.name + SEPARATOR + question.key, scope)
+def read_answer(state: State, query: ReadAnswer, scope: KeyScope | None) -> Answer | Refusal:
+    """Handles the query `ReadAnswer`. Refuses an unknown task or signal with NOT_FOUND."""
+    return find_answer(state, query.task_id, query.name + SEPARATOR + query.key, scope)
 
 
-def awaited(state: State, question: ReadAnswer) -> list[bytes]:
-    """What must be written or end before a signal has an outcome; empty if it has one now."""
-    answer = read_answer(state, question, None)
+def awaited(state: State, query: ReadAnswer) -> list[bytes]:
+    """Returns the task id and the key that a waiting query must watch for changes.
+
+    An empty list means that the query should be answered immediately.
+    """
+    answer = read_answer(state, query, scope=None)
     if isinstance(answer, Refusal) or answer.outcome:
         return []
-    name = question.name + SEPARATOR + question.key
+    name = query.name + SEPARATOR + query.key
     key = name_key(answer.task_id, name, SIGNAL)
     return [] if state.view.get(key) is None else [answer.task_id, key]
 
@@ -94,30 +120,39 @@ def awaited(state: State, question: ReadAnswer) -> list[bytes]:
 def find_answer(
     state: State, task_id: bytes, name: str, scope: KeyScope | None = None
 ) -> Answer | Refusal:
-    """What has become of the signal `name/key` that a task has got."""
+    """Returns the current outcome of a signal, following the signal if it has moved."""
     answer = _own_answer(state, task_id, name, scope)
     for _ in range(_MOVE_COUNT_MAX):
         if isinstance(answer, Refusal) or answer.task_id == task_id:
             break
-        task_id, answer = answer.task_id, _own_answer(state, answer.task_id, name, scope)
+        task_id = answer.task_id
+        answer = _own_answer(state, task_id, name, scope)
     return answer
 
 
 def _own_answer(
     state: State, task_id: bytes, name: str, scope: KeyScope | None
 ) -> Answer | Refusal:
-    memory, task = state.memory(Workflows), state.tasks.load(task_id)
+    """Looks up a signal's outcome in one task. If it has moved, the answer names the new task."""
+    memory = state.memory(Workflows)
+    task = state.tasks.load(task_id)
     if task is not None and not covers(scope, task.queue):
         return no_task(task_id)
     if task is None and _awaits_handing_on(state, task_id, name, scope):
         return Answer(task_id)
     head = None if task is None else memory.read_head(task_id)
-    if task and head and (number := memory.position_at(name_key(task_id, name, SIGNAL))):
-        if found := memory.find(task_id, name_key(task_id, answer_name(name, number))):
-            return _answer_in(task_id, found[1])
-        return _without_answer(state, task, head, name, number)
-    if (receipt := find_receipt(state, task_id, name)) and covers(scope, receipt[0]):
-        return Answer(*receipt[1:])
+    if task and head:
+        position = memory.position_at(name_key(task_id, name, SIGNAL))
+        if position:
+            answer_step = memory.find_step(task_id, name_key(task_id, answer_name(name, position)))
+            if answer_step is not None:
+                return _answer_in(task_id, answer_step)
+            return _without_answer(state, task, head, name, position)
+    receipt = find_receipt(state, task_id, name)
+    if receipt:
+        queue, *answer_fields = receipt
+        if covers(scope, queue):
+            return Answer(*answer_fields)
     if head is not None and was_dropped(state, head, name):
         text = "it has restarted without answering, or its answer is no longer kept"
         return Answer(task_id, FAILED, error=text)
@@ -127,27 +162,34 @@ def _own_answer(
 
 
 def _awaits_handing_on(state: State, task_id: bytes, name: str, scope: KeyScope | None) -> bool:
-    """Whether a deleted task still has this signal for the next workflow of its unique key."""
+    """Returns whether a deleted task still stores this signal for a later workflow."""
     memory = state.memory(Workflows)
     head = memory.read_head(task_id)
     if head is None or not head.handing_key:
         return False
+    # The key consists of the queue's name, a zero byte and the unique key.
     queue = head.handing_key.partition(b"\0")[0].decode()
-    found = memory.find(task_id, name_key(task_id, name, SIGNAL))
-    return covers(scope, queue) and found is not None and bool(found[1].start)
+    signal = memory.find_step(task_id, name_key(task_id, name, SIGNAL))
+    return covers(scope, queue) and signal is not None and bool(signal.start)
 
 
 def awaited_receiver(state: State, timer: StoredStep) -> bytes:
-    """Returns the workflow that has to answer the ask with this open timer; empty if not known."""
+    """Returns the id of the workflow whose answer a timer awaits, or empty bytes if unknown."""
     if not timer.receiver:
         return b""
     head = state.memory(Workflows).read_head(timer.receiver)
-    return b"" if head is None else head.stores_for or head.id
+    if head is None:
+        return b""
+    # An ended task may store the signal on behalf of a later workflow.
+    return head.stores_for or head.id
 
 
 def is_final(state: State, answer: Answer, asker_id: bytes) -> bool:
-    """Whether a workflow that has asked is to wait no longer. Most dead children cannot be redriven
-    while their parent waits."""
+    """Returns whether an asking workflow should stop waiting.
+
+    A dead receiver may still answer after a redrive. The exception is an ordinary child of the
+    asker, which cannot be redriven while its parent waits.
+    """
     if answer.outcome != RECEIVER_DEAD:
         return bool(answer.outcome)
     receiver = state.tasks.load(answer.task_id)
@@ -159,8 +201,10 @@ def _answer_in(task_id: bytes, step: StoredStep) -> Answer:
 
 
 def _without_answer(state: State, task: Task, head: StepsHead, name: str, number: int) -> Answer:
-    leaving = state.memory(Workflows).step_at(task.id, number) if head.hands_on else None
-    if task.state < COMPLETED or (leaving and leaving.start):
+    """Returns the outcome of a signal that the task has not answered."""
+    signal = state.memory(Workflows).step_at(task.id, number) if head.hands_on else None
+    will_move = signal is not None and bool(signal.start)
+    if task.state < COMPLETED or will_move:
         return Answer(task.id)
     if task.state == DEAD:
         return Answer(task.id, RECEIVER_DEAD, error="it has died, and may answer after a redrive")
@@ -169,14 +213,20 @@ def _without_answer(state: State, task: Task, head: StepsHead, name: str, number
     return Answer(task.id, FAILED, error=text)
 
 
-# --- telling --------------------------------------------------------------------------------------
+# --- notifying askers -----------------------------------------------------------------------------
 
 
 def answered(state: State, task: Task, result: StoredStep) -> None:
-    """A run has stored a result of the kind `answer`. If it has refused a signal without reading
-    it, no further workflow is started for that."""
-    memory, number = state.memory(Workflows), _NUMBER.search(result.name)
-    signal = memory.step_at(task.id, int(number[1])) if number else None
+    """Writes the receipt for a new answer, and notifies the askers.
+
+    A workflow can reject a signal without reading it. Clearing `start` keeps such a signal from
+    starting another workflow later.
+    """
+    memory = state.memory(Workflows)
+    match = _SIGNAL_POSITION.search(result.name)
+    if match is None:
+        return
+    signal = memory.step_at(task.id, int(match[1]))
     if signal and signal.kind == SIGNAL and result.name == answer_name(signal.name, signal.made):
         keep_receipt(state, task.id, signal.name, task.queue, *_answer_in(task.id, result))
         note_outcome(state, task.id, signal)
@@ -185,30 +235,42 @@ def answered(state: State, task: Task, result: StoredStep) -> None:
 
 
 def note_outcome(state: State, task_id: bytes, signal: StoredStep) -> None:
-    """A signal may have got an outcome. Workflows are told at the end of the entry, because a rule
-    that is under way may hold a copy of their tasks."""
+    """Schedules a notification for everyone who waits for a signal's outcome.
+
+    Workflows are notified at the end of the log entry. Changing their tasks now would be unsafe,
+    because a caller may hold a copy of one of those tasks.
+    """
     state.written.add(name_key(task_id, signal.name, SIGNAL))
     state.memory(Workflows).asks += [(task_id, signal.name, asker) for asker in signal.askers]
 
 
 def open_ask(state: State, asker: Any) -> StoredStep | None:
-    """The timer of one of `StoredStep.askers`, if it still waits."""
-    (task_id, origin, position), memory = asker, state.memory(Workflows)
+    """Returns the timer of an element of `StoredStep.askers`, or None if it no longer waits."""
+    task_id, origin, position = asker
+    memory = state.memory(Workflows)
     head = memory.read_head(task_id)
-    return memory.step_at(task_id, position) if head and head.origin == origin else None
+    if head is None or head.origin != origin:
+        return None
+    return memory.step_at(task_id, position)
 
 
 def tell_askers(state: State) -> None:
-    """Gives the timers of asking workflows their answers, and wakes those workflows."""
+    """Stores final outcomes in the timers of the asking workflows, and resumes those workflows."""
     memory = state.memory(Workflows)
-    asks, memory.asks = memory.asks, []
+    asks = memory.asks
+    memory.asks = []
     for task_id, name, asker in asks:
-        if (timer := open_ask(state, asker)) is None:
+        timer = open_ask(state, asker)
+        if timer is None:
             continue
         answer = find_answer(state, task_id, name)
         if isinstance(answer, Refusal):
             answer = Answer(task_id, FAILED, error="it was deleted")
-        if is_final(state, answer, asker[0]) and (head := memory.find_head(state, asker[0])):
+        asker_id = asker[0]
+        if not is_final(state, answer, asker_id):
+            continue
+        head = memory.find_head(state, asker_id)
+        if head is not None:
             memory.timers[timer.due_clock].remove(timer.due_ms, timer_rest(head.id, timer))
             memory.resolve(state, head, timer, _with_answer(state, head, timer, answer))
             head.told += 1
@@ -216,6 +278,10 @@ def tell_askers(state: State) -> None:
 
 
 def _with_answer(state: State, head: StepsHead, timer: StoredStep, answer: Answer) -> StoredStep:
+    """Returns a copy of the timer with the answer as its result.
+
+    The fields for a child are reused to identify the receiver and its answer step.
+    """
     if answer.value and head.size + len(answer.value) > steps.STEPS_SIZE_MAX:
         text = f"its answer does not fit: the steps of a task may have {steps.STEPS_SIZE_MAX} bytes"
         answer = Answer(answer.task_id, FAILED, error=text)

@@ -1,14 +1,22 @@
-"""The backlog of a workflow: signals that are its own, but are still stored with ended tasks.
+"""Decides when a workflow needs more signals from its backlog.
 
-A workflow that completes hands its unread signals on (`mailbox.py`). If each workflow of a unique
-key read ten of them and moved all others, a backlog would cost its square. So from feature level 5
-on the next workflow gets only a few, and the rest stays in the *stores*, the tasks that have ended:
+When a workflow completes, its unread signals go to the next workflow with the same unique key
+(`mailbox.py`). Moving all signals every time would take quadratic time if each workflow reads only
+a few. From feature level 5 on, the next workflow therefore receives only a small portion.
 
-    the workflow  <--  store with older signals  <--  store with newer ones  <--  new signals
+The remaining signals are that workflow's *backlog*. They stay in the records of the ended tasks,
+which are called *stores*:
 
-This module decides when a workflow needs more, and `handing_on.py` moves them. They move in order,
-until the workflow has an unread signal of every name in the backlog. So no wait can tell that a
-part is missing. Whenever that is not enough, the workflow gets the whole backlog.
+    workflow  <--  store with older signals  <--  store with newer signals  <--  new signals
+
+`handing_on.py` moves signals in order until the workflow has an unread signal of every name in the
+backlog. The workflow's code therefore cannot notice that some signals are stored elsewhere. In
+special cases, such as its death, a workflow receives the whole backlog.
+
+Workflows and stores are represented here by their *heads*, the summary records of their steps.
+
+Only signals that carry a task to start (`StoredStep.start`) can move. `start_count` is their
+number, and `start_counts` splits that number by signal name.
 """
 
 from __future__ import annotations
@@ -20,20 +28,20 @@ from taskq.machine.live.state import State
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import StepsHead
 
-# A workflow gets at least so many signals of each name at a time.
+# The minimum number of signals per name that a request asks for.
 PORTION_MIN: Final = 16
-# As `StepsHead.backlog_wanted`: all of them.
+# The value of `StepsHead.backlog_wanted` that requests the whole backlog.
 EVERYTHING: Final = 1 << 32
 
 
 def stores_of(state: State, task_ids: Iterable[bytes]) -> list[StepsHead]:
-    """Returns the heads of the tasks that store a backlog. They must not be changed."""
+    """Returns the heads of these stores, for reading only."""
     heads = map(state.memory(Workflows).read_head, task_ids)
     return [head for head in heads if head is not None]
 
 
 def changed_store(state: State, store_id: bytes) -> StepsHead:
-    """Returns the head of one store, which is written at the end of the entry."""
+    """Returns the head of a store for modification. It is saved at the end of the log entry."""
     store = state.memory(Workflows).find_head(state, store_id)
     assert store is not None, "a backlog without its store"
     return store
@@ -45,25 +53,31 @@ def names_in(state: State, head: StepsHead) -> set[str]:
 
 
 def has_enough(head: StepsHead, stores: Iterable[StepsHead], wanted: int) -> bool:
-    """Whether a workflow has `wanted` unread signals of every name that these tasks store."""
+    """Returns whether a workflow has `wanted` unread signals of every name in these stores."""
     for store in stores:
         if sum(store.start_counts.values()) != store.start_count:
-            return False  # Some names are not known.
+            return False  # The store has signals whose names were not counted.
         if any(head.start_counts.get(name, 0) < wanted for name in store.start_counts):
             return False
     return True
 
 
 def refill(state: State, head: StepsHead) -> None:
-    """Requests more signals if a workflow has read all that it has of some name. It gets as many as
-    it has read, so the number of its runs grows only with the logarithm of that."""
-    if not has_enough(head, stores_of(state, head.backlog), 1):
+    """Requests more signals if a workflow has no unread signal of some name in its backlog.
+
+    The request is for as many signals as the workflow has read so far. The portions thus double in
+    size, and few refills are needed.
+    """
+    if not has_enough(head, stores_of(state, head.backlog), wanted=1):
         _request(state, head, max(PORTION_MIN, head.read_count))
 
 
 def request_names(state: State, head: StepsHead, names: Iterable[str]) -> bool:
-    """Requests more signals for a workflow that wants these names, although it may have unread
-    ones: it leaves those that it cannot decode. Returns whether the backlog has any."""
+    """Requests more signals if the backlog has any of these names. Returns whether it does.
+
+    The workflow may need more even if it has unread signals, because it skips signals that it
+    cannot decode.
+    """
     stored = names_in(state, head)
     unread_counts = [head.start_counts.get(name, 0) for name in names if name in stored]
     if unread_counts:
@@ -78,12 +92,13 @@ def request_all(state: State, head: StepsHead) -> None:
 
 
 def _request(state: State, head: StepsHead, wanted: int) -> None:
+    """Records how many signals are wanted, and activates the store with the oldest signals."""
     head.backlog_wanted = max(head.backlog_wanted, wanted)
     resume(state, head.backlog[-1])
 
 
 def resume(state: State, store_id: bytes) -> None:
-    """Makes a store continue to hand its signals on."""
+    """Schedules the background work that moves signals out of a store."""
     memory = state.memory(Workflows)
     store = changed_store(state, store_id)
     if store.has_chore:
@@ -93,7 +108,7 @@ def resume(state: State, store_id: bytes) -> None:
 
 
 def release(state: State, head: StepsHead) -> list[bytes]:
-    """Takes the backlog from a workflow that has completed, and returns the ids of its stores."""
+    """Detaches the backlog from a completed workflow, and returns the ids of the stores."""
     store_ids = head.backlog
     head.backlog = []
     head.backlog_wanted = 0
@@ -103,8 +118,9 @@ def release(state: State, head: StepsHead) -> list[bytes]:
 
 
 def vacate(state: State, store: StepsHead) -> None:
-    """Makes a store whose task is deleted give up its signals, before its steps are erased."""
-    head = state.memory(Workflows).find_head(state, store.stores_for) if store.stores_for else None
-    if head is not None:
-        request_all(state, head)
+    """Starts moving all signals out of a deleted store, before its records are erased."""
+    if store.stores_for:
+        head = state.memory(Workflows).find_head(state, store.stores_for)
+        if head is not None:
+            request_all(state, head)
     resume(state, store.id)

@@ -1,4 +1,14 @@
-"""Children: ordinary tasks with a `parent`, whose end is the result of one of its steps."""
+"""Submits the children of workflows, and reports their outcomes to their parents.
+
+A child is an ordinary task with a `parent`. The parent has one step for each child. That step is
+*open* until the child ends, and then holds a copy of the child's outcome. A *head* is the summary
+record of a task's steps.
+
+A task that fails permanently is *dead*, and a *redrive* runs it again. If a child's failure kills
+the parent, the child's step is *dropped*, so that the redriven parent requests the child again.
+
+A *shielded* child is not cancelled together with its parent.
+"""
 
 from __future__ import annotations
 
@@ -41,23 +51,29 @@ from taskq.messages.steps import GRAPH_NAME, SCOPE_HEADER, Child, StepOutcome
 from taskq.messages.undos import FINISHED_STATES, UNDO_HEADER
 from taskq.text.error_text import REASON_SIZE_MAX
 
+# Maps the final state of a child to the outcome of its step.
 _OUTCOMES: Final = {
     COMPLETED: OK,
     DEAD: StepOutcome.FAILED.value,
     CANCELLED: StepOutcome.CANCELLED.value,
     EXPIRED: StepOutcome.EXPIRED.value,
 }
-# Ends the reason of a dead child whose work is done by another one.
+# Appended to the `reason` of a dead child when another child takes over its work.
 REPLACED: Final = " (replaced in a redrive of its workflow)"
-# Of the error of a child whose parent has no room left, so many bytes are kept.
+# A child's error is shortened to this many bytes if it would exceed the parent's size limit.
 _SHORT_ERROR_SIZE: Final = 200
 
 
 def add_child(state: State, parent: Task, head: StepsHead, child: Child, digest: int) -> None:
-    """Submits a child and stores its step. If the child is refused, that is the step's result."""
-    name, new = child.name, child.task
+    """Submits a child and stores its step. A refusal of the child becomes the step's result."""
     step = StoredStep(
-        name, CHILD, head.last + 1, state.wall, child_id=new.id, child_name=new.name, digest=digest
+        child.name,
+        CHILD,
+        head.last + 1,
+        state.wall,
+        child_id=child.task.id,
+        child_name=child.task.name,
+        digest=digest,
     )
     refusal = _submit(state, parent, head, child)
     if refusal is not None:
@@ -73,9 +89,11 @@ def add_child(state: State, parent: Task, head: StepsHead, child: Child, digest:
 
 
 def redrive_child(state: State, head: StepsHead, child: Child, dropped: StoredStep) -> bool:
-    """A run asks again for a child whose death has killed the parent. If that is the same work, the
-    dead task goes on under a new step. So its own steps are not repeated, and no dead letter stays
-    for work that was done. Returns whether it does."""
+    """Tries to reuse the child of a dropped step. Returns whether that succeeded.
+
+    If the parent requests the same work again, the dead child is redriven under a new step. This
+    avoids repeating the child's completed steps, and leaves no obsolete dead task behind.
+    """
     task = None if dropped.child_id is None else state.tasks.load(dropped.child_id)
     if task is None or task.parent != head.id:
         return False
@@ -84,11 +102,16 @@ def redrive_child(state: State, head: StepsHead, child: Child, dropped: StoredSt
         return True
     if task.state != DEAD:
         return False
-    new, memory = child.task, state.memory(Workflows)
-    own = memory.read_head(task.id)
-    is_same = (own is not None and own.has_restarted) or state.tasks.payload_of(task) == new.payload
-    if not is_same or (task.queue, task.name) != (new.queue, new.name):
+    requested = child.task
+    memory = state.memory(Workflows)
+    child_head = memory.read_head(task.id)
+    # A restart replaces the payload, so the original payload can no longer be compared.
+    has_restarted = child_head is not None and child_head.has_restarted
+    if not has_restarted and state.tasks.payload_of(task) != requested.payload:
         return False
+    if task.queue != requested.queue or task.name != requested.name:
+        return False
+    # This lifts the rule that the child of an unfinished parent cannot be redriven.
     memory.wanted_child = task.id
     refusal = redrive(state, task)
     memory.wanted_child = b""
@@ -98,152 +121,189 @@ def redrive_child(state: State, head: StepsHead, child: Child, dropped: StoredSt
 
 
 def _reopen(state: State, head: StepsHead, child: Task, dropped: StoredStep) -> None:
+    """Adds a new open step for an existing child."""
     step = StoredStep(dropped.name, CHILD, head.last + 1, state.wall, child_id=child.id)
     step = step._replace(child_name=child.name, digest=dropped.digest)
     state.memory(Workflows).add(state, head, step)
 
 
 def _has_rolled_back(state: State, child: Task, dropped: StoredStep) -> bool:
-    """Whether a child has died after its undos. If it is no longer dead, an operator has redriven
-    it from a step, which only such a child allows while its parent is dead."""
+    """Returns whether a child died after running its compensation.
+
+    The child may no longer be dead. In that case an operator has redriven it from a step. While the
+    parent is dead, that is allowed only for a child that has rolled back.
+    """
     if dropped.kind != CHILD or dropped.outcome != StepOutcome.FAILED.value:
         return False
     if child.state == DEAD:
         return undo_log.undo_state(state, child) in FINISHED_STATES
+    # Every workflow that has declared compensation has this flag.
     return bool(child.steps & NEEDS_NEW_WORKER)
 
 
 def _adopt(state: State, head: StepsHead, child: Task, dropped: StoredStep) -> None:
-    """Gives a parent the present outcome of a child that has rolled back. To do that child's work
-    again takes new idempotency keys, so a plain redrive must not decide that."""
+    """Reattaches a child that has rolled back, and reports its outcome if it has ended.
+
+    The child is not redriven. Repeating its work requires new idempotency keys, which an operator
+    must request explicitly.
+    """
     _reopen(state, head, child, dropped)
     if child.state == DEAD:
         error = f"{undo_log.work_was_undone(state, child).message}; then redrive its parent"
         end = ChildEnd(head.id, child.id, _OUTCOMES[DEAD], None, error)
         state.memory(Workflows).ends.append(end)
     elif child.state >= COMPLETED:
-        note_end(state, child, state.tasks.result_of(child) if child.result_size >= 0 else None)
+        result = state.tasks.result_of(child) if child.result_size >= 0 else None
+        note_end(state, child, result)
 
 
 def note_replaced(state: State, head: StepsHead, step: StoredStep) -> None:
-    """A redrive of an ancestor does the work of a step anew. If its child is dead, that must never
-    run again, also when its parent is gone. So its own reason says so, and `chores.py` goes on to
-    its children. A shielded child is an undo, which is still owed."""
+    """Marks a step's child as replaced, because a redriven ancestor repeats the child's work.
+
+    A replaced dead child must never run again. The mark is stored in the child's own `reason`, so
+    it survives the deletion of the parent. `chores.py` then marks the child's descendants.
+
+    Shielded children are skipped, because they perform compensation that is still required.
+    """
     if step.kind != CHILD or step.child_id is None or state.lacks(levels.REPLACED_CHILDREN):
         return
-    task, memory = state.tasks.load(step.child_id), state.memory(Workflows)
+    task = state.tasks.load(step.child_id)
+    memory = state.memory(Workflows)
     if task is None or task.parent != head.id or steps.SHIELDED_HEADER in task.headers:
         return
     if task.state == DEAD and not task.reason.endswith(REPLACED):
         task.reason = task.reason[: REASON_SIZE_MAX - len(REPLACED)] + REPLACED
         state.tasks.save(task)
-    own = memory.find_head(state, task.id)
-    if own is not None and own.depth > head.depth:  # ids can be used again, so parents may circle
-        own.is_replaced = True
-        memory.add_chore(state, own)
+    child_head = memory.find_head(state, task.id)
+    # Reused ids can make parent links form a cycle. Comparing depths prevents an endless loop.
+    if child_head is not None and child_head.depth > head.depth:
+        child_head.is_replaced = True
+        memory.add_chore(state, child_head)
 
 
 def _submit(state: State, parent: Task, head: StepsHead, child: Child) -> Refusal | None:
-    new = child.task
-    assert new.id is not None
+    """Validates and enqueues a child. Returns the refusal, or None on success."""
+    new_task = child.task
+    assert new_task.id is not None
     if child.invalid:
         return refuse(ErrorCode.INVALID_REQUEST, child.invalid)
     if head.depth >= steps.DEPTH_MAX:
         text = f"children may be nested at most {steps.DEPTH_MAX} deep"
         return refuse(ErrorCode.INVALID_REQUEST, text)
-    if is_keyed(new.id):
+    if is_keyed(new_task.id):
         text = "id: ids of this form are reserved for idempotency keys"
         return refuse(ErrorCode.INVALID_REQUEST, text)
-    # A child that was deleted in this entry may be forgotten already, while its step is open.
-    is_open = head.open_children > 0 and state.view.get(child_key(head.id, new.id)) is not None
-    if is_open or state.tasks.knows(new.id):
-        return refuse(ErrorCode.ALREADY_EXISTS, f"id: there is a task {shown(new.id)} already")
+    # A child that was just deleted may be unknown to `state.tasks`, but still have an open step.
+    is_open = head.open_children > 0 and state.view.get(child_key(head.id, new_task.id)) is not None
+    if is_open or state.tasks.knows(new_task.id):
+        return refuse(ErrorCode.ALREADY_EXISTS, f"id: there is a task {shown(new_task.id)} already")
     if SCOPE_HEADER in parent.headers:
-        scoped = _in_scope(new, parent.headers[SCOPE_HEADER])
+        scoped = _in_scope(new_task, parent.headers[SCOPE_HEADER])
         if isinstance(scoped, Refusal):
             return scoped
         if child.denied:
             return refuse(ErrorCode.PERMISSION_DENIED, child.denied)
-        new = scoped
-    if UNDO_HEADER in new.headers and state.runs(levels.DECLARED_UNDOS):
-        new = new._replace(terms=within_kept_slots(state, parent.id, new.queue, new.terms))
-    draft = Draft(list(new))
+        new_task = scoped
+    # Compensation runs in the concurrency slots that its workflow already holds.
+    if UNDO_HEADER in new_task.headers and state.runs(levels.DECLARED_UNDOS):
+        new_task = new_task._replace(
+            terms=within_kept_slots(state, parent.id, new_task.queue, new_task.terms)
+        )
+    draft = Draft(list(new_task))
     draft.task.parent = parent.id
+    # The parent's id counts towards the size of the child.
     draft.task.head_size += ID_SIZE
-    answer = enqueue_one(state, draft, new.terms)
-    return answer if isinstance(answer, Refusal) else None
+    reply = enqueue_one(state, draft, new_task.terms)
+    return reply if isinstance(reply, Refusal) else None
 
 
-def _in_scope(new: NewTask, scope: str) -> NewTask | Refusal:
-    """A child of a graph from a limited key. `scope` has a line for each pattern that it must
-    match. A graph inside a graph keeps them all."""
+def _in_scope(new_task: NewTask, scope: str) -> NewTask | Refusal:
+    """Checks a child against the queue restrictions of the API key that submitted its parent.
+
+    The parent is a graph, the built-in workflow that runs a plan of tasks. `scope` has one pattern
+    per line, and the child's queue must match all of them. A child that is itself a graph is
+    returned with the patterns added to its headers.
+    """
     patterns = scope.split("\n")
+    queue = new_task.queue
     for pattern in patterns:
-        if not fnmatchcase(new.queue, pattern):
-            text = (
-                f"the graph is limited to the queues {pattern}, which does not include {new.queue}"
-            )
+        if not fnmatchcase(queue, pattern):
+            text = f"the graph is limited to the queues {pattern}, which does not include {queue}"
             return refuse(ErrorCode.PERMISSION_DENIED, text)
-    if not new.name.startswith(GRAPH_NAME):
-        return new
-    if SCOPE_HEADER in new.headers:
-        scope = "\n".join(dict.fromkeys(patterns + new.headers[SCOPE_HEADER].split("\n")))
-    headers = {**new.headers, SCOPE_HEADER: scope}
+    if not new_task.name.startswith(GRAPH_NAME):
+        return new_task
+    if SCOPE_HEADER in new_task.headers:
+        scope = "\n".join(dict.fromkeys(patterns + new_task.headers[SCOPE_HEADER].split("\n")))
+    headers = {**new_task.headers, SCOPE_HEADER: scope}
     if len(headers) > HEADER_COUNT_MAX or len(scope) > HEADER_SIZE_MAX:
         return refuse(ErrorCode.INVALID_REQUEST, f"headers: there is no room for {SCOPE_HEADER}")
-    return new._replace(headers=headers)
+    return new_task._replace(headers=headers)
 
 
 def note_end(state: State, task: Task, result: bytes | None) -> None:
-    """A child has ended. Its parent is told at the end of the entry, because a rule that is under
-    way may hold a copy of it."""
+    """Records that a child has ended, so that `store_ends` can update the parent.
+
+    The update waits until the end of the log entry, because a caller may hold a copy of the parent.
+    """
     error = task.reason
-    if task.state == DEAD and (record := state.view.get(keys.attempt_key(task.id, task.attempt))):
-        error = cut(unpack(record)[-1], steps.ERROR_SIZE_MAX) or error
+    if task.state == DEAD:
+        attempt_record = state.view.get(keys.attempt_key(task.id, task.attempt))
+        if attempt_record:
+            attempt_error = unpack(attempt_record)[-1]
+            error = cut(attempt_error, steps.ERROR_SIZE_MAX) or error
     end = ChildEnd(task.parent, task.id, _OUTCOMES[task.state], result, error)
     state.memory(Workflows).ends.append(end)
     state.step_counts.is_changed = True
 
 
 def give_up(state: State, task: Task) -> bool:
-    """If the parent of this task waits for its redrive, tells it of the death after all."""
+    """Reports a child's death to a parent that was waiting for the child's redrive.
+
+    Returns whether the child has such a parent.
+    """
     if not (task.parent and awaits_redrive(state, task)):
         return False
     state.memory(Workflows).head_of(state, task).has_mailbox = False
-    note_end(state, task, None)
+    note_end(state, task, result=None)
     return True
 
 
 def store_ends(state: State) -> None:
-    """Gives the steps of the children that have ended their results, and wakes their parents."""
+    """Stores the outcomes of ended children in their parents' steps, and resumes the parents."""
     memory = state.memory(Workflows)
-    ends, memory.ends = memory.ends, []
+    ends = memory.ends
+    memory.ends = []
     for end in ends:
-        found = memory.find(end.parent_id, child_key(end.parent_id, end.child_id))
-        if found is None:
-            continue  # the step was dropped
+        step = memory.find_step(end.parent_id, child_key(end.parent_id, end.child_id))
+        if step is None:
+            continue  # The step was dropped.
         head = memory.find_head(state, end.parent_id)
         assert head is not None, "a child without the head of its parent"
-        memory.resolve(state, head, found[1], _with_result(state, head, found[1], end))
+        memory.resolve(state, head, step, _with_result(state, head, step, end))
         head.ended += 1
         wake_if_reached(state, head)
-        if end.value and head.phase in (FINISHED, DEAD_LETTER):  # it has outlived its parent
+        if end.value and head.phase in (FINISHED, DEAD_LETTER):  # The child outlived its parent.
             parent = state.tasks.load(head.id)
             assert parent is not None, "the steps of an ended task without that task"
             count_if_large(state, parent)
 
 
 def _with_result(state: State, head: StepsHead, step: StoredStep, end: ChildEnd) -> StoredStep:
-    outcome, value, error = end.outcome, end.value, end.error
-    size, room = len(value or b""), steps.STEPS_SIZE_MAX - head.size
+    """Returns a copy of the step with the child's outcome, after applying the size limits."""
+    outcome = end.outcome
+    value = end.value
+    error = end.error
+    size = len(value or b"")
+    size_left = steps.STEPS_SIZE_MAX - head.size
     size_max = value_size_max(state)
-    if size > size_max or (size and size > room):
-        why = f"a step may have at most {size_max}"
+    if size > size_max or (size and size > size_left):
+        limit_text = f"a step may have at most {size_max}"
         if size <= size_max:
-            why = f"the steps of a task may have at most {steps.STEPS_SIZE_MAX} in all"
-        outcome, value = StepOutcome.TOO_LARGE.value, None
-        error = f'the result of step "{step.name}" has {size} bytes, but {why}'
-    elif len(error) > room:
+            limit_text = f"the steps of a task may have at most {steps.STEPS_SIZE_MAX} in all"
+        outcome = StepOutcome.TOO_LARGE.value
+        value = None
+        error = f'the result of step "{step.name}" has {size} bytes, but {limit_text}'
+    elif len(error) > size_left:
         error = cut(error, _SHORT_ERROR_SIZE)
     if step.marked_by and not _is_retried_by_redrive(state, step, end):
         step = step._replace(marked_by=0)
@@ -251,8 +311,11 @@ def _with_result(state: State, head: StepsHead, step: StoredStep, end: ChildEnd)
 
 
 def _is_retried_by_redrive(state: State, step: StoredStep, end: ChildEnd) -> bool:
-    """Whether the mark of a child that was still open counts. It must have failed before a later
-    run of its parent could read its step."""
+    """Returns whether a redrive of the parent should retry a child that has just ended.
+
+    The parent marked the step for a retry while the child was still open. The mark stays valid only
+    if the child has failed and the parent has not started another run since.
+    """
     parent = state.tasks.load(end.parent_id)
     has_failed = end.outcome == StepOutcome.FAILED.value
     return has_failed and parent is not None and parent.token == step.marked_by

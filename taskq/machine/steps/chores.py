@@ -1,16 +1,24 @@
-"""Work that grows with the steps of a task, and is therefore done in pieces.
+"""Performs background work on workflows in small batches.
 
-    sweep   cancels open children
-    replace stops the descendants of a child whose work a redrive does anew
-    mark    tells dead children that their parent has run its undos
-    drop    deletes steps for a restart or a redrive; the task is suspended meanwhile
-    hand on moves the unread signals of an ended task to the next one of its key (`handing_on.py`)
-    search  when a task has ended, marks the signals that it has read below feature level 4, and
-            tells the workflows that wait for its answers
-    erase   deletes the steps of a task that is gone; its id stays known meanwhile
+A *chore* is a job that has to scan the steps of a workflow. The workflow's summary record, its
+*head*, says which chores are pending and how far the scan has come.
 
-An entry looks at `WORK_MAX` steps at most. What is left makes an `Advance` due at once. Sweeps
-and drops skip the signals that an earlier drop has kept, so a backlog is not read at each restart.
+    sweep     cancels unfinished children
+    replace   stops the descendants of a child whose work is repeated by a redrive
+    mark      records in dead children that their parent has run its compensation
+    drop      deletes steps for a restart or a redrive, while the task is suspended
+    hand on   moves the unread signals of an ended task to the next task with its unique key
+    search    finds the signals that an ended task has read, and notifies waiting senders
+    erase     deletes the steps of a deleted task, whose id stays reserved until then
+
+One log entry has a budget of `WORK_MAX` steps. If work remains, the leader immediately continues it
+with an `Advance` command.
+
+Sweeps and drops skip the signals that an earlier drop has kept. Otherwise every restart would scan
+all unread signals again.
+
+A *dead* task has failed permanently, and a *redrive* runs it again. A *shielded* child is not
+cancelled together with its parent.
 """
 
 from __future__ import annotations
@@ -34,6 +42,7 @@ from taskq.machine.steps.records import (
     ERASED,
     KNOWN,
     NO_SWEEP,
+    POSITION_SIZE,
     SEARCHING,
     SIGNAL,
     SPARING,
@@ -51,18 +60,21 @@ from taskq.messages.steps import (
     SHIELDED_HEADER,
 )
 
-# A step counts once more for each so many bytes of its value.
-_PIECE_SIZE: Final = 16 * KIB
+# This many bytes of a step's value use as much of the budget as one further step.
+_SIZE_PER_WORK: Final = 16 * KIB
 
 
 def do_chores(state: State) -> None:
-    """Sweeps, drops and searches, each task in its turn."""
-    memory, unfinished = state.memory(Workflows), []
+    """Runs the pending chores, one task at a time, until the budget is used up."""
+    memory = state.memory(Workflows)
+    unfinished = []
     while memory.work_left > 0 and memory.chores.next() <= state.elapsed:
-        head = _head_of(state, memory.chores.take(state.elapsed, 1)[0].rest)
+        (due,) = memory.chores.take(state.elapsed, 1)
+        head = _head_of(state, task_id=due.rest)
         if handing_on.awaits_its_turn(state, head):
             unfinished.append(head.id)
             continue
+        # Run the chores in this order, and stop at the first one that cannot finish.
         chores = _sweep, _replace, _mark_children, _drop, handing_on.hand_on, _hand_on, _search
         if not all(chore(state, head) for chore in chores):
             unfinished.append(head.id)
@@ -75,7 +87,7 @@ def do_chores(state: State) -> None:
 
 
 def erase(state: State) -> None:
-    """Deletes the steps of tasks that are gone. Their open children go on."""
+    """Deletes the steps of deleted tasks. This does not cancel their children."""
     memory = state.memory(Workflows)
     while memory.work_left > 0 and memory.erasures.next() <= state.elapsed:
         (due,) = memory.erasures.take(state.elapsed, 1)
@@ -85,7 +97,10 @@ def erase(state: State) -> None:
             memory.remove(state, head, position, step)
             if step.askers:
                 answers.note_outcome(state, head.id, step)
-        for _ in range(min(head.key_high - head.key_low, max(memory.work_left, 1))):
+        # Then delete the hashes by which the task recognized duplicate signals.
+        key_count = head.key_high - head.key_low
+        budget = max(memory.work_left, 1)
+        for _ in range(min(key_count, budget)):
             signals.delete_oldest(state, head)
             memory.work_left -= 1
         if head.count or head.key_low < head.key_high:
@@ -95,6 +110,7 @@ def erase(state: State) -> None:
 
 
 def _head_of(state: State, task_id: bytes) -> StepsHead:
+    """Returns a task's head for modification, and charges the budget for reading it."""
     memory = state.memory(Workflows)
     memory.work_left -= 1
     head = memory.find_head(state, task_id)
@@ -103,17 +119,21 @@ def _head_of(state: State, task_id: bytes) -> StepsHead:
 
 
 def _next_steps(
-    memory: Workflows, head: StepsHead, read: Collection[int] = ()
+    memory: Workflows, head: StepsHead, read_positions: Collection[int] = ()
 ) -> Iterator[tuple[int, StoredStep]]:
-    """The steps after the cursor: at least one, and then as many as the entry has time for. Of kept
-    signals, only those at the positions `read`. After the last of all the cursor is 0."""
-    kept = sorted(one for one in read if head.cursor < one <= head.kept_to)
-    newer = memory.steps_after(head, max(head.cursor, head.kept_to))
-    for position, step in chain(((one, memory.step_at(head.id, one)) for one in kept), newer):
+    """Yields the positions and steps after `head.cursor`, until the budget is used up.
+
+    At least one position is visited. Signals that an earlier drop has kept are skipped, unless they
+    are in `read_positions`. The cursor is reset to 0 when the scan is complete.
+    """
+    kept = sorted(position for position in read_positions if head.cursor < position <= head.kept_to)
+    kept_steps = ((position, memory.step_at(head.id, position)) for position in kept)
+    newer_steps = memory.steps_after(head, max(head.cursor, head.kept_to))
+    for position, step in chain(kept_steps, newer_steps):
         head.cursor = position
         memory.work_left -= 1
         if step is not None:
-            memory.work_left -= len(step.value or b"") // _PIECE_SIZE
+            memory.work_left -= len(step.value or b"") // _SIZE_PER_WORK
             yield position, step
         if memory.work_left <= 0:
             return
@@ -121,10 +141,11 @@ def _next_steps(
 
 
 def _sweep(state: State, head: StepsHead) -> bool:
-    """Returns whether nothing is left to do."""
+    """Cancels the children that `head.sweep` selects. Returns True when finished."""
     if head.sweep and head.open_children:
         for _, step in _next_steps(state.memory(Workflows), head):
-            if not (head.sweep == SPARING and 0 < head.cancel_point < step.made):
+            is_compensation = 0 < head.cancel_point < step.made
+            if head.sweep != SPARING or not is_compensation:
                 _cancel_child(state, head, step, head.sweep)
         if head.cursor:
             return False
@@ -135,23 +156,27 @@ def _sweep(state: State, head: StepsHead) -> bool:
 
 
 def _cancel_child(state: State, head: StepsHead, step: StoredStep, sweep: int) -> None:
-    child = None if step.outcome or step.child_id is None else state.tasks.load(step.child_id)
+    """Cancels the unfinished child of a step. A `SPARING` sweep skips a shielded child."""
+    if step.outcome or step.child_id is None:
+        return
+    child = state.tasks.load(step.child_id)
     if child is None or child.parent != head.id:
         return
-    if not (
+    is_spared = (
         sweep == SPARING
         and SHIELDED_HEADER in child.headers
         and state.runs(levels.SHIELDED_CHILDREN)
-    ):
+    )
+    if not is_spared:
         cancel(state, child, force=sweep == BY_FORCE)
 
 
 def _replace(state: State, head: StepsHead) -> bool:
-    """Returns whether nothing is left to do."""
+    """Stops and marks the children of a replaced workflow. Returns True when finished."""
     if not head.is_replaced:
         return True
     for _, step in _next_steps(state.memory(Workflows), head):
-        if head.phase != OPEN:  # else its own cancel does that
+        if head.phase != OPEN:  # Cancelling an unfinished workflow already cancels its children.
             _cancel_child(state, head, step, SPARING)
         note_replaced(state, head, step)
     head.is_replaced = head.cursor > 0
@@ -159,7 +184,7 @@ def _replace(state: State, head: StepsHead) -> bool:
 
 
 def _mark_children(state: State, head: StepsHead) -> bool:
-    """Returns whether nothing is left to do."""
+    """Marks the dead children of a workflow that has rolled back. Returns True when finished."""
     if not head.marks_children:
         return True
     for _, step in _next_steps(state.memory(Workflows), head):
@@ -169,39 +194,44 @@ def _mark_children(state: State, head: StepsHead) -> bool:
 
 
 def _drop(state: State, head: StepsHead) -> bool:
-    """Returns whether nothing is left to do. After a restart, open children go on."""
+    """Deletes the steps from `head.drop_from` on, and resumes the task. Returns True when finished.
+
+    A redrive cancels the children of the deleted steps. A restart lets them continue.
+    """
     if not head.drop_from:
         return True
-    memory, read = state.memory(Workflows), frozenset(head.read_signals or ())
+    memory = state.memory(Workflows)
+    read_positions = frozenset(head.read_signals or ())
     head.cursor = max(head.cursor, head.drop_from - 1)
-    is_front = head.cursor <= head.low and not head.kept_to
-    for position, step in _next_steps(memory, head, read):
+    has_kept_nothing = head.cursor <= head.low and not head.kept_to
+    for position, step in _next_steps(memory, head, read_positions):
         is_signal = step.kind == SIGNAL
-        if (
-            step.made < head.drop_from
-            or step.kind == CANCEL
-            or (is_signal and position not in read)
-        ):
-            is_front = False
+        is_kept_signal = is_signal and position not in read_positions
+        if step.made < head.drop_from or step.kind == CANCEL or is_kept_signal:
+            has_kept_nothing = False
             continue
         if is_signal:
             signals.remember(state, head, step.name, expires=step.key_expires)
             answers.note_outcome(state, head.id, step)
             _note_read(head, step)
-        elif head.read_signals is None:
+        elif head.read_signals is None:  # This is a redrive.
             _cancel_child(state, head, step, ALL)
             note_replaced(state, head, step)
-        head.has_mailbox |= step.kind == signals.CLOSE and state.runs(levels.MAILBOX)
+        if step.kind == signals.CLOSE and state.runs(levels.MAILBOX):
+            head.has_mailbox = True
         memory.remove(state, head, position, step)
-        if is_front:
+        if has_kept_nothing:
+            # Later scans can start after this position.
             head.low = position
     if head.cursor:
         return False
     if not _take_back_signals(state, head):
         head.cursor = head.last
         return False
-    head.drop_from, head.read_signals = 0, None
-    if state.runs(levels.SIGNAL_BACKLOG) and head.count == head.signal_count + bool(head.cancel):
+    head.drop_from = 0
+    head.read_signals = None
+    cancellation_count = 1 if head.cancel else 0
+    if state.runs(levels.SIGNAL_BACKLOG) and head.count == head.signal_count + cancellation_count:
         _keep_backlog(state, head)
     _restore_undos(state, head)
     wake(state, head)
@@ -209,7 +239,7 @@ def _drop(state: State, head: StepsHead) -> bool:
 
 
 def _restore_undos(state: State, head: StepsHead) -> None:
-    """A drop may have shortened the undo log, so that earlier undos are pending again."""
+    """Updates the task's flags after a drop, which may have made compensation pending again."""
     task = state.tasks.load(head.id)
     if task is not None and task.steps & NEEDS_NEW_WORKER and task.state < COMPLETED:
         undo_log.update_owing(state, task)
@@ -217,24 +247,32 @@ def _restore_undos(state: State, head: StepsHead) -> None:
 
 
 def _take_back_signals(state: State, head: StepsHead) -> bool:
-    """A drop has opened the task's signals again. Returns whether nothing is left to do."""
-    successor = mailbox.successor_with_signals(state, head) if state.runs(levels.MAILBOX) else None
+    """Retrieves the signals that went to the task's successor. Returns True when finished.
+
+    The successor is the next task with the same unique key. It received the signals that this task
+    no longer accepted. After a drop, this task accepts signals again.
+    """
+    if not state.runs(levels.MAILBOX):
+        return True
+    successor = mailbox.successor_with_signals(state, head)
     if successor is None:
         return True
     memory = state.memory(Workflows)
-    origin = memory.head_of(state, successor)
-    steps = _next_steps(memory, origin)
+    successor_head = memory.head_of(state, successor)
+    steps = _next_steps(memory, successor_head)
     if not all(mailbox.take_back(state, head, successor, step) for _, step in steps):
-        origin.cursor = 0  # the rest waits for the next restart
-    return not origin.cursor
+        successor_head.cursor = 0  # The remaining signals wait for the next restart.
+    return not successor_head.cursor
 
 
 def _hand_on(state: State, head: StepsHead) -> bool:
-    """Hands all signals on, if the task has ended below feature level 5. Returns whether nothing is
-    left to do."""
+    """Moves all unread signals to the next task. Returns True when finished.
+
+    This applies to tasks that ended below feature level 5. `handing_on.py` handles later tasks.
+    """
     if not head.hands_on or head.handing_key:
         return True
-    head.kept_to = 0  # it must see all signals
+    head.kept_to = 0  # The scan must not skip any signals.
     for _, step in _next_steps(state.memory(Workflows), head):
         if step.start:
             mailbox.hand_on(state, head, step)
@@ -246,22 +284,28 @@ def _hand_on(state: State, head: StepsHead) -> bool:
 
 
 def count_unread(state: State, head: StepsHead) -> None:
-    """A task with signals has ended. Counts those that it has not read: at once, unless it must be
-    searched and this entry has no time for that."""
+    """Adds the unread signals of an ended task to the cluster's metric.
+
+    If the steps have to be searched first, the count may be added in a later log entry.
+    """
     if head.reads == KNOWN and not head.has_askers:
         state.step_counts.unread_signals += _left_unread(head)
         return
-    head.reads, head.cursor = SEARCHING, 0
+    head.reads = SEARCHING
+    head.cursor = 0
     if not _search(state, head):
         state.memory(Workflows).add_chore(state, head)
 
 
 def _search(state: State, head: StepsHead) -> bool:
-    """Returns whether nothing is left to do."""
+    """Marks read signals, and notifies senders that await answers. Returns True when finished.
+
+    Feature levels below 4 did not mark signals when they were read.
+    """
     if head.reads != SEARCHING:
         return True
     if head.has_askers:
-        head.kept_to = 0  # it must see all signals
+        head.kept_to = 0  # The scan must not skip any signals.
     for _, step in _next_steps(state.memory(Workflows), head):
         mark_read(state, head, step)
         if step.askers:
@@ -269,29 +313,39 @@ def _search(state: State, head: StepsHead) -> bool:
     if head.cursor:
         return False
     head.reads = KNOWN
-    if head.phase != OPEN:  # else it was redriven meanwhile
-        head.has_askers &= head.phase == DEAD_LETTER  # they may wait for its redrive
+    if head.phase != OPEN:  # A redrive may have reopened the task during the search.
+        if head.phase != DEAD_LETTER:  # Senders may keep waiting for the redrive of a dead task.
+            head.has_askers = False
         state.step_counts.unread_signals += _left_unread(head)
     return True
 
 
 def _left_unread(head: StepsHead) -> int:
+    """Returns the number of unread signals, excluding those that will move to another task."""
     count = head.signal_count - head.read_count
     return count - head.start_count if head.handing_key else count
 
 
 def _note_read(head: StepsHead, signal: StoredStep) -> None:
-    """Lets workers drop the signal from their caches; see `load_steps`."""
+    """Records a dropped signal, so that `load_steps` can tell workers to stop caching it."""
     name = signal.name.partition(SEPARATOR)[0]
     head.read_to[name] = max(head.read_to.get(name, 0), signal.made)
     if len(head.read_to) > READ_NAME_COUNT_MAX:
-        head.read_to, head.read_since = {}, head.generation
+        head.read_to = {}
+        head.read_since = head.generation
 
 
 def _keep_backlog(state: State, head: StepsHead) -> None:
-    """A drop has left nothing but signals and the cancel."""
+    """Records the positions that later scans can skip, after a drop that has kept only signals."""
     if not head.kept_to:
-        head.read_to, head.read_since = {}, head.generation
+        head.read_to = {}
+        head.read_since = head.generation
     head.kept_to = head.last if head.signal_count else 0
-    first = state.view.scan(STEP + head.id, step_key(head.id, head.low), 1) if head.count else []
-    head.low = keys.from_u64(first[0][0][-8:]) - 1 if first else head.last
+    remaining = []
+    if head.count:
+        remaining = state.view.scan(STEP + head.id, step_key(head.id, head.low), 1)
+    if remaining:
+        first_key, _ = remaining[0]
+        head.low = keys.from_u64(first_key[-POSITION_SIZE:]) - 1
+    else:
+        head.low = head.last

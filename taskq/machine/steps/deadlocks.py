@@ -1,10 +1,16 @@
-"""Ends deadlocks: of workflows that wait for each other without a timeout, the youngest fails.
+"""Ends deadlocks between workflows by making one of the workflows fail.
 
-    Wait --a second later, then at growing intervals--> check --finds a cycle--> its victim is woken
-    the victim's run reads its steps --the cycle is still there--> the run fails the workflow
+A deadlock is a cycle of workflows that wait for each other without a timeout. It ends as follows:
 
-Every cycle has a member that keeps a slot or asks, so only such workflows and those close to them
-are checked. A wait that ends within a second costs no search. `wait_graph.py` finds the cycles.
+1. A suspended workflow is checked after one second, and then at growing intervals.
+2. If `wait_graph.py` finds a cycle, one member is chosen as the *victim* and resumed.
+3. When a worker loads the victim's steps, the search is repeated.
+4. If the cycle still exists, the worker fails the victim.
+
+Every cycle has a member that waits for the answer to a signal, or that keeps a concurrency slot
+while it is suspended. Only these workflows and closely related ones are checked.
+
+The state of a check is stored in the workflow's *head*, the summary record of its steps.
 """
 
 from __future__ import annotations
@@ -30,23 +36,24 @@ _PAUSE_MS_MAX: Final = 3_600_000
 
 
 def note_wait(state: State, task: Task, head: StepsHead, awaited: bytes) -> None:
-    """Stores what a task awaits that is being suspended, and arranges its first check."""
+    """Stores the events that a workflow waits for, and schedules its first check if needed."""
     events = decode_awaited(awaited)
     if not events:
         return
     head.awaited = awaited
     head.ended_at_wait = head.ended
+    # A wait with a timeout ends by itself.
     if TIME in events:
         return
     is_asking = any(event.kind == AwaitedKind.ANSWER for event in events)
     keeps_slot = task.terms is not None and bool(task.terms.until_end)
-    is_below_keeper = bool(task.parent and keepers_from(state, task.parent))
-    if is_asking or head.has_askers or keeps_slot or is_below_keeper:
+    ancestor_keeps_slot = bool(task.parent and keepers_from(state, task.parent))
+    if is_asking or head.has_askers or keeps_slot or ancestor_keeps_slot:
         _check_at(state, head, state.elapsed + _PAUSE_MS_MIN)
 
 
 def forget_wait(state: State, head: StepsHead) -> None:
-    """Forgets what a task has awaited, because it has continued or ended."""
+    """Clears the stored events and the pending check of a workflow that has continued or ended."""
     if head.check_due:
         state.memory(Workflows).checks.remove(head.check_due, head.id)
     head.awaited = b""
@@ -61,40 +68,42 @@ def _check_at(state: State, head: StepsHead, due: int) -> None:
 
 
 def check_waits(state: State, limit: int) -> int:
-    """Makes the checks that are due, until they have read about `limit` records. Returns how many
-    checks it has made."""
+    """Runs due checks until about `limit` records have been read. Returns the number of checks."""
     memory = state.memory(Workflows)
-    count = 0
-    size = 0
-    while size < limit and memory.checks.next() <= state.elapsed:
+    check_count = 0
+    records_read = 0
+    while records_read < limit and memory.checks.next() <= state.elapsed:
         (due,) = memory.checks.take(state.elapsed, 1)
         head = memory.find_head(state, due.rest)
         assert head is not None, "a check without a head"
         head.check_due = 0
-        size += _check(state, head)
-        count += 1
-    return count
+        records_read += _check(state, head)
+        check_count += 1
+    return check_count
 
 
 def _check(state: State, head: StepsHead) -> int:
-    """Returns how many records it has read."""
+    """Checks one workflow, and schedules its next check. Returns the number of records read."""
     task = state.tasks.load(head.id)
     if task is None or not task.steps & SUSPENDED:
         return 1
     graph = WaitGraph(state, head.id, sees_victims=False)
+    # The interval grows with the wait. A delayed task that becomes ready may also close a cycle.
     waited_ms = state.wall - head.waited_wall
     pause_ms = min(waited_ms, _PAUSE_MS_MAX, graph.next_ready - state.elapsed)
     cycle = graph.last_cycle()
     if cycle is not None and cycle.holder_ids and not _may_time_out(state, cycle):
         _wake_victim(state, cycle)
-        pause_ms = 0  # The task may be behind a further cycle.
+        pause_ms = 0  # Check again soon, because a second cycle may also block the task.
     _check_at(state, head, state.elapsed + max(pause_ms, _PAUSE_MS_MIN))
     return 1 + graph.size
 
 
 def _may_time_out(state: State, cycle: Cycle) -> bool:
-    """Whether a timeout may end a cycle: that of a member, or that of an ancestor which gives its
-    child a deadline, and may then cancel it."""
+    """Returns whether a timeout may end a cycle.
+
+    The timeouts of ancestors count too, because an ancestor may cancel a child that takes too long.
+    """
     if cycle.has_timeout:
         return True
     examined: set[bytes] = set()
@@ -106,7 +115,8 @@ def _may_time_out(state: State, cycle: Cycle) -> bool:
         examined.add(task.id)
         head = state.memory(Workflows).read_head(task.id)
         events = [] if head is None else decode_awaited(head.awaited)
-        if TIME in events and any(event != TIME for event in events):
+        awaits_task = any(event != TIME for event in events)
+        if awaits_task and TIME in events:
             return True
         if task.parent:
             pending.append(task.parent)
@@ -114,30 +124,44 @@ def _may_time_out(state: State, cycle: Cycle) -> bool:
 
 
 def _wake_victim(state: State, cycle: Cycle) -> None:
-    """Only a holder is chosen: the failure of a mere child would leave its own children running,
-    while its parent undoes their work. One that runs its undos is the last choice."""
+    """Chooses the youngest holder in a cycle as the victim, and resumes it.
+
+    A holder has a slot, a unique key or an answer that another member needs. Members that are
+    awaited only as children are never chosen. Their own children would keep running while an
+    ancestor compensates for their work.
+
+    A holder that is running its compensation is chosen only if there is no alternative.
+    """
     holders = [task for task in map(state.tasks.load, cycle.holder_ids) if task is not None]
-    working = [task for task in holders if undo_log.undo_state(state, task) not in RUNNING_STATES]
-    victim = max(working or holders, key=lambda task: (task.submitted_wall, task.id))
+    not_compensating = [
+        task for task in holders if undo_log.undo_state(state, task) not in RUNNING_STATES
+    ]
+    victim = max(not_compensating or holders, key=lambda task: (task.submitted_wall, task.id))
     head = state.memory(Workflows).head_of(state, victim)
     head.is_deadlock_victim = True
     wake(state, head)
 
 
 def fatal_cycle(state: State, head: StepsHead, scope: KeyScope | None) -> list[str]:
-    """Returns the members of the cycle for which a running workflow must fail, if there is one.
-    Somebody may have ended that cycle since the workflow was woken."""
+    """Returns the ids in the cycle for which a victim must fail, or an empty list.
+
+    The search is repeated because the cycle may have ended since the victim was resumed.
+    """
     if not head.is_deadlock_victim:
         return []
     cycle = WaitGraph(state, head.id, sees_victims=True).own_cycle()
-    return (
-        [] if cycle is None or _may_time_out(state, cycle) else _shown(state, cycle.task_ids, scope)
-    )
+    if cycle is None or _may_time_out(state, cycle):
+        return []
+    return _visible_ids(state, cycle.task_ids, scope)
 
 
 def cycles_of(state: State, tasks: list[Task], scope: KeyScope | None) -> dict[bytes, list[str]]:
-    """For each of these tasks that is in a cycle, returns its members, beginning with the task."""
-    found: dict[bytes, list[str]] = {}
+    """Finds the cycle of each task, for display in its status.
+
+    The result maps a task's id to the ids in its cycle, starting with the task itself. Tasks that
+    are not in a cycle are omitted.
+    """
+    cycles: dict[bytes, list[str]] = {}
     size_left = SEARCH_SIZE_MAX if state.step_counts.is_used else 0
     for task in tasks:
         may_be_awaited = task.steps or task.parent or task.line
@@ -145,12 +169,13 @@ def cycles_of(state: State, tasks: list[Task], scope: KeyScope | None) -> dict[b
             continue
         graph = WaitGraph(state, task.id, sees_victims=True, size_max=size_left)
         size_left -= graph.size
-        if (cycle := graph.own_cycle()) is not None:
-            found[task.id] = _shown(state, cycle.task_ids, scope)
-    return found
+        cycle = graph.own_cycle()
+        if cycle is not None:
+            cycles[task.id] = _visible_ids(state, cycle.task_ids, scope)
+    return cycles
 
 
-def _shown(state: State, task_ids: list[bytes], scope: KeyScope | None) -> list[str]:
-    """Returns the first few ids, without those that a limited key may not see."""
+def _visible_ids(state: State, task_ids: list[bytes], scope: KeyScope | None) -> list[str]:
+    """Formats the first few ids, omitting tasks that the caller's API key may not see."""
     tasks = map(state.tasks.load, task_ids[:CYCLE_COUNT_MAX])
     return [shown(task.id) for task in tasks if task is not None and covers(scope, task.queue)]

@@ -1,8 +1,16 @@
-"""Says why a cancellation has not ended a workflow and its children. It only reads.
+"""Explains in a task's status why a cancellation has not yet ended a workflow or its children.
 
-A cancellation resumes a waiting workflow. If that waits again without having stored where it raised
-the cancellation, its wait is shielded. So no run has to report it, and this works with workers of
-all versions.
+The usual reason is *shielded* work: a step, child or wait that cancellation does not interrupt.
+Another reason is pending *undos*, the tasks that compensate for earlier steps.
+
+Workers do not report shielded waits, so this module infers them. A cancellation always resumes a
+waiting workflow. When the workflow's code receives the cancellation, the worker stores a *cancel
+point*. If the workflow waits again without a cancel point, that wait must be shielded. This
+inference works with workers of all versions.
+
+Nothing in this module changes the state.
+
+A *head* is the summary record of a workflow's steps.
 """
 
 from __future__ import annotations
@@ -29,14 +37,18 @@ from taskq.machine.store.task import (
 from taskq.messages.steps import SHIELDED_HEADER, SWALLOWED_NOTE
 from taskq.messages.undos import FINISHED_STATES, RUNNING_STATES, UndoState
 
-# One answer looks at so many open children, and names so many.
+# The maximum number of unfinished children that are examined for one status.
 _CHILDREN_SEEN_MAX: Final = 20
+# The maximum number of children that the text names.
 _CHILDREN_NAMED_MAX: Final = 5
 
 
 def cancel_note(state: State, task: Task) -> str:
-    """For a task with a stored cancellation: what defers or outlasts that, and how to force it.
-    Empty if nothing does, or if that is not known until the task runs."""
+    """Returns a text that says what delays a task's cancellation, and how to force it.
+
+    For a task that is already cancelled, the text names the children that have not stopped. The
+    text is empty if there is nothing to report, or if the reason is unknown until the task runs.
+    """
     head = state.memory(Workflows).read_head(task.id)
     if head is None or head.drop_from:
         return ""
@@ -56,6 +68,7 @@ def cancel_note(state: State, task: Task) -> str:
 
 
 def _why_still_dead(undo_state: str) -> str:
+    """Explains why cancelling a dead workflow has not run its undos."""
     if undo_state == UndoState.COMMITTING:
         return "It has died inside taskq.commit(), whose step may have happened. Redrive it."
     if undo_state in RUNNING_STATES:
@@ -64,6 +77,7 @@ def _why_still_dead(undo_state: str) -> str:
 
 
 def _outlasting(children: list[str]) -> str:
+    """Describes the children that continue after their parent was cancelled."""
     if not children:
         return ""
     advice = "`taskq cancel ID --force` with a child's id ends that child."
@@ -71,6 +85,7 @@ def _outlasting(children: list[str]) -> str:
 
 
 def _why_deferred(state: State, task: Task, head: StepsHead) -> str:
+    """Returns the words that follow "Its cancellation is deferred", or an empty string."""
     is_waiting = bool(task.steps & SUSPENDED) or is_backing_off(task)
     if head.wanted_ended or not is_waiting:
         children = _shielded_children(state, head)
@@ -88,20 +103,24 @@ def _why_deferred(state: State, task: Task, head: StepsHead) -> str:
 
 
 def _is_wait_shielded(state: State, head: StepsHead) -> bool:
+    """Returns whether a workflow that still waits after its cancellation is in a shielded wait."""
     if head.cancel_point:
-        # One branch has got the cancellation, and another one is still in an earlier wait.
+        # One asyncio task may have received the cancellation while another is in an older wait.
         return 0 < head.until < head.cancel_point
+    # A workflow also waits for its cancelled children to stop. That wait is not shielded.
     return not count_stopping(state, head)
 
 
 def _shielded_children(state: State, head: StepsHead) -> list[str]:
-    """Describes the open children that were spared, the oldest first. Those that the workflow has
-    made after it got the cancellation are its compensation, and are left out."""
+    """Returns a description of each unfinished shielded child, oldest first.
+
+    Children that were created after the cancel point are omitted, because they are compensation.
+    """
     if not head.open_children or state.lacks(levels.SHIELDED_CHILDREN):
         return []
     memory = state.memory(Workflows)
     prefix = child_key(head.id, b"")
-    found: list[tuple[int, str]] = []
+    descriptions: list[tuple[int, str]] = []
     for key, _ in state.view.scan(prefix, None, min(head.open_children, _CHILDREN_SEEN_MAX)):
         child = state.tasks.load(key[len(prefix) :])
         if child is None or SHIELDED_HEADER not in child.headers:
@@ -110,11 +129,12 @@ def _shielded_children(state: State, head: StepsHead) -> list[str]:
         if step is None or 0 < head.cancel_point < step.made:
             continue
         kind = "task" if step.name == child.name else child.name
-        found.append((step.made, f'"{step.name}" ({kind} {shown(child.id)})'))
-    return [text for _, text in sorted(found)]
+        descriptions.append((step.made, f'"{step.name}" ({kind} {shown(child.id)})'))
+    return [text for _, text in sorted(descriptions)]
 
 
 def _listed(children: list[str]) -> str:
+    """Joins the descriptions of children into one phrase."""
     if len(children) == 1:
         return f"the shielded child {children[0]}"
     text = "the shielded children " + ", ".join(children[:_CHILDREN_NAMED_MAX])

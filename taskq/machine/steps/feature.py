@@ -1,4 +1,14 @@
-"""What workflows add to the machine, and what happens to steps when their task moves."""
+"""Connects workflows to the core of the state machine.
+
+`STEPS`, at the end of this file, registers the handlers of all workflow commands and queries. It
+also registers the hooks in this file, which the core calls when a task changes state, ends or is
+deleted.
+
+- A *head* is the summary record of a workflow's steps.
+- A *dead* task has failed permanently. A *redrive* runs it again.
+- An *undo* is a task that compensates for earlier steps.
+- A *scope* is the set of queues that an API key may use.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +44,7 @@ from taskq.machine.steps.children import REPLACED, give_up, note_end, store_ends
 from taskq.machine.steps.chores import count_unread, do_chores, erase
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import ALL, BY_FORCE, ERASED
-from taskq.machine.steps.room import look_for_room
+from taskq.machine.steps.room import poll_waiting_lists
 from taskq.machine.steps.runs import count_for_name
 from taskq.machine.steps.tally import StepTally
 from taskq.machine.store.counters import workflow_key
@@ -64,31 +74,40 @@ from taskq.messages.undos import FINISHED_STATES, UndoState
 
 _NOTHING_DUE: Final = NEVER, NEVER
 
-# A step that was dropped so many deaths ago, and has not run since, counts again.
+# The maximum length of `StepsHead.fatal_runs`. When a run is removed from that list, the steps
+# that it dropped become valid again, unless they have been replaced.
 _FATAL_RUNS_MAX: Final = 100
-# How much longer the id of a deleted task is kept if its steps are still there.
+# How much longer the id of a deleted task stays reserved if its steps still exist.
 _KEPT_MS: Final = 10_000
 
 
 def _next_due(state: State) -> tuple[int, int]:
+    """Returns the next cluster time and the next wall-clock time at which work is due."""
     if not state.step_counts.is_used:
         return _NOTHING_DUE
     memory = state.memory(Workflows)
     elapsed = min(memory.timers[BY_ELAPSED].next(), memory.chores.next(), memory.erasures.next())
-    return min(elapsed, memory.looks.next(), memory.checks.next()), memory.timers[BY_WALL].next()
+    elapsed = min(elapsed, memory.polls.next(), memory.checks.next())
+    return elapsed, memory.timers[BY_WALL].next()
 
 
 def _advance(state: State, limit: int) -> int:
-    """Takes about three quarters of an entry's deadlines at most: other tasks are due, too."""
-    count = waking.fire_timers(state, (limit + 1) // 2)
-    count += look_for_room(state, (limit + 3) // 4)
-    count += deadlocks.check_waits(state, (limit + 3) // 4)
+    """Performs the work that is due, and returns how much of `limit` it has used.
+
+    Each kind of work receives only a share of `limit`, because other tasks may be due too.
+    """
+    half = (limit + 1) // 2
+    quarter = (limit + 3) // 4
+    count = waking.fire_timers(state, half)
+    count += poll_waiting_lists(state, quarter)
+    count += deadlocks.check_waits(state, quarter)
     do_chores(state)
     erase(state)
     return min(count, limit)
 
 
 def _settle(state: State) -> None:
+    """Finishes a log entry by delivering deferred results and saving the changed heads."""
     if not state.step_counts.is_changed:
         return
     memory = state.memory(Workflows)
@@ -99,27 +118,31 @@ def _settle(state: State) -> None:
     memory.save(state)
 
 
-def _by_run(state: State, command: Any, scope: KeyScope) -> Refusal | None:
-    """The key must cover the task, and the queues of its children."""
+def _check_scope_of_steps(state: State, command: Any, scope: KeyScope) -> Refusal | None:
+    """Refuses a command unless the scope covers its task and the queues of all new children."""
     task = state.tasks.load(command.task_id)
     if task is None or not scope.covers(task.queue):
         return no_task(command.task_id)
-    for queue in dict.fromkeys([new[1] for _, new, *_ in command.children]):
+    # Nested records arrive as plain lists. The second field of a `NewTask` is its queue.
+    queues = [task_fields[1] for _, task_fields, *_ in command.children]
+    for queue in dict.fromkeys(queues):
         if not scope.covers(queue):
             text = f"the key is limited to the queues {scope.pattern}, so it cannot make a child in"
             return refuse(ErrorCode.PERMISSION_DENIED, f"{text} {queue}")
     return None
 
 
-def _by_both_tasks(state: State, message: Any, scope: KeyScope) -> Refusal | None:
-    """The key must cover the sender of a signal, and its receiver or that one's queue."""
+def _check_scope_of_signal(state: State, message: Any, scope: KeyScope) -> Refusal | None:
+    """Refuses a message unless the scope covers both the sender and the receiver of a signal."""
     ids = [getattr(message, field, None) for field in ("sender", "task_id", "to")]
     for task_id in filter(None, ids):
         task = state.tasks.load(task_id)
         if task is None or not scope.covers(task.queue):
             return no_task(task_id)
-    has_start = isinstance(message, Deliver | DeliverFromRun)
-    queue = mailbox.address_of(message)[0] if has_start else getattr(message, "queue", "")
+    if isinstance(message, Deliver | DeliverFromRun):
+        queue, _ = mailbox.address_of(message)
+    else:
+        queue = getattr(message, "queue", "")
     if not queue or scope.covers(queue):
         return None
     text = f"the key is limited to the queues {scope.pattern}, which does not include {queue}"
@@ -127,20 +150,27 @@ def _by_both_tasks(state: State, message: Any, scope: KeyScope) -> Refusal | Non
 
 
 def _moved(state: State, task: Task, origin: int, to: int) -> None:
-    """Keeps the counts true, and ends a suspension."""
+    """Updates counters and indexes when a workflow changes from the state `origin` to `to`.
+
+    A change to any state other than SCHEDULED also ends a suspension.
+    """
     counts = state.step_counts
     counts.is_changed = True
     if task.steps & BEGUN:
-        sign = (to in WAITING_STATES) - (origin in WAITING_STATES)
-        counts.begun += sign
-        counts.begun_size += sign * task.size
+        if origin in WAITING_STATES:
+            counts.begun -= 1
+            counts.begun_size -= task.size
+        if to in WAITING_STATES:
+            counts.begun += 1
+            counts.begun_size += task.size
         if READY in (origin, to) and state.runs(levels.CAPS):
             queue = state.queues.of(task)
-            queue.woken = max(0, queue.woken + (1 if to == READY else -1))
+            change = 1 if to == READY else -1
+            queue.woken = max(0, queue.woken + change)
     if task.steps & SUSPENDED:
-        sign = 1 if to == SCHEDULED else -1
-        counts.suspended += sign
-        state.queues.of(task).suspended += sign
+        change = 1 if to == SCHEDULED else -1
+        counts.suspended += change
+        state.queues.of(task).suspended += change
         if to != SCHEDULED:
             task.steps &= ~SUSPENDED
             state.waits.remove(task)
@@ -152,34 +182,40 @@ def _moved(state: State, task: Task, origin: int, to: int) -> None:
         memory = state.memory(Workflows)
         head = memory.head_of(state, task)
         memory.set_phase(state, head, steps_phase_of(task, to))
-        count_for_name(state, task, head, 0)
+        count_for_name(state, task, head, size=0)
 
 
 def _size(state: State, task: Task) -> int:
+    """Returns the bytes that a task's steps use."""
     head = state.memory(Workflows).read_head(task.id)
     return 0 if head is None else head.whole_size
 
 
 def _ended(state: State, task: Task, result: bytes | None) -> None:
-    """Updates the records of a workflow whose task has ended or died, and notifies its parent. Its
-    children are cancelled only if it was cancelled."""
+    """Updates a workflow's records when its task ends or dies, and notifies its parent.
+
+    The workflow's children are cancelled only if the workflow itself was cancelled.
+    """
     if task.parent and not signals.awaits_redrive(state, task):
         note_end(state, task, result)
     if not task.steps:
         return
     memory = state.memory(Workflows)
     head = memory.head_of(state, task)
-    head.wanted_told, head.note = 0, ""
+    head.wanted_told = 0
+    head.note = ""
     if task.is_dead_with_undos:
         undo_log.name_pending_undos(state, task)
     else:
         task.steps &= ~OWES_UNDOS
         _close_mailbox(state, task, head)
-    backlog.request_all(state, head)  # unless it was handed on
+    backlog.request_all(state, head)  # This does nothing if the backlog went to the next workflow.
     deadlocks.forget_wait(state, head)
     if task.state == CANCELLED:
-        memory.add_sweep(state, head, BY_FORCE if task.reason == BY_FORCE_REASON else ALL)
-    elif task.state == DEAD and head.marked_by == task.token > 0:
+        sweep = BY_FORCE if task.reason == BY_FORCE_REASON else ALL
+        memory.add_sweep(state, head, sweep)
+    elif task.state == DEAD and task.token > 0 and head.marked_by == task.token:
+        # Drop the steps that the last run has marked, so that a redrive executes them again.
         if len(head.fatal_runs) == _FATAL_RUNS_MAX and state.runs(levels.SAFE_REDRIVES):
             head.forgotten_deaths += 1
         head.fatal_runs = [*head.fatal_runs, task.token][-_FATAL_RUNS_MAX:]
@@ -187,16 +223,22 @@ def _ended(state: State, task: Task, result: bytes | None) -> None:
 
 
 def _close_mailbox(state: State, task: Task, head: records.StepsHead) -> None:
+    """Passes an ended workflow's unread signals to the next workflow, or counts them as unread."""
     mailbox.note_end(state, task, head)
     if head.signal_count and state.runs(levels.UNREAD_SIGNALS):
         task.steps |= ENDED_WITH_SIGNALS
+        # Below feature level 5, the signals are counted after they have been handed on.
         if head.handing_key or not head.hands_on:
             count_unread(state, head)
 
 
 def _cancel_dead_with_undos(state: State, task: Task) -> None:
-    """Runs the undos of a dead task. If it has died in a commit, only its own code can tell whether
-    they are due. It then stays dead until it is redriven, as it does if an undo has failed."""
+    """Cancels a dead workflow, and starts its pending undos if that is safe.
+
+    In two cases the workflow stays dead until it is redriven. The first is that an undo has failed.
+    The second is a death inside `taskq.commit()`, where only the workflow's code can tell whether
+    the undos should run.
+    """
     if undo_log.undo_state(state, task) != UndoState.PENDING:
         waking.store_cancel(state, task)
         return
@@ -206,8 +248,11 @@ def _cancel_dead_with_undos(state: State, task: Task) -> None:
 
 
 def _cancel_dead(state: State, task: Task) -> None:
-    """A later redrive runs the task's undo, and not its work. A parent that has waited for that
-    redrive gets the task's death, and so do those that have asked it."""
+    """Cancels a dead workflow, so that a later redrive runs its compensation instead of its work.
+
+    A parent that was waiting for the redrive is notified of the death. So are the workflows that
+    wait for an answer from this workflow.
+    """
     if state.lacks(levels.CANCEL_OF_DEAD):
         return
     if task.is_dead_with_undos:
@@ -216,12 +261,17 @@ def _cancel_dead(state: State, task: Task) -> None:
     give_up(state, task)
     if task.steps & BEGUN:
         waking.store_cancel(state, task)
-    if (head := state.memory(Workflows).head_of(state, task)).has_askers:
+    head = state.memory(Workflows).head_of(state, task)
+    # Counting the signals also notifies their senders.
+    if head.has_askers:
         count_unread(state, head)
 
 
 def _removed(state: State, task: Task, known_until: int) -> None:
-    """The id gets a record of its own, so that `keeps_id` is asked about it."""
+    """Schedules the deletion of a deleted task's steps.
+
+    The id is added to `forgotten_ids`, so that the core calls `_keeps_id` before freeing the id.
+    """
     give_up(state, task)
     memory = state.memory(Workflows)
     head = memory.head_of(state, task)
@@ -233,8 +283,16 @@ def _removed(state: State, task: Task, known_until: int) -> None:
         memory.erasures.add(state.elapsed, head.id)
 
 
-def _keeps_id(state: State, task_id: bytes) -> bool:
-    """A new task must not find the steps of an earlier one."""
+def _keeps_id(state: State, expired_id: bytes) -> bool:
+    """Extends the life of an expired id that is still needed. Returns whether it is needed."""
+    return _keep_until_erased(state, expired_id) or mailbox.keep_longer(state, expired_id)
+
+
+def _keep_until_erased(state: State, task_id: bytes) -> bool:
+    """Reserves a deleted task's id for longer if its steps still exist. Returns whether they do.
+
+    Otherwise a new task with the same id would inherit those steps.
+    """
     memory = state.memory(Workflows)
     is_idle = memory.erasures.next() == NEVER and memory.chores.next() == NEVER
     if is_idle or memory.read_head(task_id) is None:
@@ -244,6 +302,7 @@ def _keeps_id(state: State, task_id: bytes) -> bool:
 
 
 def _why_no_redrive(state: State, task: Task) -> Refusal | None:
+    """Returns a refusal if a task must not be redriven."""
     if task.is_dead_with_undos:
         return None
     refusal = _why_left_to_others(state, task)
@@ -255,8 +314,13 @@ def _why_no_redrive(state: State, task: Task) -> Refusal | None:
 
 
 def _why_left_to_others(state: State, task: Task) -> Refusal | None:
-    """The parent has the end of its child, and redrives it if it is redriven itself."""
-    if (refusal := mailbox.why_no_redrive(state, task)) is not None:
+    """Refuses a redrive if another task is responsible for this task's work.
+
+    Usually that is the parent, which has already received the child's failure. Redriving the parent
+    also redrives the child.
+    """
+    refusal = mailbox.why_no_redrive(state, task)
+    if refusal is not None:
         return refusal
     if task.id == state.memory(Workflows).wanted_child or signals.awaits_redrive(state, task):
         return None
@@ -269,19 +333,23 @@ def _why_left_to_others(state: State, task: Task) -> Refusal | None:
     if parent is None or (parent.state >= COMPLETED and parent.state != DEAD):
         return None
     if parent.state == DEAD and undo_log.undo_state(state, task) in FINISHED_STATES:
-        return None  # The redrive of its parent would not run it again.
+        return None  # Redriving the parent would not run this child again.
     advice = "redrive that instead" if parent.state == DEAD else "it has not ended"
     text = f"task {shown(task.id)} is a child of task {shown(parent.id)}: {advice}"
     return refuse(ErrorCode.WRONG_STATE, text)
 
 
 def _is_workflow(state: State, task: Task) -> bool:
-    """Whether tasks with the name and queue of this one have had steps."""
+    """Returns whether the task's queue and name are known to belong to a workflow."""
     return state.view.get(workflow_key(task.queue, task.name)) is not None
 
 
 def _can_wait(state: State, task: Task) -> bool:
-    """A parent that is dead may be redriven, and then needs its children."""
+    """Returns whether a workflow may be held back while the cluster's step storage is full.
+
+    That is allowed only if no work in progress depends on the workflow. A dead parent counts as in
+    progress, because it needs its children after a redrive.
+    """
     head = state.memory(Workflows).read_head(task.id) if task.steps else None
     if head is not None and head.phase != EARLY:
         return False
@@ -311,12 +379,12 @@ STEPS = Feature(
     },
     awaited={ReadAnswer: answers.awaited, steps.LoadSteps: lingering.awaited},
     scope_rules={
-        steps.PutSteps: _by_run,
-        steps.Wait: _by_run,
-        steps.SendSignal: _by_both_tasks,
-        steps.FindReceiver: _by_both_tasks,
-        Deliver: _by_both_tasks,
-        DeliverFromRun: _by_both_tasks,
+        steps.PutSteps: _check_scope_of_steps,
+        steps.Wait: _check_scope_of_steps,
+        steps.SendSignal: _check_scope_of_signal,
+        steps.FindReceiver: _check_scope_of_signal,
+        Deliver: _check_scope_of_signal,
+        DeliverFromRun: _check_scope_of_signal,
     },
     memory=Workflows,
     growing=(steps.Signal, steps.SendSignal, steps.RedriveFrom, Deliver, DeliverFromRun),
@@ -324,12 +392,19 @@ STEPS = Feature(
     advance=_advance,
     settle=_settle,
     families=(
-        *(records.HEAD, records.STEP, records.CHORE, records.ERASURE, keys.STEP_COUNTS),
-        *(*records.TIMERS.values(), records.ROOM, records.LOOK, records.CHECK),
+        records.HEAD,
+        records.STEP,
+        records.CHORE,
+        records.ERASURE,
+        keys.STEP_COUNTS,
+        *records.TIMERS.values(),
+        records.ROOM,
+        records.LOOK,
+        records.CHECK,
     ),
     tally=StepTally,
     redrive=_why_no_redrive,
-    keeps_id=lambda state, one: _keeps_id(state, one) or mailbox.keep_longer(state, one),
+    keeps_id=_keeps_id,
     cause=questions.why_suspended,
     steps=StepHooks(
         moved=_moved,

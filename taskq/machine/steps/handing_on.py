@@ -1,7 +1,17 @@
-"""Moves the unread signals of an ended task to the next workflow, as far as that needs them.
+"""Moves the unread signals of an ended task to the next workflow with the same unique key.
 
-This is a chore (`chores.py`) from feature level 5 on. `mailbox.py` says which task gets a signal,
-and `backlog.py` how many it needs.
+The ended task is called the *store*, and the next workflow is the *reader*. Both are represented by
+the summary records of their steps (`StepsHead`). The move pauses when the reader has enough
+signals. The signals that remain in the store are the reader's *backlog*.
+
+A unique key can have several stores. In a list of stores, the last has the oldest signals and must
+be emptied first.
+
+`chores.py` runs this as background work from feature level 5 on. `mailbox.py` chooses the reader,
+and `backlog.py` decides how many signals the reader needs.
+
+Only signals that carry a task to start (`StoredStep.start`) can move. `start_count` is their
+number, and `start_counts` splits that number by signal name.
 """
 
 from __future__ import annotations
@@ -16,58 +26,69 @@ from taskq.machine.steps.signals import is_closed
 
 
 def awaits_its_turn(state: State, store: StepsHead) -> bool:
-    """Whether a task has to hand its signals on, but another one has older ones."""
+    """Returns whether a store must wait because another store has older signals."""
     if not store.handing_key:
+        # Either the task is not a store, or it ended below feature level 5.
         return mailbox.awaits_its_turn(state, store)
     if not store.stores_for:
         return store.id in mailbox.handing_tasks(state, store.handing_key)[:-1]
     reader = state.memory(Workflows).read_head(store.stores_for)
+    # Stores in a backlog normally pause instead of waiting, but a deleted store must be emptied.
     return store.phase == ERASED and reader is not None and store.id in reader.backlog[:-1]
 
 
 def hand_on(state: State, store: StepsHead) -> bool:
-    """Moves signals for as long as they are wanted. Returns whether nothing is left to do now."""
+    """Moves signals until the reader has enough, or the store is empty.
+
+    Returns False if the work budget of the current log entry ran out first.
+    """
     if not store.handing_key:
         return True
     memory = state.memory(Workflows)
     for position, signal in memory.steps_after(store, store.handed_to):
         if not store.start_count:
             break
-        if _can_pause(state, store):
+        if _try_to_pause(state, store):
             return True
         store.handed_to = position
         memory.work_left -= 1
-        if signal.start and not mailbox.hand_on(state, store, signal) and store.reads == KNOWN:
-            state.step_counts.unread_signals += 1
+        if signal.start:  # Other signals were meant only for the ended task.
+            has_moved = mailbox.hand_on(state, store, signal)
+            if not has_moved and store.reads == KNOWN:
+                state.step_counts.unread_signals += 1
         if memory.work_left <= 0 and store.start_count:
             return False
     _finish(state, store)
     return True
 
 
-def _can_pause(state: State, store: StepsHead) -> bool:
-    """Whether the other signals can stay where they are."""
+def _try_to_pause(state: State, store: StepsHead) -> bool:
+    """Pauses the move if the remaining signals can stay in the store. Returns whether they can."""
     if not store.stores_for:
         return _become_backlog(state, store.handing_key)
     reader = state.memory(Workflows).find_head(state, store.stores_for)
-    if reader is None or store.id not in reader.backlog:  # It was deleted.
+    if reader is None or store.id not in reader.backlog:  # The reader was deleted.
         return False
+    # Only the store with the oldest signals may continue.
     if store.id != reader.backlog[-1]:
         return True
-    if not backlog.has_enough(
-        reader, backlog.stores_of(state, reader.backlog), reader.backlog_wanted
-    ):
+    stores = backlog.stores_of(state, reader.backlog)
+    if not backlog.has_enough(reader, stores, reader.backlog_wanted):
         return False
     reader.backlog_wanted = 0
     return True
 
 
 def _become_backlog(state: State, key: bytes) -> bool:
-    """Makes the signals that are being handed on the backlog of their receiver, if that has got its
-    first portion. Returns whether it has done so."""
+    """Tries to make the stores of a unique key the backlog of the workflow that holds the key.
+
+    That workflow must already have its first portion of signals. Returns True on success.
+    """
     memory = state.memory(Workflows)
     hold = find_hold(state, key)
-    reader = None if hold is None or hold.kept_until else memory.read_head(hold.holder)
+    if hold is None or hold.kept_until:  # No unfinished task holds the key.
+        return False
+    reader = memory.read_head(hold.holder)
     if reader is None or reader.backlog or reader.start_count < backlog.PORTION_MIN:
         return False
     store_ids = mailbox.handing_tasks(state, key)
@@ -87,18 +108,21 @@ def _become_backlog(state: State, key: bytes) -> bool:
 
 
 def _can_store_for(state: State, store: StepsHead, reader_id: bytes) -> bool:
+    """Returns whether a store can become part of a reader's backlog."""
     if store.phase == ERASED or not store.handing_key or store.id == reader_id:
         return False
     return not any(is_closed(state, reader_id, name) for name in store.start_counts)
 
 
 def _finish(state: State, store: StepsHead) -> None:
-    """The store has no signals left, so it is the turn of the next one."""
+    """Retires an empty store, and activates the store that is next in order."""
     memory = state.memory(Workflows)
     reader = memory.find_head(state, store.stores_for) if store.stores_for else None
     store.hands_on = False
-    if not store.stores_for and (others := mailbox.handing_tasks(state, store.handing_key)):
-        backlog.resume(state, others[-1])
+    if not store.stores_for:
+        other_stores = mailbox.handing_tasks(state, store.handing_key)
+        if other_stores:
+            backlog.resume(state, other_stores[-1])
     store.handing_key = b""
     store.handed_to = 0
     store.stores_for = b""

@@ -1,8 +1,15 @@
-"""Decides whether a run may *linger*: keep its lease while it waits for its next signal.
+"""Decides whether a workflow may stay on its worker while it waits for the next signal.
 
-A run that lingers skips a suspension and a claim. So it may do that only if the claim would have
-been granted at once, and if no other task needs its slot. Nothing here changes the state.
-`docs/internals/runs.md` has all the rules.
+A *run* is one execution of a workflow's function, under a lease. Normally a wait ends the run, and
+a worker claims the task again when the signal arrives. A run that *lingers* keeps its lease
+instead, which saves both operations.
+
+Lingering is allowed only if the new claim would be granted immediately, and if no other task needs
+the run's slot on the worker.
+
+Nothing here changes the stored state. `docs/internals/runs.md` lists all the rules.
+
+A *head* is the summary record of a workflow's steps.
 """
 
 from __future__ import annotations
@@ -18,14 +25,14 @@ from taskq.machine.store.leases import Lease
 from taskq.machine.store.task import Task
 from taskq.messages.steps import LoadSteps
 
-# An older run is suspended, so that its hooks and `with` blocks release what they hold.
+# A run older than this must end, so that its hooks and `with` blocks release their resources.
 RUN_AGE_MS_MAX: Final = 2_000
-# The most that lingering may take of a run's time limit.
+# A run may linger only until it has used this percentage of its timeout.
 TIMEOUT_PERCENT_MAX: Final = 2
 
 
 def may_linger(state: State, lease: Lease, head: StepsHead, yields_to: list[str]) -> bool:
-    """Whether the run with this lease may wait for a result, or act on one that it has waited for.
+    """Returns whether the run with this lease may start or continue to linger.
 
     `yields_to` names the queues whose ready tasks need the run's slot.
     """
@@ -39,20 +46,26 @@ def may_linger(state: State, lease: Lease, head: StepsHead, yields_to: list[str]
     return not any(_has_startable_task(state, name) for name in yields_to)
 
 
-def awaited(state: State, question: LoadSteps) -> list[bytes]:
-    """Returns the keys that end the wait of a lingering run; empty if it must not wait."""
-    lease = state.leases.valid(question.task_id, question.token)
-    head = state.memory(Workflows).read_head(question.task_id)
-    if lease is None or head is None or head.ended + head.told != question.known_count:
+def awaited(state: State, query: LoadSteps) -> list[bytes]:
+    """Returns the keys that the query of a lingering run must watch for changes.
+
+    An empty list means that the query should be answered immediately.
+    """
+    lease = state.leases.valid(query.task_id, query.token)
+    head = state.memory(Workflows).read_head(query.task_id)
+    if lease is None or head is None:
         return []
-    if not may_linger(state, lease, head, question.yields_to):
+    has_new_events = head.ended + head.told != query.known_count
+    if has_new_events:
         return []
-    queue_keys = [name.encode() for name in dict.fromkeys(question.yields_to)]
+    if not may_linger(state, lease, head, query.yields_to):
+        return []
+    queue_keys = [name.encode() for name in dict.fromkeys(query.yields_to)]
     return [head.id, HEAD + head.id, *queue_keys]
 
 
 def notify_run(state: State, head: StepsHead) -> None:
-    """Ends the wait of the task's run, if that lingers."""
+    """Ends the waiting query of the task's run, if the run is lingering."""
     if head.signal_count:
         state.written.add(HEAD + head.id)
 
@@ -65,7 +78,7 @@ def _is_too_old(state: State, lease: Lease, task: Task) -> bool:
 
 
 def _needs_claim(state: State, task: Task) -> bool:
-    """Whether a lane, a limit, a pause or a block decides when the task runs next."""
+    """Returns whether flow control, which is enforced during claims, applies to the task."""
     if task.terms is not None and (task.terms.lane or task.terms.limits):
         return True
     return state.queues.of(task).paused or is_blocked(state, task)
@@ -75,6 +88,7 @@ def _has_startable_task(state: State, queue_name: str) -> bool:
     queue = state.queues.find(queue_name)
     if queue is None or queue.paused:
         return False
+    # Without flow control, every ready task can start.
     if not state.watches_all:
         return queue.ready > 0
     if state.flow.startable_count(state, queue):

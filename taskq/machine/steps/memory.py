@@ -1,5 +1,11 @@
-"""Reads and writes steps, and keeps their keys and counts true. Nothing of a task stays in memory
-after an entry, so a sleeping workflow costs none."""
+"""Reads and writes the records of workflows, and keeps their indexes and counters consistent.
+
+A workflow has one record per step and a summary record, its *head*. A step is stored under a
+sequence number, its *position*, and is *open* until it has a result. `records.py` defines the
+formats.
+
+Heads are cached only while one log entry is being applied, so a suspended workflow uses no memory.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +25,7 @@ from taskq.machine.steps.records import (
     ERASURE,
     HEAD,
     LOOK,
+    POSITION_SIZE,
     SIGNAL,
     STEP,
     TIMER,
@@ -38,16 +45,17 @@ from taskq.machine.store.task import BY_ELAPSED, BY_WALL, HAS_STEPS, Task
 from taskq.messages.steps import READ_NAME_COUNT_MAX, SEPARATOR, is_turn_note
 from taskq.messages.undos import serial_of
 
-# Steps that are read at once.
+# The number of steps that a scan fetches at a time.
 READ_COUNT = 128
-# Steps that one entry looks at to cancel, drop or delete them.
+# The number of steps that background work may examine in one log entry.
 WORK_MAX = ADVANCE_LIMIT
-# Later indices of deadlines are in the record of the counts only once they have been used.
+# The number of deadline indexes at feature level 3. Indexes that were added later appear in
+# `StepCounts.lows` only after their first use, so that the record keeps its old format until then.
 _LEVEL_3_INDEX_COUNT = 4
 
 
 class ChildEnd(NamedTuple):
-    """How a child has ended. It has all that the parent gets: the child may be gone by then."""
+    """A copy of a child's outcome. The child may be deleted before its parent receives this."""
 
     parent_id: bytes
     child_id: bytes
@@ -57,32 +65,42 @@ class ChildEnd(NamedTuple):
 
 
 class Workflows:
-    """The only writer of heads and steps. Heads that an entry touches are cached until it ends, and
-    are then written once.
+    """Provides access to the heads and steps of all workflows.
+
+    Heads that a log entry modifies are cached, and are written once at the end of the entry.
     """
 
     def __init__(self, view: View) -> None:
         self.view = view
-        lows = [*StepCounts(view.get(keys.STEP_COUNTS)).lows, 0, 0][:6]
         families = (TIMERS[BY_ELAPSED], TIMERS[BY_WALL], CHORE, ERASURE, LOOK, CHECK)
-        self._indices = [DueIndex(view, *one) for one in zip(families, lows, strict=True)]
+        # For each index, a lower bound of its deadlines. The last two may not be stored yet.
+        stored_lows = StepCounts(view.get(keys.STEP_COUNTS)).lows
+        lows = [*stored_lows, 0, 0][: len(families)]
+        self._indices = [
+            DueIndex(view, family, low) for family, low in zip(families, lows, strict=True)
+        ]
         self.timers = {BY_ELAPSED: self._indices[0], BY_WALL: self._indices[1]}
-        self.chores, self.erasures, self.looks, self.checks = self._indices[2:]
-        # Keys of the names of workflows that were seen since the start.
+        self.chores = self._indices[2]  # tasks with pending background work (`chores.py`)
+        self.erasures = self._indices[3]  # deleted tasks whose steps still exist
+        self.polls = self._indices[4]  # polls for parents that wait for capacity (`room.py`)
+        self.checks = self._indices[5]  # deadlock checks (`deadlocks.py`)
+        # The keys of the workflow names that this process has seen.
         self.names: set[bytes] = set()
-        # Of the present entry.
-        self.ends: list[ChildEnd] = []
-        self.asks: list[tuple[bytes, str, Any]] = []  # receiver, signal, and one of its askers
-        self.wanted_child = b""  # its parent redrives it just now
-        self.rewound_task = b""  # it is redriven from a step just now
+
+        # The remaining attributes apply only to the current log entry.
+        self.ends: list[ChildEnd] = []  # outcomes that have to be delivered to parents
+        # Senders that may have an answer: (receiver's id, signal, element of `StoredStep.askers`).
+        self.asks: list[tuple[bytes, str, Any]] = []
+        self.wanted_child = b""  # the child that is being redriven by its parent
+        self.rewound_task = b""  # the task that is being redriven from a step
         self.has_new_chores = False
-        self.work_left = WORK_MAX
-        self._heads: dict[bytes, StepsHead] = {}
+        self.work_left = WORK_MAX  # the remaining budget for background work
+        self._heads: dict[bytes, StepsHead] = {}  # the heads to save, by task id
 
     # --- heads ---
 
     def read_head(self, task_id: bytes) -> StepsHead | None:
-        """The head of a task's steps, or None. It must not be changed."""
+        """Returns a task's head for reading only, or None."""
         head = self._heads.get(task_id)
         if head is not None:
             return head
@@ -90,7 +108,7 @@ class Workflows:
         return None if record is None else StepsHead.decode(task_id, record)
 
     def find_head(self, state: State, task_id: bytes) -> StepsHead | None:
-        """The head, or None. It is written at the end of the entry."""
+        """Returns a task's head for modification, or None. It is saved at the end of the entry."""
         head = self.read_head(task_id)
         if head is not None:
             self._heads[task_id] = head
@@ -98,36 +116,41 @@ class Workflows:
         return head
 
     def head_of(self, state: State, task: Task) -> StepsHead:
-        """As `find_head`. If the task has none yet it gets one, and the caller must save it."""
+        """Returns a task's head for modification, creating the head if necessary.
+
+        Creating a head changes `task.steps`, so the caller must then save the task.
+        """
         if task.steps:
             head = self.find_head(state, task.id)
             assert head is not None, "a task without the head of its steps"
             return head
         parent = self.read_head(task.parent) if task.parent else None
         depth = 0 if parent is None else parent.depth + 1
-        head = self._heads[task.id] = StepsHead(task.id, state.token + 1, depth)
+        head = StepsHead(task.id, origin=state.token + 1, depth=depth)
+        self._heads[task.id] = head
         task.steps = HAS_STEPS
         state.step_counts.is_changed = True
         return head
 
     def delete_head(self, head: StepsHead) -> None:
-        """The last step of a deleted task is gone."""
+        """Deletes the head of a deleted task that has no steps left."""
         del self._heads[head.id]
         self.view.delete(HEAD + head.id)
 
     def set_phase(self, state: State, head: StepsHead, phase: int) -> None:
-        """The bytes of a task's steps count towards another limit from now on."""
+        """Changes the phase, which selects the size limit that a task's steps count towards."""
         state.step_counts.add_size(head.phase, -head.whole_size)
         state.step_counts.add_size(phase, head.whole_size)
         head.phase = phase
 
     def save(self, state: State) -> None:
-        """An entry that has changed something ends."""
+        """Writes the modified heads and the cluster's totals at the end of a log entry."""
         for head in self._heads.values():
             write = self.view.put if head.is_stored else self.view.create
             write(HEAD + head.id, head.encode())
         self._heads.clear()
-        self.has_new_chores, self.work_left = False, WORK_MAX
+        self.has_new_chores = False
+        self.work_left = WORK_MAX
         lows = [index.low for index in self._indices]
         while len(lows) > _LEVEL_3_INDEX_COUNT and not lows[-1]:
             lows.pop()
@@ -137,17 +160,17 @@ class Workflows:
     # --- steps ---
 
     def position_at(self, key: bytes) -> int:
-        """The position under the key of a name or child; 0 if there is none."""
-        found = self.view.get(key)
-        return 0 if found is None else keys.from_u64(found[:8])
+        """Returns the position stored under a `name_key` or `child_key`, or 0 if there is none."""
+        record = self.view.get(key)
+        return 0 if record is None else keys.from_u64(record[:POSITION_SIZE])
 
     def step_at(self, task_id: bytes, position: int) -> StoredStep | None:
-        """The step at a position, or None."""
+        """Returns the step at a position, or None."""
         record = self.view.get(step_key(task_id, position))
         return None if record is None else StoredStep(*unpack(record))
 
     def find(self, task_id: bytes, key: bytes) -> tuple[int, StoredStep] | None:
-        """The position and the step under the key of a name or child, or None."""
+        """Returns the position and the step for a `name_key` or `child_key`, or None."""
         position = self.position_at(key)
         if not position:
             return None
@@ -155,19 +178,28 @@ class Workflows:
         assert step is not None, "a name without its step"
         return position, step
 
+    def find_step(self, task_id: bytes, key: bytes) -> StoredStep | None:
+        """Returns the step for a `name_key` or `child_key`, or None."""
+        found = self.find(task_id, key)
+        if found is None:
+            return None
+        _, step = found
+        return step
+
     def steps_after(self, head: StepsHead, after: int) -> Iterator[tuple[int, StoredStep]]:
-        """Positions and steps, in order."""
+        """Yields the positions and steps that follow the position `after`, in order."""
         after = max(after, head.low)
         if after < head.last:
             count = min(READ_COUNT, head.last - after + 1)
             for key, record in pairs_of(self.view, STEP + head.id, step_key(head.id, after), count):
-                yield keys.from_u64(key[-8:]), StoredStep(*unpack(record))
+                yield keys.from_u64(key[-POSITION_SIZE:]), StoredStep(*unpack(record))
 
     def add(self, state: State, head: StepsHead, step: StoredStep) -> None:
-        """Stores a step with a new name, which was made at the next number."""
+        """Stores a new step. Its name must be unused, and `step.made` must be the next position."""
         head.last += 1
         assert step.made == head.last
-        view, position = self.view, keys.u64(head.last)
+        view = self.view
+        position = keys.u64(head.last)
         view.create(STEP + head.id + position, encode_step(step))
         view.create(name_key(head.id, step.name, step.kind), position)
         if not step.outcome and step.kind == TIMER:
@@ -175,14 +207,18 @@ class Workflows:
         elif not step.outcome and step.child_id is not None:
             view.create(child_key(head.id, step.child_id), position)
             head.open_children += 1
-        _count_step(state, head, step, 1)
+        _count_step(state, head, step, sign=1)
 
     def resolve(
         self, state: State, head: StepsHead, step: StoredStep, resolved: StoredStep
     ) -> None:
-        """Gives an open step its result, at the next number. A timer has left its index."""
+        """Replaces an open step with `resolved`, which is stored at the next position.
+
+        If the step is a timer, the caller must already have removed it from `timers`.
+        """
         head.last += 1
-        view, position = self.view, keys.u64(head.last)
+        view = self.view
+        position = keys.u64(head.last)
         view.delete(step_key(head.id, step.made))
         view.create(STEP + head.id + position, encode_step(resolved))
         view.put(name_key(head.id, step.name), position)
@@ -192,10 +228,13 @@ class Workflows:
         state.step_counts.add_size(head.phase, growth)
 
     def change(self, state: State, head: StepsHead, step: StoredStep, **fields: Any) -> None:
-        """Changes fields that no run reads, of a signal or an open timer."""
+        """Updates a signal or an open timer without changing its position.
+
+        Workers do not reload the step, so use this only for fields that they do not read.
+        """
         changed = step._replace(**fields)
-        _count_step(state, head, step, -1)
-        _count_step(state, head, changed, 1)
+        _count_step(state, head, step, sign=-1)
+        _count_step(state, head, changed, sign=1)
         self.view.put(step_key(head.id, step.made), encode_step(changed))
 
     def remove(self, state: State, head: StepsHead, position: int, step: StoredStep) -> None:
@@ -207,24 +246,34 @@ class Workflows:
         if not step.outcome and step.kind == TIMER:
             self.timers[step.due_clock].remove(step.due_ms, timer_rest(head.id, step))
         self._close_child(head, step)
-        _count_step(state, head, step, -1)
+        _count_step(state, head, step, sign=-1)
         if head.turn_note_count and is_turn_note(step.kind, step.name):
             head.turn_note_count -= 1
-        if head.undo_entry_count and (serial := serial_of(step.kind, step.name)):
-            head.undo_entry_count = min(head.undo_entry_count, serial - 1)
+        if head.undo_entry_count:
+            serial = serial_of(step.kind, step.name)
+            if serial:
+                head.undo_entry_count = min(head.undo_entry_count, serial - 1)
 
     def _unmark(self, head: StepsHead, position: int, step: StoredStep) -> None:
-        """A signal no longer counts as read if it is deleted, or the wait that has read it."""
+        """Updates the count of read signals before a signal, or a step that read one, is deleted.
+
+        The name record of a read signal has a second position: that of the step which read it.
+        """
         if step.kind == SIGNAL:
-            head.read_count -= len(self.view.get(name_key(head.id, step.name, SIGNAL)) or b"") > 8
-        elif name := signal_read_by(step):
+            record = self.view.get(name_key(head.id, step.name, SIGNAL)) or b""
+            if len(record) > POSITION_SIZE:
+                head.read_count -= 1
+            return
+        name = signal_read_by(step)
+        if name:
             key = name_key(head.id, name, SIGNAL)
             record = self.view.get(key) or b""
-            if record[8:] == keys.u64(position):
-                self.view.put(key, record[:8])
+            if record[POSITION_SIZE:] == keys.u64(position):
+                self.view.put(key, record[:POSITION_SIZE])
                 head.read_count -= 1
 
     def _close_child(self, head: StepsHead, step: StoredStep) -> None:
+        """Removes a step from the index of open children, if it is listed there."""
         if not step.outcome and step.child_id is not None:
             self.view.delete(child_key(head.id, step.child_id))
             head.open_children -= 1
@@ -232,7 +281,7 @@ class Workflows:
     # --- work for later ---
 
     def add_chore(self, state: State, head: StepsHead) -> None:
-        """The head has a new sweep or drop, which begins in this entry if there is time."""
+        """Schedules the background work that is noted in a head, and restarts its scan."""
         head.cursor = 0
         self.has_new_chores = True
         if not head.has_chore:
@@ -240,28 +289,35 @@ class Workflows:
             self.chores.add(state.elapsed, head.id)
 
     def add_sweep(self, state: State, head: StepsHead, sweep: int) -> None:
-        """The open children of a task are to be cancelled."""
+        """Schedules the cancellation of a task's open children."""
         if head.open_children:
             head.sweep = max(head.sweep, sweep)
             self.add_chore(state, head)
 
 
 def _count_step(state: State, head: StepsHead, step: StoredStep, sign: int) -> None:
+    """Adds a step to the counters if `sign` is 1, or subtracts it if `sign` is -1."""
     size = sign * size_of(step)
     head.count += sign
     head.size += size
     if step.kind == SIGNAL:
         head.signal_count += sign
         head.signal_size += size
-        head.start_count += sign * bool(step.start)
-        if step.start and state.runs(levels.BACKLOG_STAYS):
-            _count_start(head, step.name.partition(SEPARATOR)[0], sign, size)
+        if step.start:
+            head.start_count += sign
+            if state.runs(levels.BACKLOG_STAYS):
+                _count_start(head, step.name.partition(SEPARATOR)[0], sign, size)
     state.step_counts.add_size(head.phase, size)
 
 
 def _count_start(head: StepsHead, name: str, sign: int, size: int) -> None:
-    """No count is ever too high, although some signals are not counted when they arrive."""
+    """Updates the per-name count of the signals that can start a new receiver.
+
+    Only a limited number of names are tracked. A count can therefore be too low, but never too
+    high.
+    """
     counts = head.start_counts
+    # Ignore the removal of an untracked name, and a new name beyond the limit.
     if name not in counts and (sign < 0 or len(counts) == READ_NAME_COUNT_MAX):
         return
     counts[name] = counts.get(name, 0) + sign

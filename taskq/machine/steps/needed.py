@@ -1,17 +1,18 @@
-"""Finds and claims the tasks that waiting runs depend on.
+"""Finds and claims the tasks that a worker's running tasks are waiting for.
 
-An ordinary claim takes the next task of a queue. If that is one more task that will wait, it does
-not help a worker whose runs all wait, and the queue may have thousands of them. So such a worker
-asks for a task that its runs need, and claims that task by its id.
+A worker is stuck if all its tasks wait for the results of other tasks. An ordinary claim may not
+help, because the next task in the queue may also wait, and so may thousands after it. Instead, the
+worker asks which task is needed, and claims that task by its id.
 
-    a task that is                      needs
-    ready, and may start                a worker
-    ready, in a lane or limit           the tasks that go first, or that keep the slots
-    a suspended workflow                its open children, and the workflows that it has asked
-    one that has restarted              also the children that it has made before
-    the successor of a unique key       the holder of that key
-    an ended task with a backlog        the workflow that will read those signals
-    running                             nothing: its own worker looks after its waits
+The search follows these dependencies until it reaches a task that can start:
+
+    task                                    depends on
+    held back by flow control               the tasks ahead of it, or those that occupy the slots
+    a suspended workflow                    its unfinished children, and tasks that owe it answers
+    a workflow that has restarted           also its children from before the restart
+    waiting for a unique key                the task that holds the key
+    ended, but still storing signals        the workflow that will read the signals
+    running                                 nothing, because its own worker handles its waits
 """
 
 from __future__ import annotations
@@ -38,31 +39,33 @@ from taskq.machine.store.leases import Claim
 from taskq.machine.store.task import COMPLETED, READY, SUSPENDED, Task
 from taskq.messages.needed import ClaimById, FindNeededTask, NeededTask
 
-# The most tasks and steps that one question reads. It bounds the time that the node's loop is kept.
+# The work budget of one query, in tasks and steps read. It limits how long the event loop blocks.
 WORK_MAX: Final = 1_000
-# The part of that which the steps of one workflow may take. Each KiB of a step counts once more.
+# The part of the budget that the steps of one workflow may use.
 _STEPS_WORK_MAX: Final = 100
+# This many bytes of a step use as much of the budget as one further step.
 _SIZE_PER_WORK: Final = 1_024
+# The batch sizes of scans. They are small because the first child is usually ready.
 _STEPS_AT_ONCE: Final = 4
-# The children of a workflow are read so many at a time. Usually the first one is ready.
 _CHILDREN_AT_ONCE: Final = 16
-# So many ready tasks of a queue are searched for the children of a workflow that has restarted.
+# The number of ready tasks per queue that are searched for children of restarted workflows.
 _READY_COUNT_MAX: Final = 250
 
 
 def find_needed_task(
-    state: State, question: FindNeededTask, scope: KeyScope | None
+    state: State, query: FindNeededTask, scope: KeyScope | None
 ) -> NeededTask | Refusal:
-    """Searches depth first, so that work which has begun ends before more begins.
+    """Returns a task that can start, and on which one of the awaited tasks depends.
 
-    Refused: INVALID_REQUEST, if the cluster could not carry out the claim that would follow.
+    The search is depth-first, so that work in progress finishes before new work starts. The query
+    is refused with INVALID_REQUEST if the cluster does not support `ClaimById` yet.
     """
     if state.lacks(levels.CLAIMS_BY_ID):
         text = f"FindNeededTask needs feature level {levels.CLAIMS_BY_ID}"
         return refuse(ErrorCode.INVALID_REQUEST, text)
-    search = _Search(state, question.queues, scope)
-    needed = search.needed_by(question.task_ids)
-    # To find the asks of a workflow takes a scan of its steps, so they come last.
+    search = _Search(state, query.queues, scope)
+    needed = search.needed_by(query.task_ids)
+    # Awaited answers are followed only now, because finding them requires a scan of steps.
     while needed is None and search.workflows and search.work_left > 0:
         needed = search.needed_by(search.receivers_of(search.workflows.popleft()))
     if needed is None and search.restarted:
@@ -79,14 +82,15 @@ class _Search:
         self._scope = scope
         self._examined: set[bytes] = set()
         self.work_left = WORK_MAX
-        # The suspended workflows that it has met, whose asks it has yet to follow.
+        # The suspended workflows whose awaited answers have not been followed yet.
         self.workflows: deque[bytes] = deque()
-        # Those of them that have restarted, and so no longer have steps for all their children.
+        # The suspended workflows that have restarted. Their steps no longer list all children.
         self.restarted: set[bytes] = set()
 
     def needed_by(self, task_ids: Iterable[bytes]) -> bytes | None:
-        """The first task that may start, among these and the tasks that they depend on."""
+        """Returns the first task that can start, among these tasks and their dependencies."""
         state = self._state
+        # A stack with one iterator over the remaining dependencies at each depth.
         path = [iter(task_ids)]
         while path and self.work_left > 0:
             task_id = next(path[-1], None)
@@ -109,24 +113,26 @@ class _Search:
         return None
 
     def receivers_of(self, workflow_id: bytes) -> Iterator[bytes]:
-        """The ids of the tasks whose answers a workflow waits for, as its latest steps tell."""
+        """Yields the ids of the tasks that owe a workflow an answer, based on its latest steps."""
         before = None
         work_floor = self.work_left - _STEPS_WORK_MAX
         while self.work_left > work_floor:
-            found = self._state.view.scan_back(STEP + workflow_id, before, _STEPS_AT_ONCE)
-            for _, record in found:
+            batch = self._state.view.scan_back(STEP + workflow_id, before, _STEPS_AT_ONCE)
+            for _, record in batch:
                 self.work_left -= 1 + len(record) // _SIZE_PER_WORK
                 step = StoredStep(*unpack(record))
-                # Until an ask has its answer, its timer has the receiver's id as `child_name`.
+                # A timer that waits for an answer stores the receiver's id in `child_name`.
                 if step.kind == TIMER and not step.outcome and step.child_name:
                     yield self._present_receiver(bytes.fromhex(step.child_name))
-            if len(found) < _STEPS_AT_ONCE:
+            if len(batch) < _STEPS_AT_ONCE:
                 return
-            before = found[-1][0]
+            before, _ = batch[-1]
 
     def earlier_children(self) -> Iterator[bytes]:
-        """The ids of the children of restarted workflows, among the first ready tasks of each
-        queue. No index leads to them."""
+        """Yields the ids of ready children of the restarted workflows.
+
+        These children are not indexed, so this scans the first ready tasks of each queue.
+        """
         state = self._state
         for name in self._queues:
             queue = state.queues.find(name)
@@ -143,7 +149,10 @@ class _Search:
                     yield task_id
 
     def _present_receiver(self, asked_id: bytes) -> bytes:
-        """A workflow that ends hands its unread signals on to the next task of its unique key."""
+        """Returns the task that is now responsible for a signal that was sent to `asked_id`.
+
+        When a workflow ends, its unread signals go to the next task with the same unique key.
+        """
         asked = self._state.tasks.load(asked_id)
         if asked is None or asked.state < COMPLETED or asked.terms is None:
             return asked_id
@@ -152,7 +161,7 @@ class _Search:
 
 
 def claim_by_id(state: State, command: ClaimById) -> Granted | Refusal:
-    """Gives out a task if it may start. Refused: as an ordinary claim is."""
+    """Leases the requested task if it can start. The refusals are those of an ordinary claim."""
     if command.lowest_unanswered > command.claim_number:
         text = "lowest_unanswered: must not exceed the claim's own number"
         return refuse(ErrorCode.INVALID_REQUEST, text)
@@ -161,7 +170,8 @@ def claim_by_id(state: State, command: ClaimById) -> Granted | Refusal:
     )
     if not isinstance(claim, Claim):
         return claim
-    # Not `load`: a claim writes no head, so it must change the object that other claims will see.
+    # A claim changes the task only in memory. Unlike `load`, `load_next` returns the shared object
+    # that later claims will see. Its last two arguments turn off reading ahead.
     task = state.tasks.load_next(command.task_id, lambda _: [], 1)
     if task is not None and _may_start(state, task, command.queues):
         if 0 < task.ttl_deadline <= state.elapsed:
@@ -172,33 +182,39 @@ def claim_by_id(state: State, command: ClaimById) -> Granted | Refusal:
 
 
 def _may_start(state: State, task: Task, queues: Collection[str]) -> bool:
-    """Whether a worker that serves these queues may claim the task out of turn."""
+    """Returns whether a worker that serves these queues may claim the task ahead of others."""
     if task.state != READY or task.queue not in queues or state.queues.of(task).paused:
         return False
     return what_holds(state, task) is None and _first_in_lane(state, task) == task.id
 
 
 def _first_in_lane(state: State, task: Task) -> bytes:
-    """The id of the task that must start next so that a ready task keeps its order.
+    """Returns the id of the task that must start next in a ready task's lane.
 
-    That is the task itself, unless it has `lane_concurrency`: programs rely on the order of such a
-    lane. Earlier tasks that are held back keep no others from starting, as in an ordinary claim.
+    A lane holds one tenant's tasks in a queue. It consists of lines, which group the tasks that
+    have the same restrictions.
+
+    Programs rely on the order of a lane that has `lane_concurrency`. Without that option, the task
+    itself may start next. Lines that are held back are skipped, as in an ordinary claim.
     """
     if not task.line:
         return task.id
     own_line = state.memory(Flow).lines[task.line]
     if own_line.keeps_slots or not own_line.concurrency:
         return task.id
+    # Each element is a task's place in the queue, followed by its id.
     fronts = [own_line.front[0]]
     for line in own_line.lane.lines:
-        has_room = line.free > 0 and all(line.kind.room_of(limit) > 0 for limit in line.kind.limits)
-        if has_room and line.kind.barrier.is_open:
+        has_capacity = line.free > 0 and all(
+            line.kind.room_of(limit) > 0 for limit in line.kind.limits
+        )
+        if has_capacity and line.kind.barrier.is_open:
             fronts.append(line.front[0])
     return min(fronts)[keys.PLACE_SIZE :]
 
 
 def _dependencies(state: State, task: Task) -> Iterator[bytes]:
-    """The ids of the tasks that have to run before this one can continue."""
+    """Yields the ids of the tasks that have to run before this task can continue."""
     if task.state == READY:
         if task.line:
             yield from tasks_ahead(state, task)
@@ -211,5 +227,7 @@ def _dependencies(state: State, task: Task) -> Iterator[bytes]:
         head = state.memory(Workflows).read_head(task.id)
         if head is not None and head.stores_for:
             yield head.stores_for
-    elif holder := holder_before(state, task):
-        yield holder
+    else:
+        holder = holder_before(state, task)
+        if holder:
+            yield holder

@@ -1,4 +1,12 @@
-"""Questions about steps: for a run, for people, and why a suspended task waits."""
+"""Answers read-only queries about workflows.
+
+`load_steps` returns the steps that a worker needs to replay a workflow. `read_steps` returns steps
+for display. Other functions find the holder of a unique key, or explain why a workflow is
+suspended.
+
+A *head* is the summary record of a workflow's steps. A *run* is one execution of the workflow's
+function. A *scope* is the set of queues that the caller's API key may use.
+"""
 
 from __future__ import annotations
 
@@ -46,31 +54,36 @@ from taskq.messages.undos import decode_entry, serial_of
 from taskq.results import Cause, WaitCode
 from taskq.text.error_text import summary
 
-# Steps in a page for a run.
+# The maximum number of steps in a page for a worker.
 LOAD_COUNT = LIST_LIMIT_MAX
-# Steps in a page for people. Each may cost a read of its child.
+# The maximum number of steps in a page for display. Each step may require loading a child.
 _SHOWN_COUNT: Final = 200
-# A page ends before the step that would exceed this, unless that is its first.
+# The maximum bytes of values and errors in a page. The first step is included even if it is larger.
 _PAGE_SIZE: Final = 2 * MIB
-# The values of these kinds are encoded as their task's payload is. Those of all others are JSON.
-_OF_FUNCTIONS: Final = ("step", "child")
+# Steps of these kinds encode their values like the task's payload. All other values are JSON.
+_FUNCTION_KINDS: Final = ("step", "child")
 
 
-def load_steps(state: State, question: LoadSteps, scope: KeyScope | None) -> StepPage | Refusal:
-    """Refused: NOT_FOUND, STALE_TOKEN."""
-    lease = state.leases.valid(question.task_id, question.token)
+def load_steps(state: State, query: LoadSteps, scope: KeyScope | None) -> StepPage | Refusal:
+    """Returns a page of the steps that a worker has not cached, with the settings for its run.
+
+    The possible refusals are NOT_FOUND and STALE_TOKEN.
+    """
+    lease = state.leases.valid(query.task_id, query.token)
     if lease is None:
-        return stale(state, question.task_id)
+        return stale(state, query.task_id)
     task = state.leases.task_of(lease)
     if not covers(scope, task.queue):
         return no_task(task.id)
     head = _head_of(state, task)
-    is_same = (question.origin, question.generation) == (head.origin, head.generation)
-    is_kept = not is_same and question.keeps_signals and _has_backlog(question, head)
-    page = _page(state, task, head, question.after if is_same or is_kept else 0, LOAD_COUNT)
+    is_cache_valid = (query.origin, query.generation) == (head.origin, head.generation)
+    keeps_signals = not is_cache_valid and query.keeps_signals and _can_keep_signals(query, head)
+    after = query.after if is_cache_valid or keeps_signals else 0
+    page = _page(state, task, head, after, LOAD_COUNT)
     if head.signal_count and state.runs(levels.SIGNAL_BACKLOG):
-        read_to = head.read_to if is_kept else {}
-        page = page._replace(signal_count=head.signal_count, read_to=read_to, kept=is_kept)
+        read_to = head.read_to if keeps_signals else {}
+        page = page._replace(signal_count=head.signal_count, read_to=read_to, kept=keeps_signals)
+    is_cancellation_pending = head.cancel > 0 and not head.cancel_point
     page = page._replace(
         unknown_releases=task.unknown_releases,
         max_retries=task.max_retries,
@@ -83,16 +96,20 @@ def load_steps(state: State, question: LoadSteps, scope: KeyScope | None) -> Ste
         lost_runs=task.expiries,
         fatal_error=_fatal_error(state, task),
         fatal_cycle=fatal_cycle(state, head, scope),
-        stopping=count_stopping(state, head) if head.cancel and not head.cancel_point else 0,
-        may_linger=may_linger(state, lease, head, question.yields_to),
+        stopping=count_stopping(state, head) if is_cancellation_pending else 0,
+        may_linger=may_linger(state, lease, head, query.yields_to),
     )
+    # Only the first run after a wait is told about that wait.
     if head.note and task.attempt == head.waited_attempt + 1:
         return page._replace(waited_for=head.note, waited_wall_ms=head.waited_wall)
     return page
 
 
 def _fatal_error(state: State, task: Task) -> str:
-    """If a task is in its spare run (`rules/ending.py`), returns how the run before has ended."""
+    """Returns the error that would have killed the task, or an empty string.
+
+    A task with pending compensation gets one extra run instead of dying (`rules/ending.py`).
+    """
     if not task.steps & OWES_UNDOS:
         return ""
     if task.expiries > state.settings.max_lease_expiries:
@@ -100,53 +117,63 @@ def _fatal_error(state: State, task: Task) -> str:
     if task.retries <= task.max_retries:
         return ""
     record = state.view.get(keys.attempt_key(task.id, task.attempt - 1))
+    # The error is the last field of an attempt's record.
     error: str = "" if record is None else unpack(record)[-1]
     return summary(error) or "no retry is left"
 
 
 def count_stopping(state: State, head: StepsHead) -> int:
-    """How many open children were asked to stop and still run. A begun workflow is not among them:
-    its cancel is a step, and no longer a mark on its lease.
+    """Returns the number of children that were asked to stop and are still running.
 
-    It looks at the leases or at the keys of the open children, whichever are fewer."""
-    leases, prefix = state.leases.by_task, child_key(head.id, b"")
+    Workflows that have started are not counted, because their cancellation is stored as a step
+    instead of in their lease. The result is at least 1 until all children have been asked.
+    """
+    leases = state.leases.by_task
+    prefix = child_key(head.id, b"")
+    count = 0
+    # Iterate over the leases or over the children, whichever are fewer.
     if len(leases) < head.open_children:
-        asked = [one for one in leases.values() if one.cancel_requested]
-        count = sum([state.view.get(prefix + one.task_id) is not None for one in asked])
-    else:
-        found = state.view.scan(prefix, None, head.open_children) if head.open_children else []
-        running = [leases.get(key[len(prefix) :]) for key, _ in found]
-        count = sum([one is not None and one.cancel_requested for one in running])
+        for lease in leases.values():
+            if lease.cancel_requested and state.view.get(prefix + lease.task_id) is not None:
+                count += 1
+    elif head.open_children:
+        for key, _ in state.view.scan(prefix, None, head.open_children):
+            child_lease = leases.get(key[len(prefix) :])
+            if child_lease is not None and child_lease.cancel_requested:
+                count += 1
     return max(count, 1) if head.sweep else count
 
 
-def _has_backlog(question: LoadSteps, head: StepsHead) -> bool:
-    """Whether only signals are left of what the reader has, and `read_to` tells which."""
-    is_recent = question.origin == head.origin and question.generation >= head.read_since
-    return is_recent and question.after <= head.kept_to and head.signal_count > 0
+def _can_keep_signals(query: LoadSteps, head: StepsHead) -> bool:
+    """Returns whether a worker can keep its cached signals although steps have been dropped.
+
+    If so, `head.read_to` tells the worker which of those signals no longer exist.
+    """
+    is_recent = query.origin == head.origin and query.generation >= head.read_since
+    return is_recent and query.after <= head.kept_to and head.signal_count > 0
 
 
-def read_steps(state: State, question: ReadSteps, scope: KeyScope | None) -> StepPage | Refusal:
-    """Refused: NOT_FOUND."""
-    task = state.tasks.load(question.task_id)
+def read_steps(state: State, query: ReadSteps, scope: KeyScope | None) -> StepPage | Refusal:
+    """Returns a page of steps for display. Refuses an unknown task with NOT_FOUND."""
+    task = state.tasks.load(query.task_id)
     if task is None or not covers(scope, task.queue):
-        return no_task(question.task_id)
+        return no_task(query.task_id)
     head = _head_of(state, task)
-    page = _page(state, task, head, question.after, min(question.limit, _SHOWN_COUNT))
+    page = _page(state, task, head, query.after, min(query.limit, _SHOWN_COUNT))
     hidden = HIDE_ARGS_HEADER in task.headers
-    shown = []
+    shown_steps = []
     for stored in page.steps:
         step = _without_arguments(stored, hidden=hidden)
-        # A part of an entry of the undo log would be unreadable.
-        size_max = step.size if serial_of(step.kind, step.name) else question.value_size_max
+        # Entries of the undo log are returned whole, because a partial entry is unreadable.
+        size_max = step.size if serial_of(step.kind, step.name) else query.value_size_max
         value = None if hidden or step.value is None else step.value[:size_max]
         child = state.tasks.load(step.child_id) if step.child_id and step.kind != TIMER else None
         if child is None or child.parent != task.id or not covers(scope, child.queue):
-            # Of a child that is gone, the encoding is taken to be its parent's.
-            encoding = _content_type(task) if step.kind.endswith(_OF_FUNCTIONS) else ""
-            shown.append(step._replace(value=value, content_type=encoding))
+            # If the child is unavailable, assume that it used its parent's encoding.
+            encoding = _content_type(task) if step.kind.endswith(_FUNCTION_KINDS) else ""
+            shown_steps.append(step._replace(value=value, content_type=encoding))
         else:
-            shown.append(
+            shown_steps.append(
                 step._replace(
                     value=value,
                     child_state=child.state,
@@ -155,13 +182,13 @@ def read_steps(state: State, question: ReadSteps, scope: KeyScope | None) -> Ste
                     content_type=_content_type(child),
                 )
             )
-    signals = [one for one in shown if one.kind == SIGNAL]
-    unread = [one.number for one in signals if is_unread(state, head, one.name)]
-    return page._replace(steps=shown, hidden=hidden, unread=unread)
+    signals = [step for step in shown_steps if step.kind == SIGNAL]
+    unread = [step.number for step in signals if is_unread(state, head, step.name)]
+    return page._replace(steps=shown_steps, hidden=hidden, unread=unread)
 
 
 def _without_arguments(step: Step, *, hidden: bool) -> Step:
-    """Leaves out what only a run may learn about the arguments of a step."""
+    """Removes the information about a step's arguments that only workers may see."""
     if serial_of(step.kind, step.name):
         value = decode_entry(step.value)._replace(task=b"").encode()
         return step._replace(value=value, size=len(value))
@@ -173,28 +200,30 @@ def _content_type(task: Task) -> str:
 
 
 def _head_of(state: State, task: Task) -> StepsHead:
+    """Returns a task's head for reading, or an empty head if the task has no steps."""
     head = state.memory(Workflows).read_head(task.id) if task.steps else None
     return head or StepsHead(task.id)
 
 
 def _page(state: State, task: Task, head: StepsHead, after: int, count_max: int) -> StepPage:
-    found: list[Step] = []
-    room = _PAGE_SIZE
-    more: int | None = None
+    """Builds a page of at most `count_max` steps that follow the position `after`."""
+    page_steps: list[Step] = []
+    size_left = _PAGE_SIZE
+    next_after: int | None = None
     previous = after
     for position, step in state.memory(Workflows).steps_after(head, after):
-        room -= len(step.value or b"") + len(step.error)
-        if found and room < 0:
-            more = previous
+        size_left -= len(step.value or b"") + len(step.error)
+        if page_steps and size_left < 0:
+            next_after = previous
             break
-        found.append(_view(state, head, position, step))
+        page_steps.append(_view(state, head, position, step))
         previous = position
-        if position < head.last and (len(found) == count_max or room < 0):
-            more = position
+        if position < head.last and (len(page_steps) == count_max or size_left < 0):
+            next_after = position
             break
     return StepPage(
-        steps=found,
-        after=more,
+        steps=page_steps,
+        after=next_after,
         ended=head.ended,
         told=head.told,
         last=head.last,
@@ -214,7 +243,8 @@ def _page(state: State, task: Task, head: StepsHead, after: int, count_max: int)
 
 
 def _view(state: State, head: StepsHead, position: int, step: StoredStep) -> Step:
-    # In the order of `Step`: with keywords a page costs a third more.
+    """Converts a stored step to the form that replies use."""
+    # Keyword arguments would make building a page a third slower.
     return Step(
         step.name,
         step.kind,
@@ -237,12 +267,14 @@ def _view(state: State, head: StepsHead, position: int, step: StoredStep) -> Ste
 
 
 def _repeats_names(state: State, task: Task) -> bool:
+    """Returns whether the workflow may use a step name more than once."""
     if task.steps & BEGUN:
         return bool(task.steps & REPEATS_NAMES)
     return state.runs(levels.REPEATED_NAMES)
 
 
 def _due_wall_ms(state: State, step: StoredStep | None) -> int:
+    """Returns the wall-clock time at which a pending timer fires, or 0 for any other step."""
     if step is None or step.outcome or step.kind != TIMER:
         return 0
     if step.due_clock == BY_WALL:
@@ -250,41 +282,42 @@ def _due_wall_ms(state: State, step: StoredStep | None) -> int:
     return min(state.wall + max(step.due_ms - state.elapsed, 0), WALL_MS_MAX)
 
 
-def find_key(state: State, question: FindKey, scope: KeyScope | None) -> KeyHolder | Refusal:
-    """Refused: NOT_FOUND."""
-    key = key_in(question.queue, question.unique)
+def find_key(state: State, query: FindKey, scope: KeyScope | None) -> KeyHolder | Refusal:
+    """Returns the task that receives the signals for a unique key, or refuses with NOT_FOUND."""
+    key = key_in(query.queue, query.unique)
     hold = find_hold(state, key)
-    dead = dead_holder(state, key) if hold is None and covers(scope, question.queue) else None
-    if dead is not None and awaits_redrive(state, dead):
-        return KeyHolder(dead.id)
-    if hold is None or hold.kept_until or not covers(scope, question.queue):
-        text = f"queue {question.queue} has no unfinished task with this unique key"
+    if hold is None and covers(scope, query.queue):
+        dead = dead_holder(state, key)
+        if dead is not None and awaits_redrive(state, dead):
+            return KeyHolder(dead.id)
+    if hold is None or hold.kept_until or not covers(scope, query.queue):
+        text = f"queue {query.queue} has no unfinished task with this unique key"
         return refuse(ErrorCode.NOT_FOUND, text)
     holder = state.tasks.load(hold.holder) if hold.successor else None
-    return KeyHolder(hold.newest if holder is not None and has_given_up(holder) else hold.holder)
+    if holder is not None and has_given_up(holder):
+        return KeyHolder(hold.newest)
+    return KeyHolder(hold.holder)
 
 
-def find_receiver(
-    state: State, question: FindReceiver, scope: KeyScope | None
-) -> KeyHolder | Refusal:
-    """Refused: STALE_TOKEN, NOT_FOUND."""
-    if state.leases.valid(question.task_id, question.token) is None:
-        return stale(state, question.task_id)
-    return find_key(state, FindKey(question.queue, question.unique), scope)
+def find_receiver(state: State, query: FindReceiver, scope: KeyScope | None) -> KeyHolder | Refusal:
+    """Calls `find_key` for a running task. Refuses an invalid lease with STALE_TOKEN."""
+    if state.leases.valid(query.task_id, query.token) is None:
+        return stale(state, query.task_id)
+    return find_key(state, FindKey(query.queue, query.unique), scope)
 
 
 def note_of(state: State, task: Task) -> str:
-    """The note of a task's last wait."""
+    """Returns the description of a task's latest wait."""
     return _head_of(state, task).note
 
 
 def why_suspended(state: State, task: Task) -> Cause | None:
-    """What a suspended task waits for; None for any other."""
+    """Returns what a suspended task waits for, or None if the task is not suspended."""
     if not task.steps & SUSPENDED:
         return None
     head = _head_of(state, task)
     timer = state.memory(Workflows).step_at(task.id, head.until) if head.until else None
-    # After any other pause the task only looks whether it can go on.
+    # The end of a pause is shown only for a wait for capacity. Other pauses are polling intervals.
     pause_wall_ms = due_wall_ms(state, task) if head.note == ROOM_NOTE else 0
     return Cause(
         WaitCode.SUSPENDED.value,

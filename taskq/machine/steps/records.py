@@ -1,19 +1,39 @@
-"""The records of steps. A start reads only `X`, and the first deadlines of C, D, V, W, 1 and 2.
+"""Defines the records and keys under which the state machine stores workflows.
 
-H <id>                     head of a task's steps
-H <id> n <name>            position of a step       H <id> s <name/key>   position of a signal
-                                                    and then that of the wait which has read it
-H <id> c <child's id>      position of the step of an open child
-H <id> k <hash>            key of a dropped signal  H <id> o <number 8>   such a hash, by age
-Y <id> <position 8>        step; its position is the number of its result, or else `made`
-V <due 8> <id> <made 8>    open timer in cluster time        W ...        in wall time
-C <since 8> <id>           the task has children to cancel, or steps to drop
-D <since 8> <id>           the task is gone, and its steps are to be deleted
-X                          counts (`StepCounts`)
-X <queue> 00 <name>        a name of workflows, and the bytes of its open ones
-0 <bound>                  a line of parents that wait for room    1 <due 8> <bound>   its next look
-0 <bound> <since 8> <id>   a parent in that line
-2 <due 8> <id>             the next check whether a suspended workflow is in a deadlock
+A workflow records its progress as *steps* (`StoredStep`). A step is *open* until it has a result.
+Each workflow also has one summary record, its *head* (`StepsHead`).
+
+A counter in the head numbers the changes to the steps. A step is stored under the number of its
+latest change, which is called its *position*.
+
+In this table, `<id>` is the workflow's task id, and "8" marks an integer of 8 bytes.
+
+    key                         value or meaning
+    H <id>                      the head
+    H <id> n <name>             the position of the step with this name
+    H <id> s <name/key>         the position of a signal, then of the step that has read it, if any
+    H <id> c <child's id>       the position of an open child's step
+    H <id> k <hash>             the workflow has had, and dropped, the signal with this hash
+    H <id> o <number 8>         the hash of a dropped signal; the oldest has the lowest number
+    Y <id> <position 8>         a step
+    V <due 8> <id> <made 8>     an open timer that is due at a cluster time
+    W <due 8> <id> <made 8>     an open timer that is due at a wall-clock time
+    C <since 8> <id>            the workflow has background work pending (`chores.py`)
+    D <since 8> <id>            the task was deleted, and its steps still have to be deleted
+    X                           the totals of all workflows (`StepCounts`)
+    X <queue> 00 <name>         the bytes used by the unfinished workflows of this queue and name
+    0 <bound>                   a waiting list of parents whose children exceed a limit (`room.py`)
+    0 <bound> <since 8> <id>    a parent in that list
+    1 <due 8> <bound>           the next poll of that list
+    2 <due 8> <id>              the next deadlock check of a suspended workflow
+
+At startup, a node reads only `X` and the earliest keys that begin with C, D, V, W, 1 and 2.
+
+A *feature level* is the version of the rules that all nodes follow. Records omit the unused fields
+of later levels, so that old and new nodes write the same bytes during an upgrade.
+
+A *dead* task has failed permanently, and a *redrive* runs it again. Redrives and restarts *drop*
+steps, which discards them. A *shielded* child is not cancelled together with its parent.
 """
 
 from __future__ import annotations
@@ -28,6 +48,7 @@ from taskq.machine.store.task import BY_ELAPSED, BY_WALL, NO_DUE, OPEN
 from taskq.messages.steps import StepKind, StepOutcome
 from taskq.primitives.hints import mypyc_attr
 
+# The first byte of each kind of key in the table above.
 HEAD: Final = b"H"
 STEP: Final = b"Y"
 CHORE: Final = b"C"
@@ -43,58 +64,66 @@ SIGNAL: Final[str] = StepKind.SIGNAL.value
 CANCEL: Final[str] = StepKind.CANCEL.value
 OK: Final[str] = StepOutcome.OK.value
 
-# What a step costs beside its texts and its value. For limits in bytes.
+# The bytes that size limits charge for a step, in addition to its texts and its value.
 STEP_SIZE: Final = 100
-# The same for the key of a dropped signal, with its two records.
+# The bytes that size limits charge for the two records that remember a dropped signal.
 KEY_SIZE: Final = 80
+# The bytes of an encoded position.
+POSITION_SIZE: Final = 8
 
-# `StepsHead.reads`: whether all signals that waits have read are marked. They are not if the task
-# had signals below feature level 4. Then its steps are searched when it ends.
-UNKNOWN: Final = 0
-SEARCHING: Final = 1
-KNOWN: Final = 2
+# The values of `StepsHead.reads`, which says whether all read signals are marked as read.
+UNKNOWN: Final = 0  # Marks may be missing, because feature levels below 4 did not write them.
+SEARCHING: Final = 1  # The task has ended, and its steps are being scanned to add the marks.
+KNOWN: Final = 2  # All marks are present.
 
-_WAITS: Final = (StepKind.WAIT.value, StepKind.FIRST.value)
-# Any worker may have written the value, and the parser's limits depend on the version of Python.
-# So only its string is parsed. A character of a name takes at most 12 bytes.
-_READ: Final = re.compile(rb'\{ ?"signal" ?: ?("(?:[^"\\]|\\.){1,5000}") ?\}')
+# The kinds of steps that can read a signal.
+_WAIT_KINDS: Final = (StepKind.WAIT.value, StepKind.FIRST.value)
+# Matches the value {"signal": "name/key"}. Only the inner string goes to the JSON parser, because
+# the value is untrusted and the parser's limits differ between Python versions. The length allows
+# for 12 bytes per escaped character.
+_READ_SIGNAL: Final = re.compile(rb'\{ ?"signal" ?: ?("(?:[^"\\]|\\.){1,5000}") ?\}')
 
-# `StepsHead.phase` is that of its task (`phase_of`), or this if the task is gone.
+# The value of `StepsHead.phase` after the task was deleted. `store/task.py` has the other phases.
 ERASED: Final = 3
 
-# `StepsHead.sweep`: which open children are to be cancelled. SPARING: neither shielded ones, nor
-# those after the cancel point.
+# The values of `StepsHead.sweep`, which says which open children have to be cancelled.
 NO_SWEEP: Final = 0
-SPARING: Final = 1
+SPARING: Final = 1  # all except shielded children and those created after `cancel_point`
 ALL: Final = 2
-BY_FORCE: Final = 3
+BY_FORCE: Final = 3  # all, with a forced cancellation
 
 
 class StoredStep(NamedTuple):
-    """The record of a step."""
+    """The record of a step. Fields are stored in this order, so add new fields at the end."""
 
-    name: str
-    kind: str
-    made: int
-    made_wall: int
-    outcome: str = ""  # empty: it is open
-    ended_wall: int = 0
+    name: str  # for a signal, `name/key`
+    kind: str  # a `StepKind`, or any other word that the worker has chosen
+    made: int  # the position at which the step was created
+    made_wall: int  # the wall-clock time at which the step began
+    outcome: str = ""  # a `StepOutcome`; empty while the step is open
+    ended_wall: int = 0  # the wall-clock time at which the result arrived
     value: bytes | None = None
     error_type: str = ""
     error: str = ""
+    # The id and task name of a child. A timer that awaits an answer reuses them (`answers.py`).
     child_id: bytes | None = None
     child_name: str = ""
-    due_clock: int = NO_DUE
+    due_clock: int = NO_DUE  # for a timer, the clock that `due_ms` refers to
     due_ms: int = 0
-    marked_by: int = 0  # the token of a run that wants it dropped if the task dies
-    # Of a signal, from feature level 4 on.
-    asked: bool = False  # its sender waits for an answer
-    start: bytes = b""  # until it is read, the packed task that its sender would have started
-    askers: Any = ()  # the timers that wait for its answer: task id, origin and position of each
-    # From feature level 5 on.
-    digest: int = 0  # see `Step.digest`
-    key_expires: bool = False  # of a signal: its key was generated, and has not been repeated
-    receiver: bytes = b""  # of the open timer of an ask: the task that has its signal now
+    # A lease token. If the task dies under that lease, a redrive executes this step again.
+    marked_by: int = 0
+
+    # Feature level 4 added three fields for signals.
+    asked: bool = False  # whether the sender waits for an answer
+    # The packed task to submit if the signal needs a new receiver. Reading the signal clears it.
+    start: bytes = b""
+    # The workflows that wait for the answer, each as [task id, origin, position of its timer].
+    askers: Any = ()
+
+    # Feature level 5 added the remaining fields.
+    digest: int = 0  # a checksum of the step's arguments, or 0
+    key_expires: bool = False  # whether a signal has a generated key and was sent only once
+    receiver: bytes = b""  # for a timer that awaits an answer, the task that now stores the signal
 
 
 _LEVEL_3_FIELD_COUNT: Final[int] = StoredStep._fields.index("asked")
@@ -102,7 +131,7 @@ _LEVEL_4_FIELD_COUNT: Final[int] = StoredStep._fields.index("digest")
 
 
 def encode_step(step: StoredStep) -> bytes:
-    """The record. It has the bytes of the lowest feature level that has all its fields."""
+    """Encodes a step in the format of the lowest feature level that can represent it."""
     if step.digest or step.key_expires or step.receiver:
         return pack(*step)
     if step.asked or step.start or step.askers:
@@ -111,17 +140,21 @@ def encode_step(step: StoredStep) -> bytes:
 
 
 def size_of(step: StoredStep) -> int:
-    """The bytes that a step is counted with."""
+    """Returns the bytes that size limits charge for a step."""
     texts = step.name + step.error_type + step.error + step.child_name
     return STEP_SIZE + len(texts.encode()) + len(step.value or b"") + len(step.start)
 
 
 def signal_read_by(step: StoredStep) -> str:
-    """The `name/key` of the signal that a step has read; empty if it has read none."""
-    found = _READ.fullmatch(step.value) if step.value and step.kind in _WAITS else None
+    """Returns the `name/key` of the signal that a step has read, or an empty string."""
+    if not step.value or step.kind not in _WAIT_KINDS:
+        return ""
+    match = _READ_SIGNAL.fullmatch(step.value)
+    if match is None:
+        return ""
     try:
-        name: str = "" if found is None else json.loads(found[1].decode())
-        name.encode()  # JSON can spell half of a surrogate pair
+        name: str = json.loads(match[1].decode())
+        name.encode()  # This rejects unpaired surrogates, which JSON allows.
     except ValueError:
         return ""
     return name
@@ -129,128 +162,147 @@ def signal_read_by(step: StoredStep) -> str:
 
 @mypyc_attr(acyclic=True)
 class StepsHead:
-    """What a task has beside its steps."""
+    """The summary record of a workflow: its counters, its current wait and its pending work.
+
+    All attributes except `id` and `is_stored` are stored together in one record.
+    """
 
     def __init__(self, task_id: bytes, origin: int = 0, depth: int = 0) -> None:
         self.id = task_id
-        self.is_stored = False
-        self.origin = origin  # tells it from the head of an earlier task with the same id
-        self.depth = depth
-        self.phase = OPEN
-        self.last = 0
-        self.low = 0  # no step has a position up to here
-        self.ended = self.told = self.generation = 0
-        self.count = self.size = self.signal_count = self.signal_size = self.open_children = 0
-        # The last wait. `wanted_told` is 0 once a count has been reached.
-        self.wanted_ended = self.wanted_told = 0
-        self.note = ""
-        self.until = 0  # the position of a timer
-        # The numbers of the request to cancel, and of the step at which a run has noticed it.
-        self.cancel = self.cancel_point = 0
-        # The token of the last run that marked steps, and those of such runs in which it died.
-        self.marked_by = 0
-        self.fatal_runs: list[int] = []
-        # What `chores.py` has yet to do: first the sweep, then the drop.
-        self.has_chore = False
-        self.cursor = 0
-        self.sweep = NO_SWEEP
-        self.drop_from = 0
-        self.read_signals: list[int] | None = None  # not None: the drop is that of a restart
-        self.change_id: bytes | None = None  # of the last `RedriveFrom`
-        # For traces: when the last wait began, or 0 if it was over at once; and `attempt` then.
-        self.waited_wall = self.waited_attempt = 0
-        # The backlog of signals that the last drop has left, from feature level 4 on. Up to the
-        # position `kept_to` there are only signals and the cancel; 0: there is no backlog.
-        self.kept_to = 0
-        # By name, the number of the last signal that was dropped after the generation `read_since`.
-        self.read_to: dict[str, int] = {}
-        self.read_since = 0
-        self.counted = 0  # its part of `name_size`
-        self.passed = 0  # see `StepPage.passed`
-        # From feature level 4 on, how many of the signals are marked as read (`signals.py`).
-        self.read_count = 0
-        self.reads = UNKNOWN
-        # The keys of dropped signals have the numbers from `key_low` up to before `key_high`.
-        self.key_low = self.key_high = 0
-        # Whether a workflow may wait for the answer to one of its signals.
-        self.has_askers = False
-        # How many signals have a `start`, and whether `chores.py` is handing them on.
-        self.start_count = 0
-        self.hands_on = False
-        # Whether `chores.py` is telling its children that a redrive has replaced an ancestor.
-        self.is_replaced = False
-        # Whether it has got a signal with `start`, or read one in a loop, since it last closed one.
-        self.has_mailbox = False
-        # From feature level 4 on: its arguments are no longer those that its parent gave.
-        self.has_restarted = False
+        self.is_stored = False  # whether this head was read from an existing record
+        self.origin = origin  # distinguishes this task from earlier tasks with the same id
+        self.depth = depth  # the number of ancestors
+        self.phase = OPEN  # selects the cluster-wide size limit that the steps count towards
+
+        # Positions and counters.
+        self.last = 0  # the highest position assigned so far
+        self.low = 0  # all steps have positions above this number
+        self.ended = 0  # children that have ended
+        self.told = 0  # other events that have arrived: signals, timers and cancellations
+        self.generation = 0  # rises when steps are dropped, which invalidates workers' caches
+        self.count = 0  # stored steps, including signals
+        self.size = 0  # the bytes of the stored steps
+        self.signal_count = 0
+        self.signal_size = 0
+        self.open_children = 0
+
+        # The latest wait. The workflow resumes when either counter reaches its target.
+        self.wanted_ended = 0  # the target for `ended`; 0 if no child is awaited
+        self.wanted_told = 0  # the target for `told`; 0 once the wait is over
+        self.note = ""  # describes the wait in the task's status
+        self.until = 0  # the position of the timer that limits the wait, or 0
+        self.waited_wall = 0  # when the wait began; 0 if it ended immediately
+        self.waited_attempt = 0  # the task's attempt number when the wait began
+
+        # Cancellation.
+        self.cancel = 0  # the position of the cancellation request, or 0
+        self.cancel_point = 0  # the position at which the workflow's code received it, or 0
+
+        # Redrives. See also `StoredStep.marked_by`.
+        self.marked_by = 0  # the lease token of the latest run that marked steps
+        self.fatal_runs: list[int] = []  # the tokens of runs that marked steps and killed the task
+        self.change_id: bytes | None = None  # identifies the latest `RedriveFrom` command
+
+        # Background work, which `chores.py` performs.
+        self.has_chore = False  # whether any such work is scheduled
+        self.cursor = 0  # the last position that the current scan has visited
+        self.sweep = NO_SWEEP  # which children have to be cancelled
+        self.drop_from = 0  # steps created from this position on have to be dropped; 0 for none
+        # During a restart, the positions of the signals to drop. Otherwise None.
+        self.read_signals: list[int] | None = None
+
+        self._init_level_4()
         self._init_level_5()
+
+    def _init_level_4(self) -> None:
+        """Sets the fields that are stored from feature level 4 on."""
+        # The bytes that this workflow adds to the total of its queue and name.
+        self.counted = 0
+        # Up to this position, the last drop has left only signals and the cancellation request.
+        # It is 0 if no signals were left.
+        self.kept_to = 0
+        # For each signal name, the position of the latest dropped signal.
+        self.read_to: dict[str, int] = {}
+        # The generation in which `read_to` was last cleared.
+        self.read_since = 0
+        # The workflow's code has fully processed all results below this position.
+        self.passed = 0
+        # The number of signals that are marked as read (`signals.py`).
+        self.read_count = 0
+        # Whether those marks are complete.
+        self.reads = UNKNOWN
+        # The hashes of dropped signals have the numbers in `range(key_low, key_high)`.
+        self.key_low = 0
+        self.key_high = 0
+        # Whether another workflow may be waiting for an answer from this workflow.
+        self.has_askers = False
+        # The number of signals that have `StoredStep.start`.
+        self.start_count = 0
+        # Whether those signals are being moved to the next task with the same unique key.
+        self.hands_on = False
+        # Whether the children still have to be stopped because an ancestor was redriven.
+        self.is_replaced = False
+        # Whether the workflow expects further signals. Receiving a signal with `start` sets this,
+        # and so does reading signals in a loop. Closing a signal name clears it.
+        self.has_mailbox = False
+        # Whether this is a child whose original arguments were replaced by a restart.
+        self.has_restarted = False
 
     def _init_level_5(self) -> None:
         """Sets the fields that are stored from feature level 5 on."""
-        # How many of `count` are notes about turns.
+        # The number of steps that only record how a coroutine was scheduled (`is_turn_note`).
         self.turn_note_count = 0
-        # The length of its undo log.
+        # The length of the undo log (`undo_log.py`).
         self.undo_entry_count = 0
-        # Whether `chores.py` is telling its dead children that it has run its undos.
+        # Whether dead children still have to be marked because this workflow has rolled back.
         self.marks_children = False
-        # How many of its deaths no longer fit into `fatal_runs`.
+        # The number of tokens that were removed from `fatal_runs` to keep that list short.
         self.forgotten_deaths = 0
-        # By name, how many signals have a `start`. Those from before level 5 may be missing, and
-        # so may further names if there are very many. The counts then add up to less.
+        # `start_count`, split by signal name. The sum can be too low, because the number of names
+        # is limited and signals from before level 5 were not counted.
         self.start_counts: dict[str, int] = {}
         # The bytes of the signals in `start_counts`.
         self.start_size = 0
-        # The unique key whose signals it hands on; empty if that began below feature level 5.
+        # The unique key whose signals this task is handing on. Empty if that began below level 5.
         self.handing_key = b""
-        # The position up to which it has handed them on.
+        # The position up to which the signals have been handed on.
         self.handed_to = 0
-        # The workflow whose backlog they are (`backlog.py`); empty if there is none yet.
+        # The workflow that will receive the remaining signals, if it is known (`backlog.py`).
         self.stores_for = b""
-        # The tasks that store its own backlog. The last one has the oldest signals.
+        # The ended tasks that still store signals for this workflow. The last has the oldest.
         self.backlog: list[bytes] = []
-        # How many unread signals of each name it is to get from there.
+        # Signals move from the backlog until this many of each name are unread here.
         self.backlog_wanted = 0
-        # What it has awaited since its last `Wait` (`taskq/messages/awaited.py`); empty if unknown.
+        # The events that can end the latest wait (`taskq/messages/awaited.py`); empty if unknown.
         self.awaited = b""
-        # `ended` at that wait.
+        # The value of `ended` when that wait began.
         self.ended_at_wait = 0
-        # The cluster time of its next check for a deadlock; 0 if there is none.
+        # The cluster time of the next deadlock check, or 0.
         self.check_due = 0
-        # Whether it was woken to fail, because it is the youngest in a deadlock.
+        # Whether the workflow was chosen to fail in order to end a deadlock.
         self.is_deadlock_victim = False
 
     @property
     def life(self) -> int:
-        """See `StepPage.life`. Deaths raise the generation, too, and are left out."""
+        """Returns 1 plus the number of restarts and of redrives from a step.
+
+        Deaths also increase the generation, so they are subtracted.
+        """
         return 1 + self.generation - len(self.fatal_runs) - self.forgotten_deaths
 
     @property
     def step_count(self) -> int:
-        """How many steps count towards the limit of a task."""
+        """Returns the number of steps that count towards the task's step limit."""
         return self.count - self.turn_note_count
 
     @property
     def whole_size(self) -> int:
-        """The bytes of its steps and of the keys of dropped signals, for the cluster's limits."""
+        """Returns the bytes of the steps plus those of the hashes of dropped signals."""
         return self.size + KEY_SIZE * (self.key_high - self.key_low)
 
     def encode(self) -> bytes:
-        """The record; must list the fields in the order of `decode`. New ones go at the end."""
-        later: list[Any] = [self.counted, self.kept_to, self.read_to, self.read_since, self.passed]
-        latest: list[Any] = [self.has_askers, self.start_count, self.is_replaced, self.hands_on]
-        latest += [self.has_mailbox, self.has_restarted]
-        level_5: list[Any] = [self.turn_note_count, self.undo_entry_count]
-        level_5 += [self.marks_children, self.forgotten_deaths]
-        level_5 += [self.start_counts, self.start_size, self.handing_key, self.handed_to]
-        level_5 += [self.stores_for, self.backlog, self.backlog_wanted]
-        level_5 += [self.awaited, self.ended_at_wait, self.check_due, self.is_deadlock_victim]
-        if any(level_5):
-            latest += level_5
-        if self.reads or self.read_count or self.key_high or any(latest):
-            later += [self.read_count, self.reads, self.key_low, self.key_high]
-            later += latest if any(latest) else []
-        else:
-            del later[5 if self.passed else 4 if self.kept_to else 1 if self.counted else 0 :]
+        """Returns the record. The order of the fields must match `decode`."""
+        optional = self._optional_fields()
         # fmt: off
         return pack(
             self.origin, self.depth, self.phase, self.last, self.low, self.ended, self.told,
@@ -258,13 +310,49 @@ class StepsHead:
             self.open_children, self.wanted_ended, self.wanted_told, self.note, self.until,
             self.cancel, self.cancel_point, self.marked_by, self.fatal_runs, self.has_chore,
             self.cursor, self.sweep, self.drop_from, self.read_signals, self.change_id,
-            self.waited_wall, self.waited_attempt, *later,
+            self.waited_wall, self.waited_attempt, *optional,
         )
         # fmt: on
 
+    def _optional_fields(self) -> list[Any]:
+        """Returns the fields that were added to the record after feature level 3.
+
+        They form six groups, and the record ends after the last group that is in use. Released
+        versions write the same lengths, so add new fields only at the end.
+        """
+        counted: list[Any] = [self.counted]
+        kept_signals: list[Any] = [self.kept_to, self.read_to, self.read_since]
+        passed: list[Any] = [self.passed]
+        read_marks: list[Any] = [self.read_count, self.reads, self.key_low, self.key_high]
+        # fmt: off
+        mailbox: list[Any] = [
+            self.has_askers, self.start_count, self.is_replaced, self.hands_on,
+            self.has_mailbox, self.has_restarted,
+        ]
+        level_5: list[Any] = [
+            self.turn_note_count, self.undo_entry_count, self.marks_children, self.forgotten_deaths,
+            self.start_counts, self.start_size, self.handing_key, self.handed_to,
+            self.stores_for, self.backlog, self.backlog_wanted,
+            self.awaited, self.ended_at_wait, self.check_due, self.is_deadlock_victim,
+        ]
+        # fmt: on
+        if any(level_5):
+            return [*counted, *kept_signals, *passed, *read_marks, *mailbox, *level_5]
+        if any(mailbox):
+            return [*counted, *kept_signals, *passed, *read_marks, *mailbox]
+        if self.reads or self.read_count or self.key_high:
+            return [*counted, *kept_signals, *passed, *read_marks]
+        if self.passed:
+            return [*counted, *kept_signals, *passed]
+        if self.kept_to:
+            return [*counted, *kept_signals]
+        if self.counted:
+            return counted
+        return []
+
     @staticmethod
     def decode(task_id: bytes, record: bytes) -> StepsHead:
-        """The head of a record."""
+        """Decodes a record. Optional fields that the record lacks keep their defaults."""
         head = StepsHead(task_id)
         head.is_stored = True
         # fmt: off
@@ -274,58 +362,63 @@ class StepsHead:
             head.open_children, head.wanted_ended, head.wanted_told, head.note, head.until,
             head.cancel, head.cancel_point, head.marked_by, head.fatal_runs, head.has_chore,
             head.cursor, head.sweep, head.drop_from, head.read_signals, head.change_id,
-            head.waited_wall, head.waited_attempt, *later,
+            head.waited_wall, head.waited_attempt, *rest,
         ) = unpack(record)
         # fmt: on
-        if later:
-            head.counted = later[0]
-        if len(later) > 1:
-            head.kept_to, head.read_to, head.read_since = later[1:4]
-        if len(later) > 4:
-            head.passed = later[4]
-        if len(later) > 5:
-            head.read_count, head.reads, head.key_low, head.key_high = later[5:9]
-        if len(later) > 9:
-            head.has_askers, head.start_count, head.is_replaced, head.hands_on = later[9:13]
-            head.has_mailbox, head.has_restarted = later[13:15]
-        if len(later) > 15:
-            head.turn_note_count, head.undo_entry_count = later[15:17]
-            head.marks_children, head.forgotten_deaths = later[17:19]
-            head.start_counts, head.start_size, head.handing_key, head.handed_to = later[19:23]
-            head.stores_for, head.backlog, head.backlog_wanted = later[23:26]
-            head.awaited, head.ended_at_wait, head.check_due, head.is_deadlock_victim = later[26:30]
+        # Each block reads one of the groups of `_optional_fields`.
+        if rest:
+            head.counted = rest[0]
+        if len(rest) > 1:
+            head.kept_to, head.read_to, head.read_since = rest[1:4]
+        if len(rest) > 4:
+            head.passed = rest[4]
+        if len(rest) > 5:
+            head.read_count, head.reads, head.key_low, head.key_high = rest[5:9]
+        if len(rest) > 9:
+            head.has_askers, head.start_count, head.is_replaced, head.hands_on = rest[9:13]
+            head.has_mailbox, head.has_restarted = rest[13:15]
+        if len(rest) > 15:
+            head.turn_note_count, head.undo_entry_count = rest[15:17]
+            head.marks_children, head.forgotten_deaths = rest[17:19]
+            head.start_counts, head.start_size, head.handing_key, head.handed_to = rest[19:23]
+            head.stores_for, head.backlog, head.backlog_wanted = rest[23:26]
+            head.awaited, head.ended_at_wait, head.check_due, head.is_deadlock_victim = rest[26:30]
         return head
 
     def is_dropped(self, step: StoredStep) -> bool:
-        """Whether a step is only kept to be shown."""
+        """Returns whether a step is kept only for display, so the next run executes it again."""
         return step.marked_by in self.fatal_runs and bool(step.outcome)
 
 
 def step_key(task_id: bytes, position: int) -> bytes:
-    """The key of a step's record."""
+    """Returns the key of a step's record."""
     return STEP + task_id + keys.u64(position)
 
 
 def name_key(task_id: bytes, name: str, kind: str = "") -> bytes:
-    """The key that finds a step by its name. Only signals and the cancel need their kind."""
-    return HEAD + task_id + (b"s" if kind in (SIGNAL, CANCEL) else b"n") + name.encode()
+    """Returns the key that maps a step's name to its position.
+
+    Signals and the cancellation request have their own namespace, so they require `kind`.
+    """
+    namespace = b"s" if kind in (SIGNAL, CANCEL) else b"n"
+    return HEAD + task_id + namespace + name.encode()
 
 
 def child_key(task_id: bytes, child_id: bytes) -> bytes:
-    """The key that finds the step of an open child."""
+    """Returns the key that maps an open child's id to the position of its step."""
     return HEAD + task_id + b"c" + child_id
 
 
 def dropped_key(task_id: bytes, digest: bytes) -> bytes:
-    """The key that says that the task has had a signal whose name and key have this hash."""
+    """Returns the key that remembers a dropped signal by the hash of its `name/key`."""
     return HEAD + task_id + b"k" + digest
 
 
 def age_key(task_id: bytes, number: int) -> bytes:
-    """The key that finds such a hash by its number."""
+    """Returns the key that maps a sequence number to the hash of a dropped signal."""
     return HEAD + task_id + b"o" + keys.u64(number)
 
 
 def timer_rest(task_id: bytes, step: StoredStep) -> bytes:
-    """What follows the time in the key of a timer."""
+    """Returns the part of a timer's key that follows the due time."""
     return task_id + keys.u64(step.made)

@@ -1,6 +1,11 @@
-"""Running a task again from one of its steps.
+"""Handles `RedriveFrom`, which runs a dead or cancelled workflow again from one of its steps.
 
-The task is suspended while `chores.py` drops its steps, which mostly ends in the same entry.
+Steps are numbered in the order of their creation. The chosen step and all later steps are
+*dropped*, which means deleted. The task is suspended while `chores.py` drops them. That usually
+finishes within the same log entry.
+
+A *head* is the summary record of a workflow's steps. An *undo* is a task that compensates for
+earlier steps.
 """
 
 from __future__ import annotations
@@ -31,12 +36,17 @@ from taskq.messages.steps import SEPARATOR, RedriveFrom
 from taskq.messages.undos import FINISHED_STATES, RUNNING_STATES
 from taskq.results import Done
 
-# Of the steps that belong to a step, the first so many by name are looked at for the earliest.
+# A step can have parts, named `step/part`. At most this many are read to find the earliest.
 _PARTS_SEEN: Final = 100
 
 
 def redrive_from(state: State, command: RedriveFrom) -> Done | Refusal:
-    """Refused: NOT_FOUND, WRONG_STATE, and as a redrive is."""
+    """Redrives a task, and schedules the drop of its steps.
+
+    A retry with the same `change_id` has no effect.
+
+    The possible refusals are NOT_FOUND, WRONG_STATE and those of an ordinary redrive.
+    """
     task = state.tasks.load(command.task_id)
     if task is None:
         return no_task(command.task_id)
@@ -44,20 +54,26 @@ def redrive_from(state: State, command: RedriveFrom) -> Done | Refusal:
     head = memory.read_head(task.id) if task.steps & BEGUN else None
     if head is not None and command.change_id is not None and head.change_id == command.change_id:
         return Done()
-    if task.state != DEAD and not (task.state == CANCELLED and task.keeps_payload):
+    can_run_again = task.state == DEAD or (task.state == CANCELLED and task.keeps_payload)
+    if not can_run_again:
         text = f"task {shown(task.id)} is neither dead, nor cancelled with its arguments kept"
         return refuse(ErrorCode.WRONG_STATE, text)
     first = _first_made(state, task, command.step) if command.step else 1
     if not first:
         return refuse(ErrorCode.NOT_FOUND, f'task {shown(task.id)} has no step "{command.step}"')
+    # This permits the redrive even if the workflow has run its undos.
     memory.rewound_task = task.id
     refusal = _why_undos_forbid(state, task, first) or redrive(state, task)
     memory.rewound_task = b""
-    if refusal is not None or head is None:
-        return refusal or Done()
+    if refusal is not None:
+        return refusal
+    if head is None:
+        return Done()  # There are no steps to drop.
     head = memory.head_of(state, task)
     head.change_id = command.change_id
-    if head.cancel and not 0 < head.cancel_point < first:
+    # A cancellation stays in effect only if the workflow received it before the chosen step.
+    keeps_cancellation = 0 < head.cancel_point < first
+    if head.cancel and not keeps_cancellation:
         forget_cancel(state, task, head)
     leave_waiting(state, task)
     begin_drop(state, task, head, first)
@@ -66,50 +82,56 @@ def redrive_from(state: State, command: RedriveFrom) -> Done | Refusal:
 
 
 def _why_undos_forbid(state: State, task: Task, first: int) -> Refusal | None:
-    """No stored result may outlast its undo, and no rollback may be dropped half way."""
+    """Refuses a redrive that would abandon a rollback, or keep the result of an undone step."""
     undo_state = undo_log.undo_state(state, task)
     if undo_state in RUNNING_STATES and task.state == DEAD:
         text = f"task {shown(task.id)} has not finished its undos: redrive it without a step"
         return refuse(ErrorCode.WRONG_STATE, text)
     if undo_state in RUNNING_STATES or undo_state in FINISHED_STATES:
         entry = undo_log.last_entry(state, task)
-        latest = entry.redrive_limit or entry.redrive_from
-        if first > max(_first_made(state, task, latest), 1):
+        latest_allowed_step = entry.redrive_limit or entry.redrive_from
+        if first > max(_first_made(state, task, latest_allowed_step), 1):
             return undo_log.work_was_undone(state, task)
     return None
 
 
 def _first_made(state: State, task: Task, name: str) -> int:
-    """When the step was made, or the first that belongs to it; 0 if there is none."""
+    """Returns the number at which a step or its earliest part was created, or 0 if none exists."""
     memory = state.memory(Workflows)
     parts = state.view.scan(name_key(task.id, name + SEPARATOR), None, _PARTS_SEEN)
     positions = [memory.position_at(name_key(task.id, name))]
     positions += [keys.from_u64(position) for _, position in parts]
-    found = [memory.step_at(task.id, position) for position in positions]
-    return min([step.made for step in found if step is not None], default=0)
+    steps = [memory.step_at(task.id, position) for position in positions]
+    return min([step.made for step in steps if step is not None], default=0)
 
 
 def forget_cancel(state: State, task: Task, head: StepsHead) -> None:
-    """Withdraws the request to cancel a task. The caller saves it."""
+    """Withdraws a task's cancellation request. The caller must save the task."""
     memory = state.memory(Workflows)
     step = memory.step_at(head.id, head.cancel)
     assert step is not None, "a cancel without its step"
     memory.remove(state, head, head.cancel, step)
-    head.cancel = head.cancel_point = 0
+    head.cancel = 0
+    head.cancel_point = 0
     task.steps &= ~CANCEL_STORED
 
 
 def begin_drop(state: State, task: Task, head: StepsHead, first: int) -> None:
-    """Suspends a task until its steps from the number `first` on are dropped."""
+    """Schedules the drop of all steps numbered `first` or higher, and suspends the task."""
     if first == 1 and state.runs(levels.REPEATED_NAMES):
         task.steps |= REPEATS_NAMES
     deadlocks.forget_wait(state, head)
     head.generation += 1
-    head.drop_from = min(head.drop_from or first, first)
-    head.wanted_told, head.until, head.note = 0, 0, "its old steps to be dropped"
-    head.waited_wall = head.passed = 0
+    if not head.drop_from or first < head.drop_from:
+        head.drop_from = first
+    head.wanted_told = 0  # Signals and timers must not resume the task during the drop.
+    head.until = 0
+    head.note = "its old steps to be dropped"  # The status shows this after "It is waiting for".
+    head.waited_wall = 0
+    head.passed = 0
     state.memory(Workflows).add_chore(state, head)
     if task.has_output:
         state.output.rewound(state, task)
-    task.give_up_place()  # a workflow that restarts again and again must not keep others waiting
+    # Move to the back of the queue, so that frequent restarts cannot starve other tasks.
+    task.give_up_place()
     suspend(state, task)

@@ -1,12 +1,18 @@
-"""Parents whose children found no room. They wait here, because each try would run them again.
+"""Keeps workflows waiting until there is capacity ("room") for their children.
 
-Each bound that is passed has a line of parents, the oldest first. The machine looks at a line from
-time to time, and wakes as many parents as there is room for. A woken parent stays in the line until
-it has stored something, so that the same room is not offered to the next one. No room is kept for a
-parent that flow control keeps from starting.
+A *bound* is a limit on the number or size of waiting tasks. A parent that submits children while a
+bound is exceeded is suspended. Retrying at intervals would be expensive, because each retry replays
+the parent.
 
-Nothing else changes a line. The record of a parent that went on for another reason, such as a
-cancel, is deleted when its turn comes.
+Instead, each exceeded bound has a waiting list of parents, oldest first. The state machine polls
+the list, and resumes as many parents as the free capacity allows.
+
+A resumed parent stays in the list until it stores a step. This reserves its capacity, so that the
+next parent is not offered the same capacity. Nothing is reserved for a parent that flow control
+prevents from starting.
+
+Only polls remove parents. If a parent continues for another reason, such as a cancellation, its
+record stays until a poll reaches it.
 """
 
 from __future__ import annotations
@@ -25,86 +31,108 @@ from taskq.machine.steps.waking import wake
 from taskq.machine.store.task import LEASED, READY, SUSPENDED, Task
 from taskq.messages.flow import NewTask
 
-# The pause between two looks at a line. It doubles while no parent is woken.
+# The interval between two polls of a list. It doubles after each poll that changes nothing.
 _PAUSE_MS_MIN: Final = 20
 _PAUSE_MS_MAX: Final = 1_000
-# Room is kept for a woken parent at most this long: its queue may have no worker.
+# How long capacity is reserved for a resumed parent, whose queue may have no worker.
 _KEPT_MS: Final = 10_000
-# The parents of a line that are looked at in one go.
+# The maximum number of parents that one poll examines.
 _SEEN_MAX: Final = 200
 
 
 class _Parent(NamedTuple):
-    """The record of a parent in a line."""
+    """The record of a parent in a waiting list."""
 
-    token: int  # of the run that found no room
-    children: int
-    size: int  # of their payloads
-    kept_until: int = 0  # cluster time; 0: it has not been woken
-    last: int = 0  # `StepsHead.last` when it was woken
+    token: int  # the lease token with which the parent tried to submit its children
+    children: int  # the number of those children
+    size: int  # the total bytes of their payloads
+    kept_until: int = 0  # the cluster time at which the reservation ends; 0 until it is resumed
+    last: int = 0  # the number of the parent's latest step when it was resumed
 
 
 def wait_for_room(state: State, task: Task, bound: Bound, children: list[NewTask]) -> None:
-    """A task that is being suspended joins the line of a bound."""
-    name, since = pack(*bound), task.submitted_wall
-    record = state.view.get(ROOM + name)
-    low, pause_ms = (since, _PAUSE_MS_MIN) if record is None else unpack(record)
+    """Adds a parent to the waiting list of a bound. The caller suspends the parent."""
+    packed_bound = pack(*bound)
+    list_key = ROOM + packed_bound
+    submitted = task.submitted_wall
+    # A list's own record holds the submission time of its oldest parent, and its polling interval.
+    record = state.view.get(list_key)
     if record is None:
-        state.memory(Workflows).looks.add(state.elapsed + pause_ms, name)
-    state.view.put(ROOM + name, pack(min(low, since), pause_ms))
-    parent = _Parent(task.token, len(children), sum([len(one.payload) for one in children]))
-    state.view.put(ROOM + name + keys.u64(since) + task.id, pack(*parent))
+        oldest = submitted
+        pause_ms = _PAUSE_MS_MIN
+        state.memory(Workflows).polls.add(state.elapsed + pause_ms, packed_bound)
+    else:
+        oldest, pause_ms = unpack(record)
+    state.view.put(list_key, pack(min(oldest, submitted), pause_ms))
+    parent = _Parent(task.token, len(children), sum([len(child.payload) for child in children]))
+    state.view.put(list_key + keys.u64(submitted) + task.id, pack(*parent))
 
 
-def look_for_room(state: State, limit: int) -> int:
-    """Looks at the lines that are due. Returns for how many lines and parents it has done so,
-    which is at most `limit` plus one."""
-    looks, count = state.memory(Workflows).looks, 0
-    while count < limit and looks.next() <= state.elapsed:
-        (due,) = looks.take(state.elapsed, 1)
-        count += 1 + _look_at(state, due.rest, min(limit - count, _SEEN_MAX))
+def poll_waiting_lists(state: State, limit: int) -> int:
+    """Polls the waiting lists that are due.
+
+    Returns the number of lists and parents examined, which is at most `limit + 1`.
+    """
+    polls = state.memory(Workflows).polls
+    count = 0
+    while count < limit and polls.next() <= state.elapsed:
+        (due,) = polls.take(state.elapsed, 1)
+        count += 1 + _poll(state, due.rest, min(limit - count, _SEEN_MAX))
         state.step_counts.is_changed = True
     return count
 
 
-def _look_at(state: State, name: bytes, count_max: int) -> int:
-    view, line, bound = state.view, ROOM + name, Bound(*unpack(name))
-    low, pause_ms = unpack(view.get(line) or b"")
+def _poll(state: State, packed_bound: bytes, count_max: int) -> int:
+    """Resumes the parents of one list while capacity lasts. Returns how many were examined."""
+    view = state.view
+    list_key = ROOM + packed_bound
+    bound = Bound(*unpack(packed_bound))
+    oldest, pause_ms = unpack(view.get(list_key) or b"")
     pause_ms = min(2 * pause_ms, _PAUSE_MS_MAX)
-    children = size = seen = 0
-    start = line + keys.u64(low)
-    for key, record in [] if why_passed(state, bound) else view.scan(line, start, count_max):
-        if why_passed(state, bound, children, size):
+    reserved_count = 0
+    reserved_size = 0
+    examined_count = 0
+    start = list_key + keys.u64(oldest)
+    is_exceeded = why_passed(state, bound) is not None
+    candidates = [] if is_exceeded else view.scan(list_key, start, count_max)
+    for key, record in candidates:
+        if why_passed(state, bound, reserved_count, reserved_size):
             break
-        seen += 1
-        was = _Parent(*unpack(record))
-        parent = _with_room(state, key[-ID_SIZE:], was)
-        if parent != was:
+        examined_count += 1
+        stored = _Parent(*unpack(record))
+        parent = _offer_capacity(state, key[-ID_SIZE:], stored)
+        if parent != stored:
             pause_ms = _PAUSE_MS_MIN
         if parent is None:
             view.delete(key)
             continue
-        if parent != was:
+        if parent != stored:
             view.put(key, pack(*parent))
-        children, size = children + parent.children, size + parent.size
-    if first := view.scan(line, start, 1):
-        view.put(line, pack(keys.from_u64(first[0][0][len(line) : -ID_SIZE]), pause_ms))
-        state.memory(Workflows).looks.add(state.elapsed + pause_ms, name)
+        reserved_count += parent.children
+        reserved_size += parent.size
+    remaining = view.scan(list_key, start, 1)
+    if remaining:
+        first_key, _ = remaining[0]
+        oldest = keys.from_u64(first_key[len(list_key) : -ID_SIZE])
+        view.put(list_key, pack(oldest, pause_ms))
+        state.memory(Workflows).polls.add(state.elapsed + pause_ms, packed_bound)
     else:
-        view.delete(line)
-    return seen
+        view.delete(list_key)
+    return examined_count
 
 
-def _with_room(state: State, task_id: bytes, parent: _Parent) -> _Parent | None:
-    """Wakes a parent if it still waits. Returns its record, or None if it needs no room."""
-    memory, task = state.memory(Workflows), state.tasks.load(task_id)
+def _offer_capacity(state: State, task_id: bytes, parent: _Parent) -> _Parent | None:
+    """Resumes a parent if it still waits. Returns its record, or None if it leaves the list."""
+    memory = state.memory(Workflows)
+    task = state.tasks.load(task_id)
     head = memory.read_head(task_id)
     if task is None or head is None:
         return None
-    if task.steps & SUSPENDED and task.token == parent.token and head.wanted_told:
+    is_still_waiting = task.steps & SUSPENDED and task.token == parent.token and head.wanted_told
+    if is_still_waiting:
         wake(state, memory.head_of(state, task))
         parent = parent._replace(kept_until=state.elapsed + _KEPT_MS, last=head.last)
-        task = state.tasks.load(task_id) or task
-    is_coming = task.state == LEASED or (task.state == READY and not is_kept_back(state, task))
-    is_kept = head.last == parent.last and state.elapsed < parent.kept_until
-    return parent if is_coming and is_kept else None
+        task = state.tasks.load(task_id) or task  # `wake` has changed the stored task.
+    can_run = task.state == LEASED or (task.state == READY and not is_kept_back(state, task))
+    has_reservation = head.last == parent.last and state.elapsed < parent.kept_until
+    return parent if can_run and has_reservation else None

@@ -1,4 +1,15 @@
-"""What a run does with its task's steps: it stores them, and it waits."""
+"""Handles `PutSteps` and `Wait`, the commands with which a running workflow stores its steps.
+
+A *run* is one execution of a workflow's function, under a lease. It can store three kinds of steps:
+results, children and timers. `PutSteps` only stores them. `Wait` also ends the run, and suspends
+the workflow until something happens.
+
+- A *head* is the summary record of a workflow's steps.
+- An *open* step has no result yet.
+- A *dropped* step was invalidated when its task died, so a redrive executes it again.
+- `state.runs(level)` and `state.lacks(level)` test the cluster's feature level. A new rule applies
+  only after all nodes support it.
+"""
 
 from __future__ import annotations
 
@@ -30,6 +41,7 @@ from taskq.machine.steps.records import (
     CANCEL,
     CHILD,
     OK,
+    POSITION_SIZE,
     SIGNAL,
     SPARING,
     STEP_SIZE,
@@ -78,93 +90,120 @@ from taskq.messages.undos import RUNNING_STATES, UNDO_STATES
 from taskq.results import OutcomeReply
 from taskq.text.wait_notes import awaited_signals
 
+# The kinds of steps that only the state machine may create.
 _MACHINE_KINDS: Final = frozenset({CHILD, TIMER, SIGNAL, CANCEL})
 _ANSWER: Final[str] = StepKind.ANSWER.value
 _WORKFLOW: Final[str] = StepKind.WORKFLOW.value
 _DIGESTS: Final[str] = StepKind.DIGESTS.value
-# Names of workflows that are stored. Further ones are not held back at the cluster's limits.
+# The maximum number of workflow names that are stored. Tasks with further names are not recognized
+# as workflows in advance, so the cluster's workflow limits do not hold them back.
 NAME_COUNT_MAX: Final = 10_000
+# How far a workflow may exceed its step limits to handle the error of having reached them.
 _RESERVE_PERCENT: Final = 10
+# How far a workflow may exceed its step limits while it runs its compensation.
 _ROLLBACK_RESERVE_PERCENT: Final = 125
 
 
-class _Wanted:
-    """The steps of a command. Those whose names the task has already are left out."""
+class _NewSteps:
+    """The steps in a command, excluding those that the task has already stored."""
 
     def __init__(self, state: State, task: Task, command: PutSteps | Wait) -> None:
-        self._memory = memory = state.memory(Workflows)
+        memory = state.memory(Workflows)
+        self._memory = memory
         self.head = memory.read_head(task.id) if task.steps else None
-        # Name -> the number of its result, 0 if it is open. New results get theirs later.
+        # Maps each step name to the position of its result, or to 0 if no result is stored yet.
         self.numbers: dict[str, int] = {}
-        # Dropped steps whose names are used again.
+        # The dropped steps whose names the command reuses, with their positions.
         self.replaced: list[tuple[int, StoredStep]] = []
-        lists: Any = command  # its records are lists, as they came
-        results = lists.results
-        # By name, the digests of the arguments of results and children.
+        raw_command: Any = command  # Nested records arrive as plain lists, with the name first.
+        results = raw_command.results
+        # Maps the names of results and children to the checksums of their arguments.
         self.digests: dict[str, int] = {}
         if results and _has_kind(results[-1], _DIGESTS) and state.runs(levels.REPEATED_NAMES):
             packed = StepResult(*results[-1]).value or b""
             results = results[:-1]
-            self._read_digests(packed, [*results, *lists.children])
+            self._read_digests(packed, [*results, *raw_command.children])
         self.results = [StepResult(*fields) for fields in results if self._is_new(fields[0])]
         self.children = [
-            Child(name, NewTask(*new), *more)
-            for name, new, *more in lists.children
+            Child(name, NewTask(*task_fields), *other_fields)
+            for name, task_fields, *other_fields in raw_command.children
             if self._is_new(name)
         ]
-        self.timers = [Timer(*one) for one in lists.timers if self._is_new(one[0])]
-        # How many of the results don't count towards the limit of a task.
+        self.timers = [Timer(*fields) for fields in raw_command.timers if self._is_new(fields[0])]
+        # The number of results that are exempt from the task's step limit.
         self.free_count = 0
         if state.runs(levels.FREE_TURN_NOTES):
-            self.free_count = sum([is_turn_note(one.kind, one.name) for one in self.results])
+            for result in self.results:
+                if is_turn_note(result.kind, result.name):
+                    self.free_count += 1
 
     def _read_digests(self, packed: bytes, records: list[Any]) -> None:
+        """Splits `packed` into one checksum for each record."""
         for index, record in enumerate(records):
             start = index * steps.DIGEST_SIZE
             digest = packed[start : start + steps.DIGEST_SIZE]
             self.digests[record[0]] = int.from_bytes(digest, "big")
 
     def _is_new(self, name: str) -> bool:
+        """Returns whether a step has to be stored, and updates `numbers` and `replaced`."""
         if name in self.numbers:
             return False
         self.numbers[name] = 0
         head = self.head
-        found = None if head is None else self._memory.find(head.id, name_key(head.id, name))
-        if head is None or found is None:
+        if head is None:
             return True
-        if head.is_dropped(found[1]):
+        found = self._memory.find(head.id, name_key(head.id, name))
+        if found is None:
+            return True
+        position, step = found
+        if head.is_dropped(step):
             self.replaced.append(found)
             return True
-        self.numbers[name] = found[0] if found[1].outcome else 0
+        self.numbers[name] = position if step.outcome else 0
         return False
 
 
 def put_steps(state: State, command: PutSteps) -> StepsStored | Refusal:
-    """Refused: NOT_FOUND, STALE_TOKEN, INVALID_REQUEST, RESULT_TOO_LARGE, QUEUE_FULL."""
+    """Stores the new steps of a running task, either all of them or none.
+
+    The possible refusals are NOT_FOUND, STALE_TOKEN, INVALID_REQUEST, RESULT_TOO_LARGE and
+    QUEUE_FULL.
+    """
     lease = state.leases.valid(command.task_id, command.token)
     if lease is None:
         return stale(state, command.task_id)
     task = state.leases.task_of(lease)
-    wanted = _Wanted(state, task, command)
-    refusal = _why_refused(state, task, wanted, count_in(command))
-    if refusal is None and (bound := _lacks_room(state, task, wanted)) is not None:
-        refusal = why_passed(state, bound)
+    new_steps = _NewSteps(state, task, command)
+    refusal = _why_refused(state, task, new_steps, count_in(command))
+    if refusal is None:
+        bound = _exceeded_bound(state, task, new_steps)
+        if bound is not None:
+            refusal = why_passed(state, bound)
     if refusal is not None:
         return refusal
-    is_news = count_in(command) == len(wanted.results) == 1 and wanted.results[0].kind == _WORKFLOW
-    if is_news and state.runs(levels.WORKFLOW_ANNOUNCED):
+    has_single_result = count_in(command) == 1 and len(new_steps.results) == 1
+    is_announcement = has_single_result and new_steps.results[0].kind == _WORKFLOW
+    if is_announcement and state.runs(levels.WORKFLOW_ANNOUNCED):
         _learn_name(state, task)
-        return StepsStored(0, 0, 0, 0, 0, retries_left(task), [0])
-    bits_before = task.steps
-    head = _store(state, task, wanted)
-    has_progress = any(_is_progress(state, result) for result in wanted.results)
-    if (has_progress and _reset_failures(task)) or task.steps != bits_before:
+        return StepsStored(
+            ended=0,
+            told=0,
+            last=0,
+            generation=0,
+            cancel=0,
+            retries_left=retries_left(task),
+            numbers=[0],
+        )
+    flags_before = task.steps
+    head = _store(state, task, new_steps)
+    has_progress = any(_is_progress(state, result) for result in new_steps.results)
+    if (has_progress and _reset_failures(task)) or task.steps != flags_before:
         state.tasks.save_progress(task)
-    if wanted.results and state.runs(levels.RESULTS_END_WAITED):
-        head.waited_wall = 0  # the steps now tell how far the task has come
+    if new_steps.results and state.runs(levels.RESULTS_END_WAITED):
+        head.waited_wall = 0  # The new results show that the task has moved past its last wait.
     for name in command.drops:
         _mark(state, head, name, command.token)
-    numbers = [wanted.numbers.get(fields[0], 0) for fields in command.results]
+    numbers = [new_steps.numbers.get(fields[0], 0) for fields in command.results]
     left = retries_left(task)
     return StepsStored(
         head.ended, head.told, head.last, head.generation, head.cancel, left, numbers
@@ -172,14 +211,18 @@ def put_steps(state: State, command: PutSteps) -> StepsStored | Refusal:
 
 
 def _is_progress(state: State, result: StepResult) -> bool:
-    """Whether a new result gives its task the retries back."""
+    """Returns whether a new result counts as progress, which resets the task's retry count."""
     if result.kind == StepKind.NOTE:
         return state.lacks(levels.NOTES_ARE_NO_PROGRESS)
     return result.kind not in UNDO_STATES or state.lacks(levels.DECLARED_UNDOS)
 
 
 def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
-    """Refused: as `put_steps`. From feature level 4 on, it waits for room instead."""
+    """Stores new steps, ends the run, and suspends the task unless its wait is already over.
+
+    The possible refusals are those of `put_steps`. From feature level 4 on, a task whose children
+    do not fit waits for capacity instead of receiving QUEUE_FULL.
+    """
     lease = state.leases.valid(command.task_id, command.token)
     if lease is None:
         return repeated(state, command.task_id, command.token, DID_WAIT)
@@ -187,45 +230,55 @@ def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
     command, backoffs = _take_out(state, command, StepKind.BACKOFF.value, levels.STEP_BACKOFF)
     command, passed = _take_out(state, command, StepKind.PASSED.value, levels.PASSED_STEPS)
     command, awaited = _take_out(state, command, StepKind.AWAITED.value, levels.WORKFLOW_DEADLOCKS)
-    wanted = _Wanted(state, task, command)
-    refusal = _why_refused(state, task, wanted, count_in(command))
-    if refusal is None and (bound := _lacks_room(state, task, wanted)) is not None:
+    new_steps = _NewSteps(state, task, command)
+    refusal = _why_refused(state, task, new_steps, count_in(command))
+    bound = _exceeded_bound(state, task, new_steps) if refusal is None else None
+    if bound is not None:
         refusal = why_passed(state, bound)
         if state.runs(levels.PARENTS_WAIT_FOR_ROOM) and not command.cancelled:
-            wait_for_room(state, task, bound, [child.task for child in wanted.children])
-            wanted.children, wanted.timers, refusal = [], [], None  # the next run makes them again
-            command = without_children(command, 0)
+            wait_for_room(state, task, bound, [child.task for child in new_steps.children])
+            # Store only the results. The next run sends the children and timers again.
+            new_steps.children = []
+            new_steps.timers = []
+            refusal = None
+            command = without_children(command, pause_ms=0)
             awaited = []
     if refusal is not None:
         return refusal
-    head = _store(state, task, wanted)
+    head = _store(state, task, new_steps)
     end_run(state, task, lease)
-    head.wanted_ended, head.wanted_told = command.ended, command.told
+    head.wanted_ended = command.ended
+    head.wanted_told = command.told
     head.waited_wall = 0
-    for one in passed:
-        number = int.from_bytes((one.value or b"")[:8], "big")
+    for progress in passed:
+        number = int.from_bytes((progress.value or b"")[:POSITION_SIZE], "big")
         head.passed = max(head.passed, min(number, head.last + 1))
-    for error in [one.error for one in backoffs if one.error]:
+    for error in [backoff.error for backoff in backoffs if backoff.error]:
         task.attempt += 1
         record_failure(state, task, "failed", error)
-        state.counters.retried += not command.cancelled
+        if not command.cancelled:
+            state.counters.retried += 1
     if command.cancelled:
-        task.attempt += 1  # this run has ended the task
+        task.attempt += 1  # A run that ends the task counts as an attempt.
         record_attempt(state, task, "cancelled", "")
         cancel_now(state, task, "cancelled")
+        # Spare shielded children, and those that were created as compensation.
         head.sweep = min(head.sweep, SPARING)
     elif is_reached(head):
         head.wanted_told = 0
         return_to_place(state, task)
     else:
         memory = state.memory(Workflows)
-        head.note, head.waited_wall, head.waited_attempt = command.note, state.wall, task.attempt
+        head.note = command.note
+        head.waited_wall = state.wall
+        head.waited_attempt = task.attempt
         head.until = memory.position_at(name_key(task.id, command.until)) if command.until else 0
         if head.backlog:
             backlog.request_names(state, head, awaited_signals(command.note))
         if awaited:
             deadlocks.note_wait(state, task, head, awaited[0].value or b"")
-        if backoffs and (timer := open_timer(state, head)) is not None:
+        timer = open_timer(state, head) if backoffs else None
+        if timer is not None:
             back_off(state, task, timer, command.pause_ms)
         else:
             state.step_counts.suspensions += 1
@@ -236,45 +289,56 @@ def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
 
 
 def _take_out(state: State, command: Wait, kind: str, level: int) -> tuple[Wait, list[StepResult]]:
-    """The wait without its results of a kind that is no step from this level on, and those."""
-    results: Any = command.results  # lists, as they came
-    found = [StepResult(*one) for one in results if _has_kind(one, kind)]
-    if not found or state.lacks(level):
+    """Returns the command without its results of one kind, and a list of those results.
+
+    From feature level `level` on, such results describe the wait and are not stored as steps. Below
+    that level, nothing is removed.
+    """
+    results: Any = command.results  # Nested records arrive as plain lists.
+    extracted = [StepResult(*fields) for fields in results if _has_kind(fields, kind)]
+    if not extracted or state.lacks(level):
         return command, []
-    return command._replace(results=[one for one in results if not _has_kind(one, kind)]), found
+    remaining = [fields for fields in results if not _has_kind(fields, kind)]
+    return command._replace(results=remaining), extracted
 
 
 def _has_kind(result: Any, kind: str) -> bool:
+    """Tests the kind of a `StepResult` in list form, where the kind is an optional second field."""
     return len(result) > 1 and result[1] == kind
 
 
 def count_in(command: PutSteps | Wait) -> int:
-    """How many steps a command names."""
+    """Returns the number of steps that a command names."""
     drops = len(command.drops) if isinstance(command, PutSteps) else 0
     return len(command.results) + len(command.children) + len(command.timers) + drops
 
 
 def retries_left(task: Task) -> int:
-    """How often a task would be retried if its run failed now."""
+    """Returns how many times a task would be retried if its run failed now."""
     return max(task.max_retries - task.retries, 0)
 
 
 def end_run(state: State, task: Task, lease: Lease) -> None:
-    """Ends a run that is no attempt. The caller moves the task, and saves it."""
+    """Ends a run without counting it as an attempt.
+
+    The caller must change the task's state, and save the task.
+    """
     end_lease(state, task, lease, DID_WAIT)
     task.attempt -= 1
     _reset_failures(task)
 
 
 def _reset_failures(task: Task) -> bool:
-    """A task has made progress. Returns whether anything was counted against it."""
-    had_any = task.retries + task.expiries + task.unknown_releases > 0
-    task.retries = task.expiries = task.unknown_releases = 0
-    return had_any
+    """Resets a task's failure counters. Returns whether any of them was above zero."""
+    had_failures = task.retries + task.expiries + task.unknown_releases > 0
+    task.retries = 0
+    task.expiries = 0
+    task.unknown_releases = 0
+    return had_failures
 
 
 def why_no_workflow(task: Task) -> Refusal | None:
-    """Why a task can have no steps, or None."""
+    """Returns a refusal if a task's name is too long for a workflow."""
     if len(task.name) <= steps.WORKFLOW_NAME_SIZE_MAX:
         return None
     text = (
@@ -283,54 +347,67 @@ def why_no_workflow(task: Task) -> Refusal | None:
     return refuse(ErrorCode.INVALID_REQUEST, text)
 
 
-def _why_refused(state: State, task: Task, wanted: _Wanted, count: int) -> Refusal | None:
-    refusal = why_no_workflow(task) or _why_invalid(wanted, count)
-    refusal = refusal or _why_value_too_large(state, wanted)
+def _why_refused(state: State, task: Task, new_steps: _NewSteps, count: int) -> Refusal | None:
+    """Returns a refusal if the new steps are invalid or too large."""
+    refusal = why_no_workflow(task) or _why_invalid(new_steps, count)
+    refusal = refusal or _why_value_too_large(state, new_steps)
     if refusal is not None:
         return refusal
-    refusal = _why_too_large(wanted, 0)
+    refusal = _why_too_large(new_steps, reserve_percent=0)
     if refusal is not None and state.runs(levels.STEP_RESERVE):
-        return _why_too_large(wanted, _reserve_percent(state, task, wanted))
+        return _why_too_large(new_steps, _reserve_percent(state, task, new_steps))
     return refusal
 
 
-def _reserve_percent(state: State, task: Task, wanted: _Wanted) -> int:
-    """By how much a task may exceed the limits of its steps. A rollback gets enough to run every
-    undo, even if the workflow's own code has used up the smaller reserve."""
-    kinds = [undo_log.undo_state(state, task), *[result.kind for result in wanted.results]]
+def _reserve_percent(state: State, task: Task, new_steps: _NewSteps) -> int:
+    """Returns the percentage by which a task may exceed its step limits.
+
+    A rollback may use enough to run all compensation, even if the workflow's own code has used up
+    the smaller reserve.
+    """
+    # The rollback may already be in progress, or may begin with one of the new results.
+    kinds = [undo_log.undo_state(state, task), *[result.kind for result in new_steps.results]]
     if not RUNNING_STATES.isdisjoint(kinds):
         return _ROLLBACK_RESERVE_PERCENT
     is_stored = state.view.get(name_key(task.id, steps.RESERVE_NOTE)) is not None
-    return _RESERVE_PERCENT if is_stored or steps.RESERVE_NOTE in wanted.numbers else 0
+    return _RESERVE_PERCENT if is_stored or steps.RESERVE_NOTE in new_steps.numbers else 0
 
 
-def _lacks_room(state: State, task: Task, wanted: _Wanted) -> Bound | None:
-    """Children that are made before a cancel is noticed need no room: they are cancelled, unless
-    they are shielded."""
-    head, children = wanted.head, [child.task for child in wanted.children]
+def _exceeded_bound(state: State, task: Task, new_steps: _NewSteps) -> Bound | None:
+    """Returns the limit on waiting tasks that prevents submitting the new children, or None.
+
+    If the workflow has a cancellation that its code has not received yet, only shielded children
+    need capacity. The other children are cancelled immediately.
+    """
+    head = new_steps.head
+    children = [child.task for child in new_steps.children]
     is_cancelled = task.cancel_requested or (head and head.cancel and not head.cancel_point)
     if is_cancelled and state.runs(levels.PARENTS_WAIT_FOR_ROOM):
-        children = [one for one in children if steps.SHIELDED_HEADER in one.headers]
+        children = [child for child in children if steps.SHIELDED_HEADER in child.headers]
     bound = passed_bound(state, children) if children else None
-    # The tasks that take the room may all be waiting for the slot of this task or of an ancestor.
-    return None if bound is None or keepers_from(state, task.id) else bound
+    # A workflow is exempt if it or an ancestor keeps a concurrency slot. All waiting tasks might
+    # need that slot, so waiting for them to start could cause a deadlock.
+    if bound is None or keepers_from(state, task.id):
+        return None
+    return bound
 
 
-def _why_invalid(wanted: _Wanted, count: int) -> Refusal | None:
+def _why_invalid(new_steps: _NewSteps, count: int) -> Refusal | None:
     text = ""
     if count > steps.COMMAND_COUNT_MAX:
         text = f"a command may name at most {steps.COMMAND_COUNT_MAX} steps, not {count}"
-    elif any(one.kind in _MACHINE_KINDS for one in wanted.results):
+    elif any(result.kind in _MACHINE_KINDS for result in new_steps.results):
         text = "results: the kinds child, timer, signal and cancel are reserved"
-    elif any(one.task.id is None for one in wanted.children):
+    elif any(child.task.id is None for child in new_steps.children):
         text = "children: ids must be set by the proposing node"
-    elif any(one.delay_ms and one.at_wall_ms is not None for one in wanted.timers):
+    elif any(timer.delay_ms and timer.at_wall_ms is not None for timer in new_steps.timers):
         text = "timers: delay_ms and at_wall_ms cannot be combined"
     return refuse(ErrorCode.INVALID_REQUEST, text) if text else None
 
 
-def _why_value_too_large(state: State, wanted: _Wanted) -> Refusal | None:
-    for result in wanted.results:
+def _why_value_too_large(state: State, new_steps: _NewSteps) -> Refusal | None:
+    """Returns a refusal if the value of a single result is too large."""
+    for result in new_steps.results:
         size = len(result.value or b"")
         if size <= steps.VALUE_SIZE_MAX:
             continue
@@ -344,20 +421,23 @@ def _why_value_too_large(state: State, wanted: _Wanted) -> Refusal | None:
     return None
 
 
-def _why_too_large(wanted: _Wanted, reserve_percent: int) -> Refusal | None:
-    names = [one.name for one in wanted.results] + [one.name for one in wanted.children]
-    names += [one.name for one in wanted.timers]
+def _why_too_large(new_steps: _NewSteps, reserve_percent: int) -> Refusal | None:
+    """Returns a refusal if the task's steps would exceed their total count or size."""
+    names = [result.name for result in new_steps.results]
+    names += [child.name for child in new_steps.children]
+    names += [timer.name for timer in new_steps.timers]
     if not names:
         return None
-    texts = names + [one.task.name for one in wanted.children]
-    count, size = len(names) - wanted.free_count, STEP_SIZE * len(names)
-    for one in wanted.results:
-        size += len(one.value or b"")
-        texts += (one.error_type, cut(one.error, steps.ERROR_SIZE_MAX))
+    texts = names + [child.task.name for child in new_steps.children]
+    count = len(names) - new_steps.free_count
+    size = STEP_SIZE * len(names)
+    for result in new_steps.results:
+        size += len(result.value or b"")
+        texts += (result.error_type, cut(result.error, steps.ERROR_SIZE_MAX))
     size += len("".join(texts).encode())
-    if wanted.head is not None:
-        count += wanted.head.step_count - len(wanted.replaced)
-        size += wanted.head.size - sum([size_of(step) for _, step in wanted.replaced])
+    if new_steps.head is not None:
+        count += new_steps.head.step_count - len(new_steps.replaced)
+        size += new_steps.head.size - sum([size_of(step) for _, step in new_steps.replaced])
     if count * 100 > steps.STEP_COUNT_MAX * (100 + reserve_percent):
         text = f"a task may have at most {steps.STEP_COUNT_MAX} steps, children and signals"
     elif size * 100 > steps.STEPS_SIZE_MAX * (100 + reserve_percent):
@@ -369,7 +449,7 @@ def _why_too_large(wanted: _Wanted, reserve_percent: int) -> Refusal | None:
 
 
 def begin(state: State, task: Task) -> StepsHead:
-    """The head of a running task that is a workflow from now on. The caller saves the task."""
+    """Marks a task as a started workflow, and returns its head. The caller must save the task."""
     memory = state.memory(Workflows)
     head = memory.head_of(state, task)
     if task.steps & BEGUN:
@@ -388,8 +468,10 @@ def begin(state: State, task: Task) -> StepsHead:
 
 
 def _learn_name(state: State, task: Task) -> None:
+    """Records that tasks with this queue and name are workflows."""
     memory = state.memory(Workflows)
-    key, counts = workflow_key(task.queue, task.name), state.step_counts
+    key = workflow_key(task.queue, task.name)
+    counts = state.step_counts
     if key not in memory.names and counts.names < NAME_COUNT_MAX:
         memory.names.add(key)
         if state.view.get(key) is None:
@@ -399,23 +481,31 @@ def _learn_name(state: State, task: Task) -> None:
 
 
 def count_for_name(state: State, task: Task, head: StepsHead, size: int) -> None:
-    """A workflow takes so many bytes of its name's share from now on; see `Flow.holds`."""
+    """Sets the bytes that a workflow adds to the total of its queue and name.
+
+    When step storage is full, `Flow.holds` uses these totals to decide which workflows to hold
+    back.
+    """
     if size == head.counted or state.lacks(levels.HELD_WORKFLOWS):
         return
     key = workflow_key(task.queue, task.name)
-    if (record := state.view.get(key)) is not None:
-        state.view.put(key, pack(sum(unpack(record)) + size - head.counted))
+    record = state.view.get(key)
+    if record is not None:
+        total = sum(unpack(record))  # The record has one number, or none if it is new.
+        state.view.put(key, pack(total + size - head.counted))
         head.counted = size
-        if (flow := state.memory(Flow)).name_share:
+        flow = state.memory(Flow)
+        if flow.name_share:
             follow_name(flow, task.name, task.queue)
 
 
 def begin_for_cancel(state: State, task: Task) -> None:
-    """A task counts as a workflow from now on, so that its cancel is a step and it runs again."""
+    """Marks a task as a started workflow, so that it runs again to handle its cancellation."""
     if task.state != LEASED:
         state.memory(Workflows).head_of(state, task)
         stop_ttl(state, task)
-        if task.state == READY:  # the cancel wakes it, and so counts it as it does any workflow
+        if task.state == READY:
+            # The cancellation will resume the task, which updates the counters in the usual way.
             leave_waiting(state, task)
             suspend(state, task)
         state.step_counts.begun += 1
@@ -423,46 +513,52 @@ def begin_for_cancel(state: State, task: Task) -> None:
     begin(state, task)
 
 
-def _store(state: State, task: Task, wanted: _Wanted) -> StepsHead:
-    memory, head = state.memory(Workflows), begin(state, task)
+def _store(state: State, task: Task, new_steps: _NewSteps) -> StepsHead:
+    """Writes validated steps: first results, then children, then timers. Returns the head."""
+    memory = state.memory(Workflows)
+    head = begin(state, task)
     if head.awaited:
         deadlocks.forget_wait(state, head)
-    for position, step in wanted.replaced:
+    for position, step in new_steps.replaced:
         memory.remove(state, head, position, step)
     closes: list[StepResult] = []
-    for result in wanted.results:
+    for result in new_steps.results:
         if result.kind == CLOSE and state.runs(levels.MAILBOX):
             closes.append(result)
             continue
-        digest = wanted.digests.get(result.name, 0)
-        wanted.numbers[result.name] = _add_result(state, task, head, result, digest)
+        digest = new_steps.digests.get(result.name, 0)
+        new_steps.numbers[result.name] = _add_result(state, task, head, result, digest)
         if task.has_output:
             state.output.step_ended(state, task, result.name)
-    head.turn_note_count += wanted.free_count
-    dropped = {step.name: step for _, step in wanted.replaced}
-    for child in wanted.children:
+    head.turn_note_count += new_steps.free_count
+    dropped = {step.name: step for _, step in new_steps.replaced}
+    for child in new_steps.children:
         if child.name in dropped and redrive_child(state, head, child, dropped[child.name]):
             del dropped[child.name]
         else:
-            add_child(state, task, head, child, wanted.digests.get(child.name, 0))
+            add_child(state, task, head, child, new_steps.digests.get(child.name, 0))
     for step in dropped.values():
         note_replaced(state, head, step)
-    for timer in wanted.timers:
+    for timer in new_steps.timers:
         _add_timer(state, head, timer)
-    for result in closes:  # last, so that no step of the command has one of their names
+    # Closing signals creates steps. Doing it last avoids name clashes with the steps above.
+    for result in closes:
         close(state, head, result.value)
     if head.backlog:
         backlog.refill(state, head)
-    if wanted.children and head.cancel and not head.cancel_point:
+    if new_steps.children and head.cancel and not head.cancel_point:
         memory.add_sweep(state, head, SPARING)
-    state.step_counts.steps += len(wanted.results) + len(wanted.children) + len(wanted.timers)
+    state.step_counts.steps += (
+        len(new_steps.results) + len(new_steps.children) + len(new_steps.timers)
+    )
     count_for_name(state, task, head, head.whole_size + task.size)
     return head
 
 
 def _add_result(state: State, task: Task, head: StepsHead, result: StepResult, digest: int) -> int:
-    """Returns its number."""
-    memory, number = state.memory(Workflows), head.last + 1
+    """Stores a result, applies any special meaning that it has, and returns its position."""
+    memory = state.memory(Workflows)
+    number = head.last + 1
     step = StoredStep(
         result.name,
         result.kind,
@@ -488,8 +584,8 @@ def _add_result(state: State, task: Task, head: StepsHead, result: StepResult, d
         answered(state, task, step)
     if head.cancel and not head.cancel_point and result.kind == StepKind.CANCEL_POINT:
         head.cancel_point = number
-    found = memory.find(head.id, name_key(head.id, result.timer)) if result.timer else None
-    if found is not None and (timer := found[1]).kind == TIMER and not timer.outcome:
+    timer = memory.find_step(head.id, name_key(head.id, result.timer)) if result.timer else None
+    if timer is not None and timer.kind == TIMER and not timer.outcome:
         memory.timers[timer.due_clock].remove(timer.due_ms, timer_rest(head.id, timer))
         stopped = timer._replace(outcome=StepOutcome.CANCELLED.value, ended_wall=state.wall)
         memory.resolve(state, head, timer, stopped)
@@ -497,9 +593,15 @@ def _add_result(state: State, task: Task, head: StepsHead, result: StepResult, d
 
 
 def _add_timer(state: State, head: StepsHead, timer: Timer) -> None:
-    clock, now, due = BY_ELAPSED, state.elapsed, state.elapsed + timer.delay_ms
-    if timer.at_wall_ms is not None:
-        clock, now, due = BY_WALL, state.wall, timer.at_wall_ms
+    """Stores a timer. A timer that is already due normally fires immediately."""
+    if timer.at_wall_ms is None:
+        clock = BY_ELAPSED
+        now = state.elapsed
+        due = now + timer.delay_ms
+    else:
+        clock = BY_WALL
+        now = state.wall
+        due = timer.at_wall_ms
     step = StoredStep(timer.name, TIMER, head.last + 1, state.wall, due_clock=clock, due_ms=due)
     if due <= now and not head.backlog:  # Signals from the backlog must come before a timeout.
         step = step._replace(outcome=OK, ended_wall=state.wall)
@@ -508,8 +610,11 @@ def _add_timer(state: State, head: StepsHead, timer: Timer) -> None:
 
 
 def _mark(state: State, head: StepsHead, name: str, token: int) -> None:
-    """The step is dropped if this run kills the task (`feature.py`). So both happen in one entry,
-    however many steps were marked."""
+    """Marks a step to be dropped if the task dies in the run with this token.
+
+    At the death, `feature.py` only has to record the token. That drops all marked steps at once,
+    however many there are.
+    """
     is_conditional = name.endswith(steps.IF_FAILED_SUFFIX) and state.runs(levels.SAFE_REDRIVES)
     if is_conditional:
         name = name.removesuffix(steps.IF_FAILED_SUFFIX)

@@ -1,15 +1,25 @@
-"""What a task remembers of its signals: which it has read or closed, and the keys of dropped ones.
+"""Tracks which signals a workflow has read, closed or dropped.
 
-A signal is read for as long as the result of a wait names it. That result puts its position behind
-the signal's own, in the record of the signal's name. `Workflows.remove` takes the mark away. So the
-signals that a task leaves unread can be shown.
+A signal is a message to a workflow. It is stored as a step named `name/key`, where the key
+identifies duplicates. Each step has a sequence number, its *position*. A *head* is the summary
+record of a workflow's steps.
 
-A restart drops the signals that were read. Their keys are kept, so that a repeat counts only once:
+**Reading.** An index record maps each `name/key` to the signal's position. When a step reads the
+signal, that step's position is appended to the record as a mark. `Workflows.remove` removes the
+mark if the step is deleted. Signals without a mark are shown as unread.
 
-    dropped --> kept with the task, up to a number --> known for the repeat window --> forgotten
+**Closing.** A workflow closes a signal name to refuse further signals of that name.
 
-Below feature level 4, a task keeps none. From level 5 on, a generated key skips that stage, unless
-its signal was sent twice (`messages/signal_keys.py`). Only hashes are stored, in the form of ids.
+**Dropping.** A restart deletes the signals that were read. To recognize duplicates afterwards, a
+hash of each `name/key` is kept in two stages:
+
+1. The task keeps a limited number of the latest hashes.
+2. An older hash is kept for the *repeat window*, the period in which clients may retry a request.
+
+Below feature level 4, the first stage is skipped. From level 5 on, it is skipped for keys that
+taskq generated, unless the signal was sent twice (`messages/signal_keys.py`).
+
+A *dead* task has failed permanently, and a *redrive* runs it again.
 """
 
 from __future__ import annotations
@@ -27,6 +37,7 @@ from taskq.machine.steps.records import (
     KEY_SIZE,
     KNOWN,
     OK,
+    POSITION_SIZE,
     SIGNAL,
     StepsHead,
     StoredStep,
@@ -49,39 +60,60 @@ from taskq.messages.steps import (
 )
 
 CLOSE: Final[str] = StepKind.CLOSE.value
-# The value of such a result: the last number that the run has read, and the names of signals.
+# Matches a request to close signals, such as `17/a/b`. The number is the last position that the
+# worker has loaded, and the signal names follow.
 _CLOSING: Final = re.compile(rf"[0-9]{{1,18}}(?:/[^/]{{1,{NAME_SIZE_MAX}}}){{1,{CLOSE_COUNT_MAX}}}")
 
 
 def mark_read(state: State, head: StepsHead, result: StoredStep) -> None:
     """Marks the signal that a result has read, if there is one."""
-    if name := signal_read_by(result):
-        key = name_key(head.id, name, SIGNAL)
-        if (record := state.view.get(key)) is not None:
-            state.view.put(key, record[:8] + keys.u64(result.made))
-            head.read_count += len(record) == 8
-            memory, number = state.memory(Workflows), keys.from_u64(record[:8])
-            head.has_mailbox |= len(record) == 8 and result.name == read_name(name, number)
-            if head.start_count and (signal := memory.step_at(head.id, number)) and signal.start:
-                memory.change(state, head, signal, start=b"")
+    name = signal_read_by(result)
+    if not name:
+        return
+    key = name_key(head.id, name, SIGNAL)
+    record = state.view.get(key)
+    if record is None:
+        return
+    state.view.put(key, record[:POSITION_SIZE] + keys.u64(result.made))
+    position = keys.from_u64(record[:POSITION_SIZE])
+    was_unread = len(record) == POSITION_SIZE
+    if was_unread:
+        head.read_count += 1
+        if result.name == read_name(name, position):  # The workflow reads signals in a loop.
+            head.has_mailbox = True
+    if head.start_count:
+        # A signal that has been read must not start another workflow later.
+        memory = state.memory(Workflows)
+        signal = memory.step_at(head.id, position)
+        if signal and signal.start:
+            memory.change(state, head, signal, start=b"")
 
 
 def is_unread(state: State, head: StepsHead, name: str) -> bool:
-    """Whether it is known that no wait has read the signal `name/key`."""
-    return head.reads == KNOWN and len(state.view.get(name_key(head.id, name, SIGNAL)) or b"") == 8
+    """Returns whether a signal is known to be unread."""
+    if head.reads != KNOWN:
+        return False
+    record = state.view.get(name_key(head.id, name, SIGNAL)) or b""
+    return len(record) == POSITION_SIZE
 
 
 def unread_count(state: State, task: Task) -> int:
-    """How many signals a task has left unread; 0 if it has not ended, or if that is not known."""
+    """Returns how many signals an ended task has left unread, or 0 if that is not known yet."""
     head = state.memory(Workflows).read_head(task.id) if task.state >= COMPLETED else None
     if head is None or head.reads != KNOWN:
         return 0
-    return head.signal_count - head.read_count - head.hands_on * head.start_count
+    count = head.signal_count - head.read_count
+    if head.hands_on:
+        count -= head.start_count  # These signals will move to the next workflow.
+    return count
 
 
 def awaits_redrive(state: State, task: Task) -> bool:
-    """Whether a task has died with undos pending, or with a unique key and an open mailbox. It has
-    then not ended for its senders, nor for its parent."""
+    """Returns whether a dead task's parent and senders should wait for it to be redriven.
+
+    They wait if the task has compensation pending. They also wait if the task has a unique key and
+    was still expecting signals.
+    """
     if task.is_dead_with_undos:
         return True
     if task.state != DEAD or task.terms is None or not task.terms.unique:
@@ -91,26 +123,31 @@ def awaits_redrive(state: State, task: Task) -> bool:
 
 
 def is_closed(state: State, task_id: bytes, signal: str) -> bool:
-    """Whether a task has closed the signals of this name. Dropping that step opens them again."""
+    """Returns whether a task has a step that closes this signal name."""
     if state.lacks(levels.MAILBOX):
         return False
-    found = state.memory(Workflows).find(task_id, name_key(task_id, close_name(signal)))
-    return found is not None and found[1].kind == CLOSE
+    step = state.memory(Workflows).find_step(task_id, name_key(task_id, close_name(signal)))
+    return step is not None and step.kind == CLOSE
 
 
 def close(state: State, head: StepsHead, value: bytes | None) -> None:
-    """Closes signals, unless one may have come since the run has read its steps. Either way the
-    task is told, so that it reads them again."""
+    """Closes the signal names in `value`, unless the worker may have missed such a signal.
+
+    In both cases, the event counter `head.told` rises. The worker then reloads the steps, and finds
+    either the closing step or the missed signal.
+    """
     head.told += 1
-    memory, text = state.memory(Workflows), (value or b"").decode("utf-8", "replace")
+    memory = state.memory(Workflows)
+    text = (value or b"").decode("utf-8", "replace")
     if not _CLOSING.fullmatch(text):
         return
-    seen, *names = text.split(SEPARATOR)
+    last_loaded, *names = text.split(SEPARATOR)
     if head.backlog and backlog.request_names(state, head, names):
         return
-    if head.last - int(seen) > CLOSE_COUNT_MAX:
+    # Give up if there are too many newer steps to check.
+    if head.last - int(last_loaded) > CLOSE_COUNT_MAX:
         return
-    for _, step in memory.steps_after(head, int(seen)):
+    for _, step in memory.steps_after(head, int(last_loaded)):
         if step.kind == SIGNAL and step.name.partition(SEPARATOR)[0] in names:
             return
     head.has_mailbox = False
@@ -121,7 +158,8 @@ def close(state: State, head: StepsHead, value: bytes | None) -> None:
 
 
 def was_dropped(state: State, head: StepsHead, name: str) -> bool:
-    """Whether the task is known to have had the signal `name/key`."""
+    """Returns whether the hash of a dropped signal with this `name/key` is still kept."""
+    # In generation 0, nothing has been dropped yet.
     if not head.generation:
         return False
     digest = _digest(head, name)
@@ -131,27 +169,27 @@ def was_dropped(state: State, head: StepsHead, name: str) -> bool:
 
 
 def may_expire(state: State, key: str) -> bool:
-    """Whether a signal's key is one that a restart need not keep."""
+    """Returns whether a dropped signal with this key is remembered only for the repeat window."""
     return is_generated(key) and state.runs(levels.GENERATED_KEYS_EXPIRE)
 
 
 def keep_key(state: State, task_id: bytes, name: str) -> None:
-    """Keeps the key of a repeated signal `name/key` like a user's, even if it was generated."""
+    """Prevents a generated key from expiring early, because its signal was sent again."""
     if not may_expire(state, name.partition(SEPARATOR)[2]):
         return
     memory = state.memory(Workflows)
     head = memory.find_head(state, task_id)
     if head is None or head.phase == ERASED:
         return
-    found = memory.find(task_id, name_key(task_id, name, SIGNAL))
-    if found is not None:
-        memory.change(state, head, found[1], key_expires=False)
+    signal = memory.find_step(task_id, name_key(task_id, name, SIGNAL))
+    if signal is not None:
+        memory.change(state, head, signal, key_expires=False)
     elif state.view.get(dropped_key(task_id, _digest(head, name))) is None:
         remember(state, head, name, expires=False)
 
 
 def remember(state: State, head: StepsHead, name: str, *, expires: bool) -> None:
-    """Notes the key of the dropped signal `name/key`; if it `expires`, for the repeat window."""
+    """Stores the hash of a dropped signal. With `expires`, it lasts only for the repeat window."""
     digest = _digest(head, name)
     if state.runs(levels.UNREAD_SIGNALS) and not expires:
         state.view.create(dropped_key(head.id, digest), b"")
@@ -160,13 +198,14 @@ def remember(state: State, head: StepsHead, name: str, *, expires: bool) -> None
         state.step_counts.add_size(head.phase, KEY_SIZE)
         if head.key_high - head.key_low <= steps.SIGNAL_KEY_COUNT_MAX:
             return
+        # The task has too many hashes, so the oldest moves to the second stage.
         digest = delete_oldest(state, head)
     if not state.tasks.knows(digest):
         state.tasks.forgotten_ids.add(digest, state.window_end(state.elapsed), b"")
 
 
 def delete_oldest(state: State, head: StepsHead) -> bytes:
-    """Deletes the oldest key that a task keeps. Returns its hash."""
+    """Deletes the oldest hash that a task keeps, and returns it."""
     digest = state.view.get(age_key(head.id, head.key_low))
     assert digest is not None, "a head without the keys of its signals"
     state.view.delete(age_key(head.id, head.key_low))
@@ -177,4 +216,5 @@ def delete_oldest(state: State, head: StepsHead) -> bytes:
 
 
 def _digest(head: StepsHead, name: str) -> bytes:
+    """Returns the hash of a signal, in the form of a task id."""
     return keyed_id(name, head.id + keys.u64(head.origin))

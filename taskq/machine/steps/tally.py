@@ -1,4 +1,12 @@
-"""Checks the records of steps against each other, and against their tasks; see `account.py`."""
+"""Checks that the stored records of workflows are consistent with each other and with their tasks.
+
+`account.py` passes every record to a `StepTally`. `records.py` describes the records, including the
+*head*, which summarizes the steps of one workflow.
+
+To use little memory, the check keeps only one balance for each kind of inconsistency. A record that
+requires another record adds a hash to the balance. The required record subtracts the same hash. If
+the state is consistent, all balances end at zero.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +23,7 @@ from taskq.machine.steps.records import (
     ERASURE,
     HEAD,
     LOOK,
+    POSITION_SIZE,
     ROOM,
     SIGNAL,
     STEP,
@@ -41,105 +50,145 @@ from taskq.machine.store.task import (
     steps_phase_of,
 )
 
-_NO_LOOK = "the parents that wait for room do not match their deadlines"
-_NO_CHECK = "the checks for deadlocks do not match their heads"
-_NO_READS = "the marks of read signals do not match their heads"
-_NO_KEYS = "the keys of dropped signals do not match their heads"
+# Each balance is named by the message that is reported if it does not end at zero.
+_POLLS = "the parents that wait for room do not match their deadlines"
+_CHECKS = "the checks for deadlocks do not match their heads"
+_READ_MARKS = "the marks of read signals do not match their heads"
+_DROPPED_KEYS = "the keys of dropped signals do not match their heads"
+_PENDING_WORK = "the pending work on steps does not match its tasks"
+_OPEN_TIMERS = "the timers do not match their steps"
+_NAMES = "the names of steps do not match the steps"
+_STEPS = "the steps do not match their heads"
+_HEADS = "the heads of steps do not match their tasks"
+
+# The bytes of a time or a sequence number in a key.
+_NUMBER_SIZE = 8
+# A key begins with one byte for its family. An id or a time follows, and ends at this offset.
+_ID_END = 1 + ID_SIZE
+_TIME_END = 1 + _NUMBER_SIZE
 
 
 class StepTally:
-    """Keeps only sums: of what is asked for, less what is there."""
+    """Accumulates the balances of one consistency check."""
 
     def __init__(self) -> None:
-        self._counts = StepCounts(None)
-        self._found = StepCounts(None)
-        self._left: Counter[str] = Counter()
-        self._line = LOOK
+        self._stored_counts = StepCounts(None)
+        self._actual_counts = StepCounts(None)
+        self._balances: Counter[str] = Counter()
+        # The key of the latest waiting list (`room.py`). The initial value matches no such key.
+        self._list_key = LOOK
 
     def take(self, key: bytes, record: bytes) -> None:
-        """The next record."""
-        family, left = key[:1], self._left
+        """Accounts for one record. Records must arrive in the order of their keys."""
+        family = key[:1]
+        balances = self._balances
         if family == STEP:
-            self._take_step(key[1 : 1 + ID_SIZE], key[1 + ID_SIZE :], StoredStep(*unpack(record)))
-        elif family == HEAD and len(key) == 1 + ID_SIZE:
+            self._take_step(key[1:_ID_END], key[_ID_END:], StoredStep(*unpack(record)))
+        elif family == HEAD and len(key) == _ID_END:
             self._take_head(StepsHead.decode(key[1:], record))
         elif family == HEAD:
-            self._take_name(key[1 : 1 + ID_SIZE], key, record)
+            self._take_index_record(key[1:_ID_END], key, record)
         elif family in (CHORE, ERASURE):
-            left["the pending work on steps does not match its tasks"] -= hash(family + key[9:])
+            balances[_PENDING_WORK] -= hash(family + key[_TIME_END:])
         elif family in TIMERS.values():
-            left["the timers do not match their steps"] -= hash(key)
+            balances[_OPEN_TIMERS] -= hash(key)
         elif family == CHECK:
-            left[_NO_CHECK] -= hash(key)
+            balances[_CHECKS] -= hash(key)
         elif family == LOOK:
-            left[_NO_LOOK] -= hash(ROOM + key[9:])
+            balances[_POLLS] -= hash(ROOM + key[_TIME_END:])
         elif family == ROOM:
-            if not key.startswith(self._line):  # its parents follow a line's record
-                self._line = key
-                left[_NO_LOOK] += hash(key)
+            # Each list requires one poll. Skip its members, whose keys begin with the list's key.
+            if not key.startswith(self._list_key):
+                self._list_key = key
+                balances[_POLLS] += hash(key)
         elif key == keys.STEP_COUNTS:
-            self._counts = StepCounts(record)
+            self._stored_counts = StepCounts(record)
         else:
-            self._found.names += 1
+            self._actual_counts.names += 1
 
-    def _take_name(self, task_id: bytes, key: bytes, record: bytes) -> None:
-        left = self._left
+    def _take_index_record(self, task_id: bytes, key: bytes, record: bytes) -> None:
+        """Accounts for a record that remembers a dropped signal, or that points to a step."""
+        balances = self._balances
         if key.startswith(dropped_key(task_id, b"")):
-            left[_NO_KEYS] -= hash(key)
-        elif key[:-8] == age_key(task_id, 0)[:-8]:
-            left[_NO_KEYS] += hash(dropped_key(task_id, record))
-            left[_NO_KEYS] -= _weighed(task_id, (1, keys.from_u64(key[-8:])))
+            balances[_DROPPED_KEYS] -= hash(key)
+        elif key[:-_NUMBER_SIZE] == age_key(task_id, 0)[:-_NUMBER_SIZE]:
+            number = keys.from_u64(key[-_NUMBER_SIZE:])
+            balances[_DROPPED_KEYS] += hash(dropped_key(task_id, record))
+            balances[_DROPPED_KEYS] -= _checksum(task_id, (1, number))
         else:
-            left["the names of steps do not match the steps"] -= hash(key + record[:8])
-            left[_NO_READS] -= _weighed(task_id, (len(record) > 8,))
+            balances[_NAMES] -= hash(key + record[:POSITION_SIZE])
+            read_count = 1 if len(record) > POSITION_SIZE else 0
+            balances[_READ_MARKS] -= _checksum(task_id, (read_count,))
 
     def _take_head(self, head: StepsHead) -> None:
-        left = self._left
-        sums = (head.count, head.size, head.signal_count, head.signal_size, head.open_children)
-        left["the steps do not match their heads"] += _weighed(head.id, (*sums, head.start_count))
-        left[_NO_READS] += _weighed(head.id, (head.read_count,))
+        """Accounts for a head, whose counters must match the workflow's other records."""
+        balances = self._balances
+        counters = (
+            head.count,
+            head.size,
+            head.signal_count,
+            head.signal_size,
+            head.open_children,
+            head.start_count,
+        )
+        balances[_STEPS] += _checksum(head.id, counters)
+        balances[_READ_MARKS] += _checksum(head.id, (head.read_count,))
         numbers = range(head.key_low, head.key_high)
-        left[_NO_KEYS] += _weighed(head.id, (len(numbers), sum(numbers)))
-        self._found.add_size(head.phase, head.whole_size)
+        balances[_DROPPED_KEYS] += _checksum(head.id, (len(numbers), sum(numbers)))
+        self._actual_counts.add_size(head.phase, head.whole_size)
         if head.check_due:
-            left[_NO_CHECK] += hash(CHECK + keys.u64(head.check_due) + head.id)
+            balances[_CHECKS] += hash(CHECK + keys.u64(head.check_due) + head.id)
         if head.has_chore or head.phase == ERASED:
             family = CHORE if head.has_chore else ERASURE
-            left["the pending work on steps does not match its tasks"] += hash(family + head.id)
+            balances[_PENDING_WORK] += hash(family + head.id)
         if head.phase != ERASED:
-            told = head.id, OPEN if head.phase == EARLY else head.phase, head.cancel > 0
-            left["the heads of steps do not match their tasks"] -= hash(told)
+            phase = OPEN if head.phase == EARLY else head.phase
+            has_cancellation = head.cancel > 0
+            balances[_HEADS] -= hash((head.id, phase, has_cancellation))
 
     def _take_step(self, task_id: bytes, position: bytes, step: StoredStep) -> None:
-        left, named = self._left, hash(name_key(task_id, step.name, step.kind) + position)
-        is_signal, is_open_child = step.kind == SIGNAL, False
+        """Accounts for a step, which requires index records and is counted in its head."""
+        balances = self._balances
+        index_hash = hash(name_key(task_id, step.name, step.kind) + position)
+        open_children = 0
         if not step.outcome and step.kind == TIMER:
             key = TIMERS[step.due_clock] + keys.u64(step.due_ms) + timer_rest(task_id, step)
-            left["the timers do not match their steps"] += hash(key)
+            balances[_OPEN_TIMERS] += hash(key)
         elif not step.outcome and step.child_id is not None:
-            named += hash(child_key(task_id, step.child_id) + position)
-            is_open_child = True
-        left["the names of steps do not match the steps"] += named
-        sums = (1, size_of(step), is_signal, is_signal * size_of(step), is_open_child)
-        left["the steps do not match their heads"] -= _weighed(task_id, (*sums, bool(step.start)))
+            index_hash += hash(child_key(task_id, step.child_id) + position)
+            open_children = 1
+        balances[_NAMES] += index_hash
+        size = size_of(step)
+        signal_count = 1 if step.kind == SIGNAL else 0
+        start_count = 1 if step.start else 0
+        counters = (1, size, signal_count, signal_count * size, open_children, start_count)
+        balances[_STEPS] -= _checksum(task_id, counters)
 
     def take_task(self, task: Task) -> None:
-        """A task asks for the head of its steps."""
+        """Accounts for a task. A task with steps requires a matching head."""
         if not task.steps:
             return
-        told = task.id, steps_phase_of(task, task.state), bool(task.steps & CANCEL_STORED)
-        self._left["the heads of steps do not match their tasks"] += hash(told)
+        phase = steps_phase_of(task, task.state)
+        has_cancellation = bool(task.steps & CANCEL_STORED)
+        self._balances[_HEADS] += hash((task.id, phase, has_cancellation))
         if task.steps & BEGUN and task.state in WAITING_STATES:
-            self._found.begun += 1
-            self._found.begun_size += task.size
-        self._found.suspended += bool(task.steps & SUSPENDED)
+            self._actual_counts.begun += 1
+            self._actual_counts.begun_size += task.size
+        if task.steps & SUSPENDED:
+            self._actual_counts.suspended += 1
 
     def mistakes(self) -> Iterator[str]:
-        """What does not add up."""
-        yield from (text for text, left in self._left.items() if left)
-        if self._counts.present != self._found.present:
-            yield f"the counts of workflows are {self._counts.present}, not {self._found.present}"
+        """Yields a message for each kind of inconsistency that was found."""
+        yield from (message for message, balance in self._balances.items() if balance)
+        stored = self._stored_counts.present
+        actual = self._actual_counts.present
+        if stored != actual:
+            yield f"the counts of workflows are {stored}, not {actual}"
 
 
-def _weighed(task_id: bytes, sums: tuple[int, ...]) -> int:
-    return sum(hash((task_id, place)) * one for place, one in enumerate(sums))
+def _checksum(task_id: bytes, counters: tuple[int, ...]) -> int:
+    """Combines a task's counters into one number, using a different weight for each counter.
+
+    The checksums of individual records therefore add up to the checksum of their totals.
+    """
+    return sum(hash((task_id, index)) * value for index, value in enumerate(counters))

@@ -1,7 +1,15 @@
-"""Follows the undo log of a workflow (`taskq/messages/undos.py`).
+"""Tracks whether a workflow still has to run its compensation.
 
-Runs decide which undos are due, and submit them. The machine makes sure that such a run happens:
-while a task has the bit `OWES_UNDOS`, nothing but force or deletion ends it without one.
+An *undo* is a task that reverses earlier steps after a failure or a cancellation. Running the undos
+is called a *rollback*. A workflow records its undos in a series of special steps, the *undo log*
+(`taskq/messages/undos.py`).
+
+Workers decide which undos are due, and submit them. The state machine ensures that a worker gets
+the chance to do so. A task with the flag `OWES_UNDOS` cannot end without running again, unless it
+is deleted or cancelled by force.
+
+A *head* is the summary record of a workflow's steps. A *dead* task has failed permanently, and a
+*redrive* runs it again.
 """
 
 from __future__ import annotations
@@ -40,12 +48,13 @@ from taskq.text.error_text import REASON_SIZE_MAX
 
 
 def _last_step(state: State, task: Task) -> StoredStep | None:
+    """Returns the step that holds the last entry of a task's undo log, or None."""
     memory = state.memory(Workflows)
+    # Every task with an undo log has this flag, so other tasks need no read.
     head = memory.read_head(task.id) if task.steps & NEEDS_NEW_WORKER else None
     if head is None or not head.undo_entry_count:
         return None
-    found = memory.find(task.id, name_key(task.id, entry_name(head.undo_entry_count)))
-    return None if found is None else found[1]
+    return memory.find_step(task.id, name_key(task.id, entry_name(head.undo_entry_count)))
 
 
 def undo_state(state: State, task: Task) -> str:
@@ -61,7 +70,7 @@ def last_entry(state: State, task: Task) -> UndoEntry:
 
 
 def follow_entry(state: State, task: Task, head: StepsHead, step: StoredStep) -> None:
-    """Acts on a new result if it is the next entry of the log. The caller saves the task."""
+    """Applies a new step if it is the next entry of the undo log. The caller must save the task."""
     if serial_of(step.kind, step.name) != head.undo_entry_count + 1:
         return
     memory = state.memory(Workflows)
@@ -69,7 +78,7 @@ def follow_entry(state: State, task: Task, head: StepsHead, step: StoredStep) ->
     task.steps |= NEEDS_NEW_WORKER
     update_owing(state, task)
     if step.kind in RUNNING_STATES:
-        head.told += 1  # so that the next run follows at once
+        head.told += 1  # Counting this as an event makes the workflow run again immediately.
     if step.kind == UndoState.ROLLING_BACK:
         memory.add_sweep(state, head, SPARING)
     elif step.kind == UndoState.ROLLED_BACK:
@@ -78,8 +87,7 @@ def follow_entry(state: State, task: Task, head: StepsHead, step: StoredStep) ->
 
 
 def update_owing(state: State, task: Task) -> None:
-    """Sets or clears `OWES_UNDOS` and `ROLLS_BACK` after the log has changed. The caller saves the
-    task."""
+    """Updates the task's flags to match its undo log. The caller must save the task."""
     current = undo_state(state, task)
     task.steps &= ~(OWES_UNDOS | ROLLS_BACK)
     if current in OWING_STATES:
@@ -89,7 +97,7 @@ def update_owing(state: State, task: Task) -> None:
 
 
 def begin_rollback(state: State, task: Task) -> None:
-    """Makes the undos due, so that the next run does not call the workflow's function."""
+    """Appends an entry that makes the next worker run the undos instead of the workflow's code."""
     memory = state.memory(Workflows)
     head = memory.head_of(state, task)
     name = entry_name(head.undo_entry_count + 1)
@@ -103,7 +111,7 @@ def begin_rollback(state: State, task: Task) -> None:
 
 
 def name_pending_undos(state: State, task: Task) -> None:
-    """Adds the pending undos to the reason of a dead task. The caller saves it."""
+    """Lists the pending undos in a dead task's `reason`. The caller must save the task."""
     pending = last_entry(state, task).pending
     text = not_undone_text(pending)[: REASON_SIZE_MAX // 2]
     if pending and text not in task.reason:
@@ -111,7 +119,7 @@ def name_pending_undos(state: State, task: Task) -> None:
 
 
 def mark_dead_child(state: State, head: StepsHead, step: StoredStep) -> None:
-    """Records in the child of a step, if it is dead, that its parent has rolled back."""
+    """If a step's child is dead, notes in the child's `reason` that its parent has rolled back."""
     if step.kind != CHILD or step.outcome == OK or step.child_id is None:
         return
     child = state.tasks.load(step.child_id)
@@ -123,7 +131,7 @@ def mark_dead_child(state: State, head: StepsHead, step: StoredStep) -> None:
 
 
 def has_parent_rolled_back(task: Task) -> bool:
-    """Whether `mark_dead_child` has marked this task."""
+    """Returns whether `mark_dead_child` has marked this task."""
     return bool(task.parent) and has_rollback_mark(task.reason)
 
 
@@ -145,15 +153,15 @@ def work_was_undone(state: State, task: Task) -> Refusal:
 
 
 def status_of(state: State, task: Task) -> WorkflowStatus:
-    """Returns what the status of a task says about its undos and its redrive."""
+    """Returns the fields of a task's status that describe its undos and how to redrive it."""
     entry = last_entry(state, task)
     redrive_from = entry.redrive_from
     if task.state == DEAD and not redrive_from:
         key = name_key(task.id, dead_end_name(task.token))
-        found = state.memory(Workflows).find(task.id, key)
-        if found is not None:
-            redrive_from = (found[1].value or b"").decode("utf-8", "ignore")
-    # A return drops the undos without an entry.
+        note = state.memory(Workflows).find_step(task.id, key)
+        if note is not None:
+            redrive_from = (note.value or b"").decode("utf-8", "ignore")
+    # A workflow that completes discards its undos without writing a log entry.
     pending = [] if task.state == COMPLETED else list(entry.pending)
     has_run_undos = undo_state(state, task) in FINISHED_STATES
     return WorkflowStatus(pending, redrive_from[:STEP_NAME_SIZE_MAX], has_run_undos)

@@ -1,14 +1,24 @@
-"""Finds workflows that wait for each other. It changes nothing; `deadlocks.py` acts on a cycle.
+"""Finds cycles of workflows that wait for each other. `deadlocks.py` acts on the result.
 
-    this                        is stuck if
-    a suspended workflow        all events that it awaits are (`taskq/messages/awaited.py`)
-    a gather                    one of its children is
-    an ask                      its receiver is
-    a task that waits to start  the task before it in its key or lane is, or one of its rooms
-    a room (a lane or limit)    stuck workflows with `until_end` fill it
+The search builds a graph of tasks and the things that they wait for. Each node is either *stuck* or
+*free*:
 
-Everything else can continue: a running task, a dead one that may be redriven, a workflow that waits
-for a signal, and whatever lies beyond the bound of the search. So a cycle that is found is certain.
+- A suspended workflow is stuck if everything that could resume it is stuck. That can be a child, a
+  gather, or a workflow that owes it an answer (`taskq/messages/awaited.py`).
+- A *gather*, which waits for a whole group of children, is stuck if any of them is stuck.
+- A *pool* is the set of concurrency slots of a named limit or of a lane (one tenant of a queue). It
+  is stuck if stuck workflows keep all its slots, which the option `until_end` allows.
+- A task that waits to start is stuck if it needs a stuck pool. It is also stuck if it is behind a
+  stuck task in its lane or for its unique key.
+
+All other nodes are free. That includes running tasks, dead tasks, workflows that wait for a signal,
+and everything beyond the size limit of the search. The search can therefore miss a cycle, but never
+reports a false one.
+
+Flow control groups tasks that have the same restrictions into *lines*. The owners of a pool's slots
+are looked up line by line.
+
+A *head* is the summary record of a workflow's steps.
 """
 
 from __future__ import annotations
@@ -30,11 +40,12 @@ from taskq.machine.store.task import BY_WALL, COMPLETED, LEASED, NO_DUE, READY, 
 from taskq.messages.awaited import TIME, Awaited, AwaitedKind, decode_awaited
 from taskq.messages.steps import SEPARATOR
 
-# The records that one search reads. A larger deadlock is not found.
+# The maximum number of records that one search reads. Larger deadlocks are not found.
 SEARCH_SIZE_MAX: Final = 2_000
-# So many keys of one scan count as one record.
+# Scanning this many keys counts as reading one record.
 _KEYS_PER_READ: Final = 16
 
+# The kinds of nodes.
 _TASK: Final = "task"
 _GATHER: Final = "gather"
 _LANE: Final = "lane"
@@ -46,35 +57,37 @@ class _Node(NamedTuple):
 
     kind: str
     task_id: bytes = b""  # the task, or the parent of the gather
-    name: str = ""  # of the gather, lane or limit
-    queue: str = ""  # of the lane
-    size: int = 0  # how many tasks fill the lane or limit
-    skipped: int = 0  # how many of its lines are left out, because another node stands for them
+    name: str = ""  # the name of the gather, lane or limit
+    queue: str = ""  # the queue of the lane
+    size: int = 0  # the number of slots in the pool
+    skipped: int = 0  # the number of the pool's lines that other nodes already cover
 
 
 class _Needs(NamedTuple):
-    """A node is stuck if at least `least` of the `others` are."""
+    """The dependencies of a node. The node is stuck if `least` or more of `others` are stuck."""
 
     least: int
     others: list[_Node]
 
 
+# The dependencies of a node that can never be stuck.
 _NOTHING: Final = _Needs(1, [])
 
 
 class Cycle(NamedTuple):
     """Tasks that wait for each other."""
 
-    task_ids: list[bytes]  # the first that the search has met, then the holders, then the others
-    # The workflows among them that keep a slot or key, or owe an answer, which another one needs.
+    task_ids: list[bytes]  # the first member found, then the holders, then all other members
+    # The workflows that hold a slot or a unique key, or owe an answer, that another member needs.
     holder_ids: list[bytes]
-    has_timeout: bool
+    has_timeout: bool  # whether any member waits with a time limit
 
 
 class WaitGraph:
-    """What one task waits for, directly or through others.
+    """The direct and indirect dependencies of one task. The constructor performs the search.
 
-    With `sees_victims`, a workflow that was woken to fail still counts as suspended.
+    A victim is a workflow that was resumed so that it can fail and end a deadlock. With
+    `sees_victims`, victims still count as suspended.
     """
 
     def __init__(
@@ -85,32 +98,37 @@ class WaitGraph:
         self._sees_victims = sees_victims
         self._size_max = size_max
         self._root = _Node(_TASK, task_id)
-        # How many records it has read.
+        # The number of records read so far.
         self.size = 0
-        # The cluster time at which the first of the delayed tasks that it has met becomes ready.
+        # The earliest cluster time at which a delayed task in the graph becomes ready.
         self.next_ready = NEVER
         self._needs: dict[_Node, _Needs] = {}
-        # For each node, those that wait for it.
+        # Maps each node to the nodes that wait for it.
         self._waiters: dict[_Node, list[_Node]] = defaultdict(list)
-        # For each node, how many more of its `others` may turn out to be free. Below 0 it is free.
+        # For each node, how many more dependencies can prove to be free while the node stays stuck.
+        # A negative number means that the node is free.
         self._spare: dict[_Node, int] = {}
-        self._rooms: dict[_Node, tuple[list[int], int]] = {}
+        # Caches the results of `_lines_of`.
+        self._pool_lines: dict[_Node, tuple[list[int], int]] = {}
         self._suspended: set[_Node] = set()
+        # The tasks that wait with a time limit.
         self._timed: set[_Node] = set()
-        # The tasks that are awaited as children, each with its parent or its gather.
+        # The edges that lead from a parent or a gather to a child.
         self._child_edges: set[tuple[_Node, _Node]] = set()
         self._search()
 
     def own_cycle(self) -> Cycle | None:
-        """Returns the cycle of which the task is a member."""
+        """Returns the cycle of which the task is a member, or None."""
         if self._is_free(self._root):
             return None
         members = self._cycle_of(self._root, self._stuck_from(self._root))
         return self._describe(members) if len(members) > 1 else None
 
     def last_cycle(self) -> Cycle | None:
-        """Returns a cycle that holds the task up, and that waits for no other cycle. The end of any
-        other cycle's wait might be enough to let its members continue."""
+        """Returns a cycle that blocks the task and does not wait for another cycle, or None.
+
+        This cycle should be broken first, because that may also free the cycles that wait for it.
+        """
         if self._is_free(self._root):
             return None
         reached = self._stuck_from(self._root)
@@ -118,18 +136,24 @@ class WaitGraph:
             members = self._cycle_of(reached[0], reached)
             if len(members) == len(reached):
                 return self._describe(members)
+            # Some stuck nodes lie beyond this cycle. Continue from one of them.
             inside = set(members)
-            reached = self._stuck_from(next(node for node in reached[::-1] if node not in inside))
+            last_outside = next(node for node in reversed(reached) if node not in inside)
+            reached = self._stuck_from(last_outside)
 
     # --- the search -------------------------------------------------------------------------------
 
     def _search(self) -> None:
-        """Goes deep first, so it mostly ends after one path, at a task that can continue."""
+        """Explores the graph until the root proves to be free, or no nodes are left.
+
+        The search is depth-first, because the first path usually ends at a free task.
+        """
         pending = [self._root]
         while pending and not self._is_free(self._root):
             node = pending.pop()
-            is_wanted = node == self._root or not all(map(self._is_free, self._waiters[node]))
-            if node in self._needs or not is_wanted:
+            # A node no longer matters if all nodes that wait for it are free.
+            is_relevant = node == self._root or not all(map(self._is_free, self._waiters[node]))
+            if node in self._needs or not is_relevant:
                 continue
             needs = self._needs_of(node) if self.size < self._size_max else _NOTHING
             self._needs[node] = needs
@@ -146,6 +170,7 @@ class WaitGraph:
         return self._spare.get(node, 0) < 0
 
     def _spread_freedom(self, node: _Node) -> None:
+        """Updates all nodes that wait, directly or indirectly, for a node that is now free."""
         freed = [node]
         while freed:
             for waiter in self._waiters[freed.pop()]:
@@ -159,7 +184,7 @@ class WaitGraph:
             return self._needs_of_task(node)
         if node.kind == _GATHER:
             return _Needs(1, self._as_children(node, self._gathered(node.task_id, node.name)))
-        return self._needs_of_room(node)
+        return self._needs_of_pool(node)
 
     def _needs_of_task(self, node: _Node) -> _Needs:
         task = self._state.tasks.load(node.task_id)
@@ -182,6 +207,7 @@ class WaitGraph:
         return _Needs(1, [_Node(_TASK, holder)]) if holder else _NOTHING
 
     def _note_due(self, task: Task) -> None:
+        """Lowers `next_ready` to the cluster time at which a delayed task becomes ready."""
         due = task.due_ms
         if task.due_clock == BY_WALL:
             due += self._state.elapsed - self._state.wall
@@ -205,8 +231,10 @@ class WaitGraph:
         return _Needs(len(others), others) if others else _NOTHING
 
     def _sources_of(self, node: _Node, head: StepsHead, event: Awaited) -> list[_Node]:
-        """Returns the nodes of which any one brings an event about. Without any, the event has
-        happened or is unknown."""
+        """Returns the nodes that can each cause an event.
+
+        The list is empty if the event has already happened, or if its source is unknown.
+        """
         if event.kind == AwaitedKind.GATHER:
             return [_Node(_GATHER, head.id, event.name)]
         if event.kind == AwaitedKind.ANY_CHILD:
@@ -215,28 +243,33 @@ class WaitGraph:
             is_unchanged = head.ended == head.ended_at_wait
             return self._as_children(node, child_ids) if has_all and is_unchanged else []
         self.size += 1
-        found = self._memory.find(head.id, name_key(head.id, event.name))
-        if found is None or found[1].outcome:
+        step = self._memory.find_step(head.id, name_key(head.id, event.name))
+        if step is None or step.outcome:
             return []
-        step = found[1]
         if event.kind == AwaitedKind.ANSWER:
             receiver = awaited_receiver(self._state, step)
             return [_Node(_TASK, receiver)] if receiver else []
         return self._as_children(node, [step.child_id] if step.child_id else [])
 
     def _as_children(self, parent: _Node, child_ids: Iterable[bytes]) -> list[_Node]:
+        """Returns the nodes of these children, and records their edges in `_child_edges`."""
         children = [_Node(_TASK, child_id) for child_id in child_ids]
         self._child_edges.update((parent, child) for child in children)
         return children
 
     def _open_children(self, task_id: bytes) -> dict[bytes, int]:
-        """Returns the positions of their steps by their ids; of very many children, of some."""
+        """Maps the ids of a task's unfinished children to the positions of their steps.
+
+        The result may be incomplete, because it uses at most a quarter of the remaining reads.
+        """
         prefix = child_key(task_id, b"")
-        found = self._state.view.scan(prefix, None, max((self._size_max - self.size) // 4, 1))
+        count_max = max((self._size_max - self.size) // 4, 1)
+        found = self._state.view.scan(prefix, None, count_max)
         self.size += len(found)
         return {key[len(prefix) :]: int.from_bytes(position, "big") for key, position in found}
 
     def _gathered(self, task_id: bytes, name: str) -> list[bytes]:
+        """Returns the ids of a gather's unfinished children, whose steps are named `name/N`."""
         child_ids = []
         for child_id, position in self._open_children(task_id).items():
             step = self._memory.step_at(task_id, position)
@@ -249,14 +282,15 @@ class WaitGraph:
     # --- lanes and limits -------------------------------------------------------------------------
 
     def _obstacles_of(self, task: Task) -> list[_Node]:
-        """Returns the rooms of a ready task that kept slots fill, and the task that is first."""
+        """Returns the nodes that block a ready task: the task ahead of it, and its full pools."""
         line = self._state.memory(Flow).lines[task.line] if task.line else None
         if line is None or line.keeps_slots:
             return []
         obstacles = []
         first = line.lane.first
         if first is not None and line.is_out_of_turn:
-            obstacles.append(_Node(_TASK, first.front[0][PLACE_SIZE:]))
+            first_task_id = first.front[0][PLACE_SIZE:]
+            obstacles.append(_Node(_TASK, first_task_id))
         if 0 < line.concurrency <= line.lane.kept:
             obstacles.append(_Node(_LANE, b"", line.name.lane, task.queue, line.concurrency))
         for limit in line.kind.limits:
@@ -264,49 +298,56 @@ class WaitGraph:
                 obstacles.append(_Node(_LIMIT, name=limit.name, size=limit.concurrency))
         return obstacles
 
-    def _needs_of_room(self, room: _Node) -> _Needs:
-        """Mostly one free owner is enough. Then a node has the owners of one line, and a further
-        node stands for the other lines, so that they are read only if need be."""
+    def _needs_of_pool(self, pool: _Node) -> _Needs:
+        """Returns the dependencies of a pool, which are the owners of its slots.
+
+        Usually the pool is exactly full, so a single free owner makes it free. In that case, only
+        the owners in one line are read. An extra node represents the remaining lines, and is
+        explored only if necessary.
+        """
         flow = self._state.memory(Flow)
-        numbers, kept = self._lines_of(room)
-        if kept > self._size_max:
+        line_numbers, kept_slots = self._lines_of(pool)
+        if kept_slots > self._size_max:
             return _NOTHING
-        is_split = kept == room.size
-        end = room.skipped + 1 if is_split else len(numbers)
-        lines = [flow.lines[number] for number in numbers[room.skipped : end]]
-        owners = slot_owners(self._state, [line for line in lines if line.keeps_slots], kept)
+        is_split = kept_slots == pool.size
+        end = pool.skipped + 1 if is_split else len(line_numbers)
+        lines = [flow.lines[number] for number in line_numbers[pool.skipped : end]]
+        owners = slot_owners(self._state, [line for line in lines if line.keeps_slots], kept_slots)
         self.size += len(lines) + len(owners) // _KEYS_PER_READ
         others = [_Node(_TASK, owner) for owner in owners]
         if not is_split:
-            return _Needs(room.size, others)
-        if end < len(numbers):
-            others.insert(0, room._replace(skipped=end))
+            return _Needs(pool.size, others)
+        if end < len(line_numbers):
+            others.insert(0, pool._replace(skipped=end))
         return _Needs(len(others), others)
 
-    def _lines_of(self, room: _Node) -> tuple[list[int], int]:
-        """Returns the numbers of a room's lines, in the same order on every node, and how many
-        slots they keep. The last line keeps some."""
+    def _lines_of(self, pool: _Node) -> tuple[list[int], int]:
+        """Returns the numbers of a pool's lines, and the number of slots that those lines keep.
+
+        The numbers are sorted, so that all replicas search in the same order. Lines without slots
+        are removed from the end.
+        """
         flow = self._state.memory(Flow)
-        whole = room._replace(skipped=0)
-        if whole not in self._rooms:
-            if room.kind == _LANE:
-                lane = flow.lanes[room.name][room.queue]
-                numbers = sorted([line.number for line in lane.lines])
-                kept = lane.kept
+        whole = pool._replace(skipped=0)
+        if whole not in self._pool_lines:
+            if pool.kind == _LANE:
+                lane = flow.lanes[pool.name][pool.queue]
+                line_numbers = sorted([line.number for line in lane.lines])
+                kept_slots = lane.kept
             else:
-                limit = flow.limits[room.name]
-                numbers = sorted(limit.slot_lines)
-                kept = limit.kept
-            while not flow.lines[numbers[-1]].keeps_slots:
-                numbers.pop()
-            self.size += len(numbers) // _KEYS_PER_READ
-            self._rooms[whole] = numbers, kept
-        return self._rooms[whole]
+                limit = flow.limits[pool.name]
+                line_numbers = sorted(limit.slot_lines)
+                kept_slots = limit.kept
+            while not flow.lines[line_numbers[-1]].keeps_slots:
+                line_numbers.pop()
+            self.size += len(line_numbers) // _KEYS_PER_READ
+            self._pool_lines[whole] = line_numbers, kept_slots
+        return self._pool_lines[whole]
 
     # --- cycles -----------------------------------------------------------------------------------
 
     def _stuck_from(self, first: _Node) -> list[_Node]:
-        """Returns a stuck node, and all stuck ones that it waits for."""
+        """Returns `first` and all stuck nodes that it waits for, directly or indirectly."""
         reached = [first]
         seen = {first}
         for node in reached:
@@ -317,7 +358,7 @@ class WaitGraph:
         return reached
 
     def _cycle_of(self, first: _Node, reached: list[_Node]) -> list[_Node]:
-        """Returns those of the nodes that `first` has reached which also wait for `first`."""
+        """Returns the nodes in `reached` that are in a cycle with `first`, including `first`."""
         waiting = _closure(first, self._waiters, set(reached))
         return [node for node in reached if node in waiting]
 
@@ -332,12 +373,14 @@ class WaitGraph:
         )
 
     def _is_holder(self, node: _Node, members: set[_Node]) -> bool:
+        """Returns whether a node is a suspended workflow that is awaited other than as a child."""
         waiters = [waiter for waiter in self._waiters[node] if waiter in members]
         is_only_a_child = all((waiter, node) in self._child_edges for waiter in waiters)
         return node in self._suspended and not is_only_a_child
 
 
 def _closure(first: _Node, edges: Mapping[_Node, list[_Node]], within: set[_Node]) -> set[_Node]:
+    """Returns the nodes that can be reached from `first` without leaving `within`."""
     found = {first}
     pending = [first]
     while pending:

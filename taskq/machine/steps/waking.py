@@ -1,7 +1,18 @@
-"""Suspending a task, and what wakes it: signals, timers and the request to cancel it.
+"""Suspends workflows, and resumes them when a signal, a timer or a cancellation arrives.
 
-LEASED --Wait--> SCHEDULED without a time, SUSPENDED --a count is reached--> READY, in its place
-       --Wait with a backoff--> RETRYING until its timer --a count is reached--> READY
+A workflow's summary record, its *head*, has two counters. `ended` counts the children that have
+ended, and `told` counts all other events. The `Wait` command sets a target for each counter. The
+workflow resumes when either target is reached:
+
+    LEASED --Wait-------------------> SCHEDULED and SUSPENDED --target reached--> READY
+    LEASED --Wait to retry a step---> RETRYING ----------------target reached--> READY
+
+A suspended workflow keeps its place in the queue, but a retrying workflow does not.
+
+A *backlog* consists of signals that belong to a workflow, but are still stored with earlier tasks
+that had the same unique key (`backlog.py`).
+
+A *dead* task has failed permanently, and a *redrive* runs it again.
 """
 
 from __future__ import annotations
@@ -64,71 +75,88 @@ from taskq.messages.steps import (
 )
 from taskq.results import TaskState
 
-# Any hint tells the outbox that its row should wait.
+# The retry delay suggested when a signal's receiver is dead. The presence of a delay also tells the
+# transactional outbox to keep the signal and retry it.
 DEAD_RETRY_AFTER_MS: Final = 60_000
-# Signals are handed on within a few entries.
+# The retry delay suggested while signals move between tasks, which takes only a few log entries.
 HANDING_RETRY_AFTER_MS: Final = 10
 
 
 def suspend(state: State, task: Task, pause_ms: int = 0) -> None:
-    """A task that neither runs nor is ready any more is suspended. The caller saves it."""
+    """Suspends a task that is no longer leased or ready. The caller must save the task.
+
+    If `pause_ms` is not 0, the task resumes after that time at the latest.
+    """
     if state.watch(task):
         state.flow.suspended(state, task)
     task.steps |= SUSPENDED
-    wait_until(state, task, SCHEDULED, BY_ELAPSED if pause_ms else NO_DUE, state.elapsed + pause_ms)
+    clock = BY_ELAPSED if pause_ms else NO_DUE
+    wait_until(state, task, SCHEDULED, clock, state.elapsed + pause_ms)
 
 
 def back_off(state: State, task: Task, timer: StoredStep, pause_ms: int) -> None:
-    """A task whose run has ended with a wait is retrying until the timer of a step's retry. The
-    caller saves it."""
-    clock, due_ms = timer.due_clock, timer.due_ms
-    if 0 < pause_ms < due_ms - (state.wall if clock == BY_WALL else state.elapsed):
-        clock, due_ms = BY_ELAPSED, state.elapsed + pause_ms
-    task.give_up_place()  # as after a failed run
+    """Puts a task into the state RETRYING until a step's retry timer fires.
+
+    If `pause_ms` is not 0, it limits the delay. The caller must save the task.
+    """
+    clock = timer.due_clock
+    due_ms = timer.due_ms
+    now = state.wall if clock == BY_WALL else state.elapsed
+    if 0 < pause_ms < due_ms - now:
+        clock = BY_ELAPSED
+        due_ms = state.elapsed + pause_ms
+    task.give_up_place()  # Every retry goes to the back of the queue.
     wait_until(state, task, RETRYING, clock, due_ms)
 
 
 def is_backing_off(task: Task) -> bool:
-    """Whether a task is retrying after a wait, and not after a failed run."""
+    """Returns whether a task waits to retry a single step, rather than the whole task."""
     return task.state == RETRYING and task.outcome == DID_WAIT
 
 
 def open_timer(state: State, head: StepsHead) -> StoredStep | None:
-    """The timer that ends the last wait at the latest, if it has no result yet."""
+    """Returns the timer that limits the task's latest wait, if that timer is still pending."""
     step = state.memory(Workflows).step_at(head.id, head.until) if head.until else None
-    return step if step is not None and step.kind == TIMER and not step.outcome else None
+    if step is None or step.kind != TIMER or step.outcome:
+        return None
+    return step
 
 
 def end_backoff(state: State, task: Task) -> None:
-    """An operator runs a task now. If it waits for the retry of a step, that timer fires: its next
-    run would otherwise only wait for it again.
+    """Fires a step's retry timer early, because an operator wants the task to run now.
+
+    Otherwise the resumed workflow would just wait for the same timer again.
     """
     if not is_backing_off(task):
         return
     memory = state.memory(Workflows)
     head = memory.head_of(state, task)
-    if (timer := open_timer(state, head)) is not None:
+    timer = open_timer(state, head)
+    if timer is not None:
         memory.timers[timer.due_clock].remove(timer.due_ms, timer_rest(head.id, timer))
         _fire(state, head, timer)
     head.wanted_told = 0
 
 
 def is_reached(head: StepsHead) -> bool:
-    """Whether the task waits for a count that is reached."""
+    """Returns whether the task is waiting and one of its counters has reached its target."""
     if not head.wanted_told:
         return False
     return head.told >= head.wanted_told or 0 < head.wanted_ended <= head.ended
 
 
 def wake_if_reached(state: State, head: StepsHead) -> None:
-    """A count has grown."""
+    """Resumes a task if its wait is over. Call this after increasing one of its counters."""
     notify_run(state, head)
     if is_reached(head):
         wake(state, head)
 
 
 def wake(state: State, head: StepsHead) -> None:
-    """Makes a task ready if it waits for its steps. The caller must not hold a copy of the task."""
+    """Makes a waiting workflow ready.
+
+    This loads and saves the task, so any copy that the caller holds becomes outdated.
+    """
     head.wanted_told = 0
     task = state.tasks.load(head.id)
     if task is not None and (task.steps & SUSPENDED or is_backing_off(task)):
@@ -136,7 +164,7 @@ def wake(state: State, head: StepsHead) -> None:
 
 
 def save_task(state: State, task: Task) -> None:
-    """Saves a task whose `steps` have changed, whether it runs or not."""
+    """Saves a task whose `steps` flags have changed, whether or not it is running."""
     if task.state == LEASED:
         state.tasks.save_progress(task)
     else:
@@ -151,60 +179,74 @@ def signal(
     start: bytes = b"",
     moved: StoredStep | None = None,
 ) -> Signalled | Refusal:
-    """Gives a task a signal. If that is `moved` from another task, it was accepted earlier, so a
-    task that awaits its redrive takes it. The reply names the task that stores the signal.
+    """Stores a signal, and resumes its receiver. The reply names the task that stores the signal.
 
-    Refused: INVALID_REQUEST, NOT_FOUND, WRONG_STATE, PAYLOAD_TOO_LARGE, QUEUE_FULL,
-    TOO_MANY_REQUESTS."""
-    if (refusal := why_invalid(command)) is not None:
+    - `asked`: whether the sender waits for an answer.
+    - `start`: the packed task to submit if the signal later needs a new receiver.
+    - `moved`: the original step, if the signal is moving from another task. Such a signal was
+      already accepted, so even a dead task receives it for its redrive.
+
+    The possible refusals are INVALID_REQUEST, NOT_FOUND, WRONG_STATE, PAYLOAD_TOO_LARGE, QUEUE_FULL
+    and TOO_MANY_REQUESTS.
+    """
+    refusal = why_invalid(command)
+    if refusal is not None:
         return refusal
     task = state.tasks.load(command.task_id)
     if task is None:
         return no_task(command.task_id)
-    memory, name = state.memory(Workflows), command.name + SEPARATOR + command.key
-    if task.state == LEASED and task.cancel_requested:  # the signal must not overtake the cancel
+    memory = state.memory(Workflows)
+    name = command.name + SEPARATOR + command.key
+    if task.state == LEASED and task.cancel_requested:
+        # Store the cancellation first, so that the signal cannot overtake it.
         begin_if_workflow(state, task)
     head = memory.read_head(task.id) if task.steps else None
     if head is not None and knows_signal(state, head, name):
         if moved is None or not moved.key_expires:
             keep_key(state, task.id, name)
         return Signalled(task.id, known=True)
-    made = 1 if head is None else head.last + 1
+    position = 1 if head is None else head.last + 1
     step = StoredStep(
-        name, SIGNAL, made, state.wall, OK, state.wall, command.value, asked=asked, start=start
+        name, SIGNAL, position, state.wall, OK, state.wall, command.value, asked=asked, start=start
     )
-    if may_expire(state, command.key) if moved is None else moved.key_expires:
+    key_expires = may_expire(state, command.key) if moved is None else moved.key_expires
+    if key_expires:
         step = step._replace(key_expires=True)
-    # A workflow gets its own backlog however it has ended, because it may be redriven.
-    is_own = head is not None and bool(head.backlog) and _is_from_backlog(state, head, moved)
-    refusal = None if is_own else _why_ended(state, task, moved is not None)
+    # Even an ended workflow accepts signals from its own backlog, because it may be redriven.
+    is_from_backlog = (
+        head is not None and bool(head.backlog) and _is_from_backlog(state, head, moved)
+    )
+    refusal = None if is_from_backlog else _why_ended(state, task, is_moved=moved is not None)
     refusal = refusal or _why_no_room(state, task, head, step)
     if refusal is not None:
         return refusal
     if head is not None and is_closed(state, task.id, command.name):
         text = f'task {shown(task.id)} has closed the signal "{command.name}"'
         return refuse(ErrorCode.WRONG_STATE, text)
-    if head is not None and head.backlog and not is_own:
-        return _add_to_backlog(state, memory.head_of(state, task), step, moved is not None)
+    if head is not None and head.backlog and not is_from_backlog:
+        return _add_to_backlog(state, memory.head_of(state, task), step, is_moved=moved is not None)
     is_first = head is None
     head = memory.head_of(state, task)
     if is_first:
         if state.runs(levels.HELD_WORKFLOWS):
+            # The task has a signal, but has not started as a workflow yet.
             head.phase = EARLY
         save_task(state, task)
     if not head.signal_count and head.reads != SEARCHING and state.runs(levels.UNREAD_SIGNALS):
         head.reads = KNOWN
     memory.add(state, head, step)
-    head.has_mailbox |= bool(start)
+    head.has_mailbox = head.has_mailbox or bool(start)
     head.told += 1
     state.step_counts.signals += 1
-    if is_own and task.state >= COMPLETED and not task.is_dead_with_undos and head.reads == KNOWN:
+    has_ended = task.state >= COMPLETED and not task.is_dead_with_undos
+    if is_from_backlog and has_ended and head.reads == KNOWN:
         state.step_counts.unread_signals += 1
     wake_if_reached(state, head)
     return Signalled(task.id, known=False)
 
 
 def _is_from_backlog(state: State, head: StepsHead, moved: StoredStep | None) -> bool:
+    """Returns whether a signal is moving out of this workflow's own backlog."""
     if moved is None:
         return False
     return state.view.get(name_key(head.backlog[-1], moved.name, SIGNAL)) is not None
@@ -213,15 +255,20 @@ def _is_from_backlog(state: State, head: StepsHead, moved: StoredStep | None) ->
 def _add_to_backlog(
     state: State, head: StepsHead, step: StoredStep, is_moved: bool
 ) -> Signalled | Refusal:
-    """No signal may overtake a backlog. One without `start` must stay with its receiver, so it has
-    to wait until that has got all others."""
+    """Appends a signal to a workflow's backlog, so that it cannot overtake older signals.
+
+    A signal without `start` must be stored with the receiver itself. It is therefore refused until
+    the whole backlog has moved there.
+    """
     memory = state.memory(Workflows)
     if not step.start or (head.backlog_wanted == backlog.EVERYTHING and not is_moved):
         backlog.request_all(state, head)
         text = f"earlier signals are being handed on to task {shown(head.id)}"
         return refuse(ErrorCode.TOO_MANY_REQUESTS, text, HANDING_RETRY_AFTER_MS)
-    if (refusal := _why_backlog_is_full(state, head, size_of(step))) is not None:
+    refusal = _why_backlog_is_full(state, head, size_of(step))
+    if refusal is not None:
         return refusal
+    # The first task in the backlog stores the newest signals.
     store = backlog.changed_store(state, head.backlog[0])
     if knows_signal(state, store, step.name):
         return Signalled(store.id, known=True)
@@ -232,22 +279,27 @@ def _add_to_backlog(
 
 
 def send_signal(state: State, command: SendSignal) -> Signalled | Refusal:
-    """A signal from a running task. A worker's key may send one only while it holds a lease, and
-    only to the queues in which it could make children. Refused: STALE_TOKEN, and as `signal`.
+    """Sends a signal from a running task.
+
+    A worker needs a valid lease for this, and may signal only the queues in which it could submit
+    children. The possible refusals are STALE_TOKEN and those of `signal`.
     """
     lease = state.leases.valid(command.task_id, command.token)
     if lease is None:
         return stale(state, command.task_id)
-    answer = signal(state, Signal(command.to, command.name, command.key, command.value))
+    reply = signal(state, Signal(command.to, command.name, command.key, command.value))
     admit_receiver(state, state.leases.task_of(lease), command.to)
-    if isinstance(answer, Refusal):
-        return with_redrive_hint(state, answer, command.task_id, command.to)
-    return answer
+    if isinstance(reply, Refusal):
+        return with_redrive_hint(state, reply, command.task_id, command.to)
+    return reply
 
 
 def with_redrive_hint(state: State, refusal: Refusal, sender: bytes, task_id: bytes) -> Refusal:
-    """Tells a workflow to try again if its signal was refused because the receiver is dead. Its own
-    child is an exception, because that cannot be redriven while the workflow waits."""
+    """Adds a retry delay to a refusal if the receiver is dead and may be redriven.
+
+    The sender's own child is an exception, because a child cannot be redriven while its parent
+    waits.
+    """
     if refusal.code != ErrorCode.WRONG_STATE or state.lacks(levels.SENDS_WAIT):
         return refusal
     receiver = state.tasks.load(task_id)
@@ -257,7 +309,10 @@ def with_redrive_hint(state: State, refusal: Refusal, sender: bytes, task_id: by
 
 
 def admit_receiver(state: State, sender: Task, task_id: bytes) -> None:
-    """A workflow may wait for an answer, so its receiver is not held at `steps_max_bytes`."""
+    """Lets the receiver of a workflow's signal start even if `steps_max_bytes` is exceeded.
+
+    The sender may be waiting for a response, and could not finish otherwise.
+    """
     memory = state.memory(Workflows)
     head = memory.read_head(task_id)
     if head and head.phase == EARLY and state.steps.is_workflow(state, sender):
@@ -268,14 +323,14 @@ def admit_receiver(state: State, sender: Task, task_id: bytes) -> None:
 
 
 def why_invalid(command: Signal) -> Refusal | None:
-    """Refuses the name or the key of a signal."""
+    """Returns a refusal if the name or key of a signal is invalid."""
     if SEPARATOR in command.name:
         return refuse(ErrorCode.INVALID_REQUEST, f'name: must not contain "{SEPARATOR}"')
     return None if command.key else refuse(ErrorCode.INVALID_REQUEST, "key: is required")
 
 
 def why_too_large(state: State, value: bytes) -> Refusal | None:
-    """Refuses the value of a signal."""
+    """Returns a refusal if the value of a signal is too large."""
     size_max = value_size_max(state)
     if len(value) <= size_max:
         return None
@@ -284,12 +339,13 @@ def why_too_large(state: State, value: bytes) -> Refusal | None:
 
 
 def knows_signal(state: State, head: StepsHead, name: str) -> bool:
-    """Whether a task has had the signal `name/key`."""
+    """Returns whether a task has already received the signal with this `name/key`."""
     is_kept = state.view.get(name_key(head.id, name, SIGNAL)) is not None
     return is_kept or was_dropped(state, head, name)
 
 
 def _why_ended(state: State, task: Task, is_moved: bool) -> Refusal | None:
+    """Returns a refusal if a task no longer accepts signals."""
     if task.is_dead_with_undos:
         return None
     if is_moved and task.state == DEAD and state.runs(levels.BACKLOG_STAYS):
@@ -306,10 +362,12 @@ def _why_ended(state: State, task: Task, is_moved: bool) -> Refusal | None:
 def _why_no_room(
     state: State, task: Task, head: StepsHead | None, step: StoredStep
 ) -> Refusal | None:
+    """Refuses a signal that does not fit. Signals may use half of a task's step limits."""
     refusal = why_too_large(state, step.value or b"")
     if refusal is not None or head is None:
         return refusal
-    count_max, size_max = steps.STEP_COUNT_MAX, steps.STEPS_SIZE_MAX
+    count_max = steps.STEP_COUNT_MAX
+    size_max = steps.STEPS_SIZE_MAX
     if head.signal_count >= count_max // 2 or head.signal_size + size_of(step) > size_max // 2:
         text = _signal_limits()
     elif head.step_count >= count_max or head.size + size_of(step) > size_max:
@@ -340,13 +398,17 @@ def _no_room(task_id: bytes, limits: str) -> Refusal:
 
 
 def store_cancel(state: State, task: Task) -> None:
-    """Tells a task with steps, and its open children, that it is to be cancelled. Saves it."""
+    """Stores a cancellation request as a step, resumes the workflow, and saves the task.
+
+    This also schedules the cancellation of the workflow's unshielded children.
+    """
     if task.steps & CANCEL_STORED:
         return
     memory = state.memory(Workflows)
     head = memory.head_of(state, task)
     memory.add(state, head, StoredStep("", CANCEL, head.last + 1, state.wall, OK, state.wall))
-    head.cancel, head.wanted_told = head.last, 0
+    head.cancel = head.last
+    head.wanted_told = 0
     head.told += 1
     notify_run(state, head)
     memory.add_sweep(state, head, SPARING)
@@ -358,11 +420,14 @@ def store_cancel(state: State, task: Task) -> None:
 
 
 def fire_timers(state: State, limit: int) -> int:
-    """Gives at most `limit` due timers their results; returns how many it were."""
-    memory, count = state.memory(Workflows), 0
+    """Fires at most `limit` due timers, and returns their number."""
+    memory = state.memory(Workflows)
+    count = 0
     for clock, now in ((BY_ELAPSED, state.elapsed), (BY_WALL, state.wall)):
         index = memory.timers[clock]
-        for due in index.take(now, limit - count) if index.next() <= now else ():
+        if index.next() > now:
+            continue
+        for due in index.take(now, limit - count):
             head = memory.find_head(state, due.rest[:ID_SIZE])
             assert head is not None, "a timer without a task"
             step = memory.step_at(head.id, keys.from_u64(due.rest[ID_SIZE:]))
@@ -374,7 +439,7 @@ def fire_timers(state: State, limit: int) -> int:
 
 
 def _fire(state: State, head: StepsHead, timer: StoredStep) -> None:
-    """Gives a timer that has left its index its result."""
+    """Stores a timer's result. The caller must already have removed the timer from its index."""
     fired = timer._replace(outcome=OK, ended_wall=state.wall)
     state.memory(Workflows).resolve(state, head, timer, fired)
     head.told += 1
