@@ -1,6 +1,7 @@
-"""The messages of features: commands and their replies, one module a feature.
+"""Defines the requests and replies of taskq's features, with one module per feature.
 
-Those of tasks, queues and nodes are in `commands.py` and `results.py`. All are in one registry.
+Importing this package adds the requests to the message registry (`taskq/registry.py`). The basic
+messages for tasks, queues and nodes are in `taskq/commands.py` and `taskq/results.py`.
 """
 
 from taskq.messages import (

@@ -1,4 +1,8 @@
-"""Messages of operators: actions on many tasks, stopping a worker, and counts by task name."""
+"""Defines the messages for bulk actions on tasks, stopping workers, and statistics by task name.
+
+`@message` registers a request under its wire code, and `@route` adds a REST endpoint
+(`taskq/registry.py`). The string in an annotation describes the field in the generated references.
+"""
 
 from __future__ import annotations
 
@@ -40,9 +44,9 @@ from taskq.results import (
     WorkerId,
 )
 
-# The feature level of everything in this module.
+# The feature level (version of the cluster's rules) that introduced these messages.
 LEVEL = 3
-# Tasks that one log entry acts on, and that one page of a filter selects.
+# The maximum number of tasks that one log entry acts on, and that a filter selects per page.
 ACT_COUNT_MAX = 200
 
 
@@ -57,50 +61,50 @@ class Action(StrEnum):
 
 
 class SkipReason(StrEnum):
-    """Why an action left a task as it is. A later version may add reasons."""
+    """The reason why an action skipped a task. Later versions may add reasons."""
 
-    NOT_FOUND = "not_found"  # there is no such task, or the key does not cover its queue
+    NOT_FOUND = "not_found"  # there is no such task, or the API key may not access its queue
     WRONG_STATE = "wrong_state"  # the action does not apply to a task in its state
     RUNNING = "running"  # a running task cannot be deleted
     CHANGED = "changed"  # it was submitted, or changed its state, after it was selected
     KEY_HELD = "key_held"  # another task holds its unique key
     NO_ARGUMENTS = "no_arguments"  # its arguments were not kept, so it cannot run again
-    LEFT_TO_PARENT = "left_to_parent"  # it is a child: a redrive of its parent runs it again
-    UNDONE = "undone"  # it or its parent has run its undos
+    LEFT_TO_PARENT = "left_to_parent"  # it is a child, so its parent must be redriven instead
+    UNDONE = "undone"  # the task or its parent has already run its compensation
 
 
 ActionName = Annotated[Word, "`cancel`, `redrive`, `delete`, `run_now` or `purge`"]
 AsOf = Annotated[
     WallMs,
     JsonName("as_of"),
-    "leave tasks alone that were submitted, or came to match, after this time; 0: now",
+    "skip tasks that were submitted, or began to match, after this time; 0: now",
 ]
 
 
 class SkippedTask(NamedTuple):
-    """A task that an action left as it is."""
+    """A task that an action skipped."""
 
     task_id: TaskId
     reason: Annotated[
         Word,
         "not_found, wrong_state, running, changed, key_held, no_arguments, left_to_parent or "
-        "undone; more may come",
+        "undone; later versions may add reasons",
     ]
     message: Annotated[Words, "the reason as human-readable text"]
 
 
 class Acted(NamedTuple):
-    """What an action did with one page of tasks."""
+    """The result of an action on one page of tasks."""
 
     done: Annotated[Count, "number of tasks that the action was carried out on"]
     skipped: Annotated[
         list[SkippedTask],
         ListOf(Record(SkippedTask), limits.BATCH_COUNT_MAX),
-        "the selected tasks that were left as they are",
+        "the selected tasks that were skipped",
     ]
     seen: Seen
     after: Cursor
-    as_of_wall_ms: Annotated[AsOf, "the time to give with the next page"]
+    as_of_wall_ms: Annotated[AsOf, "the time to send in the request for the next page"]
     stopping: Annotated[Count, "tasks among `done` that still run, and were asked to stop"] = 0
     repeated: Repeated = False
 
@@ -121,17 +125,26 @@ class Acted(NamedTuple):
     weight=ACT_COUNT_MAX,
 )
 class ActOnTasks(NamedTuple):
-    """Acts on the tasks `task_ids`, or on one page of the tasks that match a filter. With a filter,
-    repeat the request with `after` and `as_of_wall_ms` of the answer until `after` is nil.
+    """Applies an action to the tasks in `task_ids`, or to one page of tasks that match a filter.
 
-    `cancel` ends waiting tasks, and asks running ones to stop. `redrive` makes dead tasks ready
-    again, and cancelled or expired ones that kept their arguments. `delete` removes tasks that do
-    not run; waiting ones are cancelled first. `run_now` makes scheduled and retrying tasks ready.
-    `purge` cancels waiting tasks as PurgeQueue does: workflows end at once, and run no code,
-    unless they have undos pending.
+    With a filter, repeat the request with the reply's `after` and `as_of_wall_ms` until `after` is
+    nil.
 
-    Give the `time` of a count as `as_of_wall_ms` to act only on the tasks that were counted. The
-    same request can then be repeated: no task is redriven or run early twice.
+    `cancel` ends waiting tasks, and asks running tasks to stop.
+
+    `redrive` makes dead tasks ready again. It also applies to cancelled and expired tasks whose
+    arguments were kept.
+
+    `delete` removes tasks that are not running. Waiting tasks are cancelled first.
+
+    `run_now` makes scheduled and retrying tasks ready.
+
+    `purge` cancels waiting tasks, like PurgeQueue. Workflows end immediately without running any
+    code, unless they have compensation pending.
+
+    To act only on the tasks that CountTasks has counted, pass the `time` from its reply as
+    `as_of_wall_ms`. The request is then safe to retry, because no task is redriven or run early
+    twice.
     """
 
     action: ActionName
@@ -155,17 +168,21 @@ class ActOnTasks(NamedTuple):
     if_state: Annotated[
         int | None,
         Maybe(STATE),
-        "with `task_ids`: skip tasks in another state, or in this one only since `as_of`",
+        "with `task_ids`: skip tasks that are not in this state, or entered it after `as_of`",
     ] = None
     waits_for: OfWait = None
 
 
 @message(0x65, Sort.INTERNAL, since=LEVEL, weight=count_of("task_ids"))
 class ActOnIds(NamedTuple):
-    """What the leader puts into the log for `ActOnTasks`, which depends on the asker's key.
+    """Applies an action to the tasks that the leader has selected for `ActOnTasks`.
 
-    `versions`: for each task, what `rules/actions.version_of` returned when it was selected; empty
-    if any will do. `by_state`: skip tasks that entered their state after `as_of_wall_ms`.
+    The selection depends on the caller's API key, so the log contains the ids instead of the
+    filter.
+
+    - `versions`: each task's version when it was selected (`version_of` in `rules/actions.py`). An
+      empty list accepts any version.
+    - `by_state`: whether to skip tasks that entered their state after `as_of_wall_ms`.
     """
 
     action: ActionName
@@ -176,7 +193,7 @@ class ActOnIds(NamedTuple):
 
 
 class Stopping(NamedTuple):
-    """The worker gets no more tasks."""
+    """Confirms that a worker will receive no more tasks."""
 
     leased: Annotated[Count, "tasks that the worker still holds"]
 
@@ -186,16 +203,21 @@ class Stopping(NamedTuple):
     0x0B, Sort.COMMAND, role=Role.ADMIN, reply=Stopping, scope=By.FEATURE, since=LEVEL, weight=1
 )
 class StopWorker(NamedTuple):
-    """Asks a worker to finish the tasks that it runs, and to exit. From now on its claims are
-    refused with `WORKER_STOPPING`, and the answers to its heartbeats have `stop`. This lasts until
-    it deregisters. A repeat succeeds."""
+    """Asks a worker to finish its running tasks and exit.
+
+    Until the worker deregisters, its claims are refused with `WORKER_STOPPING`, and the replies to
+    its heartbeats have `stop` set. The request is safe to retry.
+    """
 
     worker_id: Annotated[WorkerId, "id of the worker, as the list of workers shows it"]
 
 
 class TaskNameView(NamedTuple):
-    """The tasks of one name. Counts by state are of the tasks that the cluster keeps now. Runs are
-    counted from `since_wall_ms`. Percentiles are estimated from the buckets in `durations`."""
+    """Statistics for the tasks of one name.
+
+    The counts by state cover the tasks that are currently stored. Runs are counted from
+    `since_wall_ms`. Percentiles are estimated from the buckets in `durations`.
+    """
 
     name: TaskName
     scheduled: Annotated[Count, "tasks that wait for their time"]
@@ -207,7 +229,7 @@ class TaskNameView(NamedTuple):
     cancelled: Annotated[Count, "cancelled tasks that are still kept"]
     expired: Annotated[Count, "expired tasks that are still kept"]
     since_wall_ms: Annotated[WallMs, "when the counting of runs began"]
-    completed_runs: Annotated[Count, "runs that completed; the run times are of these"]
+    completed_runs: Annotated[Count, "runs that completed; only these count for the run times"]
     failed_runs: Annotated[Count, "runs that failed or timed out"]
     mean_ms: Annotated[Total, "mean run time; 0 if no run has completed"]
     p50_ms: Annotated[Total, "median run time"]
@@ -221,12 +243,14 @@ NameCursor = Annotated[str | None, Maybe(Text(limits.TASK_NAME_SIZE_MAX)), NEXT_
 
 
 class TaskNamePage(NamedTuple):
-    """Task names in alphabetical order. The list is complete if `unlisted` is 0 and `counting` is
-    false."""
+    """A page of task names, in alphabetical order.
+
+    The statistics are complete if `unlisted` is 0 and `counting` is false.
+    """
 
     names: Annotated[list[TaskNameView], ListOf(Record(TaskNameView), limits.LIST_LIMIT_MAX)]
     after: NameCursor
-    unlisted: Annotated[Count, "at least so many tasks are in no entry: there are too many names"]
+    unlisted: Annotated[Count, "minimum number of tasks left out because there are too many names"]
     counting: Annotated[Flag, "true: tasks from before the upgrade are still being counted"]
     wall_ms: Now
 
@@ -234,7 +258,7 @@ class TaskNamePage(NamedTuple):
 @route("GET /v1/names", "List task names with their counts and run times")
 @message(0x0C, Sort.READ, role=Role.PRODUCER, reply=TaskNamePage, scope=By.QUEUE, listing=True)
 class ListTaskNames(NamedTuple):
-    """Counts by state, failures and run times for each task name. It needs feature level 3."""
+    """Lists task names with their counts, failures and run times. Requires feature level 3."""
 
     queue: MaybeQueue = None
     after: NameCursor = None

@@ -1,7 +1,10 @@
-"""What a suspended workflow waits for, as data from which the machine finds deadlocks.
+"""Encodes the events that a suspended workflow waits for, so that the cluster can find deadlocks.
 
-A run sends this with its `Wait`, but only if nothing except other tasks and timers can let the
-workflow continue. The value has a line for each wait: a letter for its kind, and a step's name.
+The workflow can continue as soon as any one of the events happens. A worker sends the list with its
+`Wait` command, but only if the workflow waits for nothing except other tasks and timers.
+
+The encoding has one line per event. A line consists of a letter for the kind of event, followed by
+the name of the step that waits for it.
 """
 
 from __future__ import annotations
@@ -10,22 +13,22 @@ from collections.abc import Iterable
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-# Bytes of the value. It is stored with the head of the task's steps.
+# The maximum bytes of an encoded list, which is stored in the workflow's summary record.
 AWAITED_SIZE_MAX: Final = 2_048
 
 
 class AwaitedKind(StrEnum):
-    """What ends one wait."""
+    """The kinds of events that can end a wait."""
 
-    CHILD = "c"  # the end of the child with this name
-    GATHER = "g"  # the ends of all children `name/N`
-    ANY_CHILD = "o"  # the end of one of the open children; it stands for a list that is too long
-    ANSWER = "a"  # the answer to the ask whose timer has this name
+    CHILD = "c"  # the child task with this step name ends
+    GATHER = "g"  # all children with the step names `name/N` have ended
+    ANY_CHILD = "o"  # any child ends; used if there are too many children to list
+    ANSWER = "a"  # another workflow answers a signal; the name is that of the sender's timer
     TIME = "t"  # a timeout, a sleep or a retry
 
 
 class Awaited(NamedTuple):
-    """One of the events of which the first lets a workflow continue."""
+    """An event that lets a workflow continue."""
 
     kind: AwaitedKind
     name: str = ""
@@ -35,14 +38,14 @@ TIME: Final = Awaited(AwaitedKind.TIME)
 
 
 def encode_awaited(events: Iterable[Awaited]) -> bytes:
-    """Returns the value for these events. It is empty if no other task is awaited, or too many."""
+    """Encodes events. Returns empty bytes if they involve no other task, or do not fit."""
     unique = list(dict.fromkeys(events))
     if not unique or unique == [TIME]:
         return b""
     value = _lines(unique)
     if len(value) > AWAITED_SIZE_MAX:
-        of_children = (AwaitedKind.CHILD, AwaitedKind.GATHER)
-        others = [event for event in unique if event.kind not in of_children]
+        child_kinds = (AwaitedKind.CHILD, AwaitedKind.GATHER)
+        others = [event for event in unique if event.kind not in child_kinds]
         value = _lines([*others, Awaited(AwaitedKind.ANY_CHILD)])
     return value if len(value) <= AWAITED_SIZE_MAX else b""
 
@@ -52,7 +55,7 @@ def _lines(events: list[Awaited]) -> bytes:
 
 
 def decode_awaited(value: bytes) -> list[Awaited]:
-    """Returns the events in a value, or none if it is empty or invalid."""
+    """Decodes a list of events. Returns an empty list if the value is empty or invalid."""
     if len(value) > AWAITED_SIZE_MAX:
         return []
     try:

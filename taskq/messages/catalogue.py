@@ -1,4 +1,11 @@
-"""Messages about the functions that workers publish. Handlers: `taskq/machine/catalogue`."""
+"""Defines the messages of the catalogue, the cluster's list of available task functions.
+
+Workers publish the functions of their app, including options and argument types. A *release* is one
+deployed version of the app's code. The handlers are in `taskq/machine/catalogue`.
+
+`@message` registers a request under its wire code, and `@route` adds a REST endpoint
+(`taskq/registry.py`). The string in an annotation describes the field in the generated references.
+"""
 
 from __future__ import annotations
 
@@ -23,11 +30,12 @@ from taskq.messages.schedules import (
 from taskq.registry import By, Role, Sort, message, route
 from taskq.results import Count, Done, Flag, QueueName
 
-# A gateway reads a definition at once, which takes some milliseconds at this size.
+# The maximum bytes of one definition. Parsing this much blocks a gateway for a few milliseconds.
 DEFINITION_SIZE_MAX = 64 * KIB
-# Bytes of all records of the catalogue. No retention ever frees them.
+# The maximum bytes of the whole catalogue. Its records never expire.
 CATALOGUE_SIZE_MAX = 64 * MIB
-# Of these, what the keys with one pattern of queues may fill, and what one command may bring.
+# The maximum bytes that the API keys of one queue pattern may publish in total. The same limit
+# applies to a single command.
 SHARE_SIZE_MAX = 4 * MIB
 
 FunctionName = Annotated[str, Text(TASK_NAME_SIZE_MAX, 1), "name of the function's tasks"]
@@ -56,11 +64,13 @@ class FunctionPage(NamedTuple):
 
 
 class Published(NamedTuple):
-    """What has become of a publication."""
+    """The result of publishing an app's functions."""
 
-    wanted: Annotated[Flag, "true: send it again, with its functions"] = False
+    wanted: Annotated[Flag, "true: send the command again, including its functions"] = False
     outdated: Annotated[Flag, "true: the cluster keeps the functions of a later deploy"] = False
-    repeat: Annotated[Flag, "true: it counts once the workers of that deploy have stopped"] = False
+    repeat: Annotated[Flag, "true: resend it; it applies once the later deploy's workers stop"] = (
+        False
+    )
     changed: Annotated[Count, "functions that were added, changed or removed"] = 0
 
 
@@ -74,10 +84,12 @@ class Published(NamedTuple):
     weight=lambda command: 2 * BATCH_COUNT_MAX if command.functions else 1,
 )
 class PublishFunctions(NamedTuple):
-    """The functions that one process found in one release of an app's code. Which release counts
-    is decided as in `DeclareRelease`. Of a limited key, the functions of other queues are left out.
+    """Publishes the functions that one process found in one release of an app's code.
 
-    Without `functions` it asks whether the cluster already has those of this `digest`.
+    The cluster chooses between releases as it does for `DeclareRelease`. If the API key is limited
+    to certain queues, the functions of other queues are ignored.
+
+    If `functions` is empty, the command asks whether the cluster already knows this `digest`.
     """
 
     app: AppName
@@ -91,8 +103,10 @@ class PublishFunctions(NamedTuple):
     unloaded: Unloaded = []
     worker_id: Declarer = bytes(16)
     age_ms: Age = 0
-    tenant: Annotated[str, Text(1_000), "set by the node: the pattern of a limited key"] = ""
-    again: Annotated[Flag, "true: only ask whether this release should count again"] = False
+    tenant: Annotated[str, Text(1_000), "set by the node: the queue pattern of the API key"] = ""
+    again: Annotated[Flag, "true: only ask whether this release should become current again"] = (
+        False
+    )
 
     @property
     def queues(self) -> list[str]:
@@ -106,14 +120,17 @@ class PublishFunctions(NamedTuple):
 
 
 def digest_only(command: PublishFunctions) -> PublishFunctions:
-    """What is sent first. Most workers start with what the cluster has, and need send no more."""
+    """Returns the short form of the command, which a worker sends first.
+
+    Usually the cluster already has the same functions, and the full command is not needed.
+    """
     return command._replace(functions=[], imported=[], unloaded=[])
 
 
 @route("GET /v1/functions", "List the functions that workers have published")
 @message(0x6D, Sort.READ, role=Role.PRODUCER, reply=FunctionPage, scope=By.QUEUE, listing=True)
 class ListFunctions(NamedTuple):
-    """Published functions, in the order of their queues and names."""
+    """Lists the published functions, ordered by queue and name."""
 
     queue: MaybeQueue = None
     after: After = None
@@ -125,7 +142,7 @@ class ListFunctions(NamedTuple):
 @route("GET /v1/queues/{queue}/functions/{name:any}", "Show a function's options and types")
 @message(0x6E, Sort.READ, role=Role.PRODUCER, reply=Function, scope=By.QUEUE)
 class GetFunction(NamedTuple):
-    """A published function."""
+    """Returns one published function."""
 
     queue: QueueName
     name: FunctionName
@@ -143,7 +160,10 @@ class GetFunction(NamedTuple):
     weight=BATCH_COUNT_MAX,
 )
 class DeleteFunction(NamedTuple):
-    """Removes a function from the catalogue, until a worker that has it starts. Its tasks stay."""
+    """Removes a function from the catalogue, without affecting its tasks.
+
+    The function is published again when a worker that defines it starts.
+    """
 
     queue: QueueName
     name: FunctionName

@@ -1,4 +1,14 @@
-"""Messages of flow control: tasks with terms, limits, lanes and blocks."""
+"""Defines the messages of flow control, which decides when tasks may start.
+
+- *Terms* are a task's additional options, such as its lane, limits and unique key (`terms.py`).
+- A *limit* is a named rate or concurrency limit that applies across all workers.
+- A *lane* holds one tenant's tasks in a queue. Lanes share the workers' time.
+- A *block* prevents the tasks of a name or a lane from starting.
+- A *run* is one execution of a task. It is identified by the *token* of its lease.
+
+`@message` registers a request under its wire code, and `@route` adds a REST endpoint
+(`taskq/registry.py`). The string in an annotation describes the field in the generated references.
+"""
 
 from __future__ import annotations
 
@@ -59,11 +69,11 @@ from taskq.results import (
 LimitName = Annotated[str, NAME, "name of the limit"]
 LaneName = Annotated[str, Text(limits.LANE_SIZE_MAX), "name of the lane"]
 Note = Annotated[str, Text(limits.NOTE_SIZE_MAX), "the reason, as free text"]
-Holding = Annotated[Word, "the `code` of a Cause if its tasks cannot start now; else empty"]
+Holding = Annotated[Word, "why its tasks cannot start, as the `code` of a Cause; empty if they can"]
 Pause = Annotated[DurationMs, "how long the limit stays closed"]
 BlockedName = Annotated[TaskName, "name of the tasks; empty: any"]
-BlockedLane = Annotated[LaneName, "their lane; empty: any, or none"]
-# It holds two names, of up to four bytes a character.
+BlockedLane = Annotated[LaneName, "lane of the tasks; empty: all tasks, with or without a lane"]
+# A page cursor that is large enough for two names, at up to four bytes per character.
 LongCursor = Annotated[bytes | None, Maybe(Position(2 * limits.KIB)), NEXT_PAGE]
 
 
@@ -71,7 +81,7 @@ LongCursor = Annotated[bytes | None, Maybe(Position(2 * limits.KIB)), NEXT_PAGE]
 
 
 class NewTask(NamedTuple):
-    """A task of Enqueue: the fields of SubmitTask, and its terms."""
+    """A task to submit with Enqueue. It has the fields of SubmitTask, followed by `terms`."""
 
     id: NewId
     queue: Target
@@ -91,24 +101,29 @@ class NewTask(NamedTuple):
 
 
 def terms_in(task: Sequence[Any]) -> dict[str, str]:
-    """The terms of a `NewTask` that is a list, as it came: fields at its end may be missing."""
+    """Returns the terms of a `NewTask` in its wire form, a list that may omit trailing fields."""
     terms: dict[str, str] = task[-1] if len(task) == len(NewTask._fields) else {}
     return terms
 
 
-# A task as it goes on the wire: plain, or with terms.
+# A task to submit, either without or with terms.
 Submit = SubmitTask | NewTask
 
 
 def ordered_lane(task: object) -> str:
-    """The lane of a submit if its tasks run strictly in order, and so must arrive in order."""
-    if isinstance(task, NewTask) and task.terms.get("until_end") == "1":
-        return task.terms.get("lane", "") if task.terms.get("lane_concurrency") == "1" else ""
+    """Returns a new task's lane if that lane runs strictly in order, or else an empty string.
+
+    The tasks of such a lane must also reach the cluster in order.
+    """
+    if not isinstance(task, NewTask):
+        return ""
+    if task.terms.get("until_end") == "1" and task.terms.get("lane_concurrency") == "1":
+        return task.terms.get("lane", "")
     return ""
 
 
 class Enqueued(NamedTuple):
-    """The task exists."""
+    """Confirms that a task was accepted."""
 
     task_id: TaskId
     joined: Annotated[Flag, "true: this is an earlier task with the same unique key"] = False
@@ -125,15 +140,24 @@ class Enqueued(NamedTuple):
     weight=count_of("tasks"),
 )
 class Enqueue(NamedTuple):
-    """Submits tasks with terms, answered one by one in order. The same id again is answered alike.
+    """Submits tasks with terms, and returns one result for each task, in order.
 
-    Terms are strings: numbers are written in digits, and lists with commas. "Options of a task" in
-    `docs/reference.md` has their names and meanings. One more, `submitted_by` (feature level 3),
-    has the tokens of the run that submits, such as `7,9-12`; the submit does not join its task.
-    With `fingerprint` (feature level 3; 32 hex digits) the task gets an id that is derived from
-    `id` and its queue, and a repeat with another fingerprint is `ALREADY_EXISTS`.
-    With `past_caps` set to 1 (feature level 4) no cap of its queue or lane refuses the task,
-    if the key may also claim tasks and the queue has less than half of `queue_depth_threshold`.
+    Submitting the same id again returns the same result.
+
+    Terms are strings. Numbers are written in digits, and lists are separated by commas. "Options of
+    a task" in `docs/reference.md` describes the terms. Three further terms control the submission
+    itself.
+
+    `submitted_by` (feature level 3) lists the tokens of the submitting run, such as `7,9-12`. The
+    new task is never treated as a duplicate of that run's own task.
+
+    `fingerprint` (feature level 3) is a hash of the request, in 32 hex digits. The task's id is
+    then derived from `id` and the queue. A retry with another fingerprint is refused with
+    `ALREADY_EXISTS`.
+
+    `past_caps` (feature level 4), if set to 1, exempts the task from the caps on waiting tasks in
+    its queue and lane. This requires an API key that may also claim tasks, and a queue with fewer
+    tasks than half of `queue_depth_threshold`.
     """
 
     tasks: Annotated[list[NewTask], ListOf(Record(NewTask), limits.BATCH_COUNT_MAX, 1)]
@@ -145,8 +169,10 @@ class Enqueue(NamedTuple):
     0x1D, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, since=2, scope=By.FEATURE, weight=1
 )
 class PauseRun(NamedTuple):
-    """Closes a limit for `pause_ms`, and gives a task back as Nack does. The task waits as long,
-    also if it does not count against that limit."""
+    """Closes a limit for `pause_ms`, and releases a running task as Nack does.
+
+    The task also waits for `pause_ms`, even if it does not use that limit.
+    """
 
     task_id: TaskId
     token: Token
@@ -157,7 +183,7 @@ class PauseRun(NamedTuple):
 @route("POST /v1/claims/{claim}/retry", "Fail a run and set the retry delay", Way.LEASE)
 @message(0x1E, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, since=2, scope=By.TASK, weight=1)
 class RetryAfter(NamedTuple):
-    """Ends a run as failed. If the task has a retry left, that comes after `delay_ms`."""
+    """Fails a run. If the task has a retry left, it is retried after `delay_ms`."""
 
     task_id: TaskId
     token: Token
@@ -175,9 +201,11 @@ class RetryAfter(NamedTuple):
     weight=count_of("tokens"),
 )
 class NoteWait(NamedTuple):
-    """The runs with these tokens wait for the end of a task, or do so no longer. Meanwhile the task
-    passes reservations, and its Cause says whether it is in a deadlock. The note ends by itself
-    with the run or the task."""
+    """Reports that runs have started or stopped waiting for a task to end.
+
+    While it is awaited, the task may use capacity that is reserved for other tasks, and its Cause
+    says whether it is in a deadlock. The wait is forgotten when the run or the task ends.
+    """
 
     task_id: TaskId
     tokens: Annotated[list[int], ListOf(Int(1, U63), limits.BATCH_COUNT_MAX, 1), "the waiting runs"]
@@ -194,8 +222,11 @@ class NoteWait(NamedTuple):
     weight=count_of("tokens"),
 )
 class ReturnTasks(NamedTuple):
-    """Gives back tasks that a worker has claimed and never started. Unlike after Nack, their claims
-    no longer count against any rate. Tokens that the worker does not hold are ignored."""
+    """Gives back tasks that a worker has claimed but never started.
+
+    Unlike Nack, this also refunds the claims to all rate limits. Tokens that the worker does not
+    hold are ignored.
+    """
 
     worker_id: WorkerId
     tokens: Annotated[list[int], ListOf(Int(1, U63), limits.BATCH_COUNT_MAX), "the tasks' tokens"]
@@ -220,7 +251,7 @@ class LimitView(NamedTuple):
 
 
 class LimitPage(NamedTuple):
-    """Limits in the order of their names."""
+    """A page of limits, ordered by name."""
 
     limits: Annotated[list[LimitView], ListOf(Record(LimitView), limits.LIST_LIMIT_MAX)]
     after: LongCursor
@@ -229,8 +260,11 @@ class LimitPage(NamedTuple):
 @route("PUT /v1/limits/{name}", "Create or change a limit")
 @message(0x36, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.FEATURE, weight=1)
 class PutLimit(NamedTuple):
-    """Makes or changes a limit: at most `rate` runs start in any `period_ms`, and at most
-    `concurrency` run at once. Runs under way go on, and count."""
+    """Creates or changes a limit.
+
+    At most `rate` runs start in any `period_ms`, and at most `concurrency` run at the same time.
+    Runs in progress continue, and count towards the limit.
+    """
 
     name: LimitName
     rate: Annotated[int, Int(0, limits.RATE_MAX), "starts per period; 0: no limit"] = 0
@@ -241,7 +275,10 @@ class PutLimit(NamedTuple):
 @route("DELETE /v1/limits/{name}", "Delete a limit")
 @message(0x37, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.FEATURE, weight=1)
 class DeleteLimit(NamedTuple):
-    """Deletes a limit. Tasks that name it are no longer held back; new ones are refused."""
+    """Deletes a limit.
+
+    The limit no longer holds back existing tasks. New tasks that name it are refused.
+    """
 
     name: LimitName
 
@@ -250,7 +287,7 @@ class DeleteLimit(NamedTuple):
 @route("POST /v1/limits/{name}/open", "Open a limit", pause_ms=0, note="")
 @message(0x38, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.FEATURE, weight=1)
 class CloseLimit(NamedTuple):
-    """No task of this limit starts for `pause_ms` from now. 0 opens it."""
+    """Prevents a limit's tasks from starting for `pause_ms`. A pause of 0 reopens the limit."""
 
     name: LimitName
     pause_ms: Pause
@@ -260,7 +297,7 @@ class CloseLimit(NamedTuple):
 @route("GET /v1/limits", "List limits and how much of them is used")
 @message(0x39, Sort.READ, role=Role.PRODUCER, reply=LimitPage, scope=By.FEATURE, listing=True)
 class ListLimits(NamedTuple):
-    """Limits in the order of their names."""
+    """Lists limits, ordered by name."""
 
     after: LongCursor = None
     limit: ListLimit = 100
@@ -271,7 +308,7 @@ class ListLimits(NamedTuple):
 
 
 class LaneView(NamedTuple):
-    """A lane of a queue that has tasks, or a lane that only has a weight."""
+    """The state of a lane. A lane is listed if it has tasks, or if a weight was set for it."""
 
     lane: LaneName
     queue: Annotated[Short, "the queue; empty: the lane has no tasks"]
@@ -280,13 +317,13 @@ class LaneView(NamedTuple):
     running: Annotated[Count, "its tasks that run, or keep a slot (`until_end`)"]
     waiting: Annotated[Count, "its tasks that are ready"]
     holding: Holding
-    rate: Annotated[Count, "starts per period of its tasks' slowest `lane_rate`; 0: none"] = 0
+    rate: Annotated[Count, "starts per period under the slowest `lane_rate` in use; 0: none"] = 0
     period_ms: Annotated[DurationMs, "length of that period"] = 0
     started: Annotated[Count, "runs with that rate that started in the last period"] = 0
 
 
 class LanePage(NamedTuple):
-    """Lanes in the order of their queues and names."""
+    """A page of lanes, ordered by queue and name."""
 
     lanes: Annotated[list[LaneView], ListOf(Record(LaneView), limits.LIST_LIMIT_MAX)]
     after: LongCursor
@@ -295,7 +332,7 @@ class LanePage(NamedTuple):
 @route("PUT /v1/lanes/{lane:any}", "Set the weight of a lane")
 @message(0x3A, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=2, scope=By.DENY, weight=1)
 class WeighLane(NamedTuple):
-    """Gives the lanes of this name, in all queues, `weight` times the usual share of time."""
+    """Gives a lane `weight` times the usual share of the workers' time, in all queues."""
 
     lane: Annotated[str, Text(limits.LANE_SIZE_MAX, 1), "name of the lane"]
     weight: Annotated[int, Int(1, limits.WEIGHT_MAX), "its share of the workers' time"] = 1
@@ -304,7 +341,10 @@ class WeighLane(NamedTuple):
 @route("GET /v1/lanes", "List lanes")
 @message(0x3B, Sort.READ, role=Role.PRODUCER, reply=LanePage, scope=By.FEATURE, listing=True)
 class ListLanes(NamedTuple):
-    """Lanes that have tasks, of one queue (nil: of all, and lanes that only have a weight)."""
+    """Lists the lanes that have tasks in a queue.
+
+    If `queue` is nil, this covers all queues, and includes empty lanes for which a weight was set.
+    """
 
     queue: MaybeQueue = None
     after: LongCursor = None
@@ -316,18 +356,21 @@ class ListLanes(NamedTuple):
 
 
 class BlockView(NamedTuple):
-    """A kind of task that does not start."""
+    """A block, which prevents matching tasks from starting."""
 
     name: BlockedName
     lane: BlockedLane
     since_wall_ms: Annotated[WallMs, "when it was set"]
     until_wall_ms: Annotated[WallMs, "when it ends by itself; 0: never"]
     note: Note
-    waiting: Annotated[Count, "ready tasks held; older ones without terms count after a claim"]
+    waiting: Annotated[
+        Count,
+        "ready tasks that are blocked; older tasks without terms count once a claim reaches them",
+    ]
 
 
 class BlockPage(NamedTuple):
-    """Blocks in the order of their names and lanes."""
+    """A page of blocks, ordered by task name and lane."""
 
     blocks: Annotated[list[BlockView], ListOf(Record(BlockView), limits.LIST_LIMIT_MAX)]
     after: LongCursor
@@ -341,10 +384,13 @@ class BlockPage(NamedTuple):
     reply=Done,
     since=2,
     scope=By.DENY,
-    weight=limits.ENTRY_WEIGHT,  # a lane may have lines in thousands of queues
+    weight=limits.ENTRY_WEIGHT,  # A lane may have tasks in thousands of queues.
 )
 class BlockTasks(NamedTuple):
-    """Tasks of a name, of a lane, or of both wait in all queues. Runs under way go on."""
+    """Prevents the tasks that match `name` and `lane` from starting, in all queues.
+
+    Runs in progress continue.
+    """
 
     name: BlockedName = ""
     lane: BlockedLane = ""
@@ -363,7 +409,7 @@ class BlockTasks(NamedTuple):
     weight=limits.ENTRY_WEIGHT,
 )
 class UnblockTasks(NamedTuple):
-    """Lifts the block of exactly this name and lane. The tasks go on from their places."""
+    """Removes the block with exactly this name and lane. Its tasks keep their queue positions."""
 
     name: BlockedName = ""
     lane: BlockedLane = ""
@@ -372,7 +418,7 @@ class UnblockTasks(NamedTuple):
 @route("GET /v1/blocks", "List blocks")
 @message(0x3E, Sort.READ, role=Role.PRODUCER, reply=BlockPage, scope=By.FEATURE, listing=True)
 class ListBlocks(NamedTuple):
-    """Blocks in the order of their names and lanes."""
+    """Lists blocks, ordered by task name and lane."""
 
     after: LongCursor = None
     limit: ListLimit = 100

@@ -1,28 +1,35 @@
-"""Ids that the cluster derives for itself, and that a limited API key cannot give to a task.
+"""Derives task ids that one tenant cannot take away from another.
 
-An id that is made of an idempotency key, or of a schedule's name and time, can be guessed. Another
-tenant could submit a task with it first. The keyed id stands in for it. That depends on the queue,
-so no id that is sent for another queue leads to it.
+An id that is computed from an idempotency key, or from a schedule's name and time, can be guessed.
+Another tenant could submit a task with that id first.
+
+The cluster therefore replaces such an id with a *keyed id*, a hash of the id and the queue. The
+same id in another queue yields a different keyed id. An API key that is limited to certain queues
+cannot submit a keyed id directly.
 """
 
 from __future__ import annotations
 
 from hashlib import sha256
 
-# Beside the terms of a task: a hash of the submit, in hex. Its id then stands for a keyed id.
+# The name of the submit option that requests a keyed id. Its value is the request's hash, in hex.
 FINGERPRINT = "fingerprint"
 FINGERPRINT_SIZE = 16
 ANOTHER_BODY = "this idempotency key was used for a different request; use a new key"
-# The middle of each keyed id. It has the version and variant of a UUIDv8.
+# Marks an id as keyed. These bytes include the version and variant bits of a UUIDv8.
 _MARK = bytes.fromhex("8e7db1d5")
+_MARK_START = 6
+_MARK_END = 10
+# The bytes of the hash that fit into an id alongside the mark.
+_HASH_SIZE = 12
 
 
-def keyed_id(place: str, given: bytes) -> bytes:
-    """The id that stands in for `given` in a place, such as a queue."""
-    digest = sha256(given + place.encode()).digest()
-    return digest[:6] + _MARK + digest[6:12]
+def keyed_id(namespace: str, original_id: bytes) -> bytes:
+    """Returns the keyed id that replaces `original_id` in a namespace, such as a queue."""
+    digest = sha256(original_id + namespace.encode()).digest()
+    return digest[:_MARK_START] + _MARK + digest[_MARK_START:_HASH_SIZE]
 
 
 def is_keyed(task_id: bytes | None) -> bool:
-    """Whether an id has the form that `keyed_id` gives."""
-    return task_id is not None and task_id[6:10] == _MARK
+    """Returns whether an id has the mark of a keyed id."""
+    return task_id is not None and task_id[_MARK_START:_MARK_END] == _MARK

@@ -1,4 +1,13 @@
-"""Messages for signals that start their receiver, and for signals that get an answer."""
+"""Defines the messages for signals that start their receiver, or that expect an answer.
+
+A *signal* is a named value that is sent to a workflow. The receiver is addressed by its id or by
+its *unique key*, which only one task of a queue holds at a time. A workflow *closes* a signal name
+to stop receiving such signals. The *repeat window* is the period in which the cluster recognizes a
+retried request.
+
+`@message` registers a request under its wire code, and `@route` adds a REST endpoint
+(`taskq/registry.py`). The string in an annotation describes the field in the generated references.
+"""
 
 from __future__ import annotations
 
@@ -21,28 +30,30 @@ from taskq.messages.steps import (
 from taskq.registry import By, Role, Sort, Way, message, route
 from taskq.results import NAME, Flag, MaybeData, TaskId, Token, Word, Words
 
-# Workflows that wait for the answer to one signal. There are several only if they share its key.
+# The maximum number of workflows that can send the same signal and wait for its answer.
 ASKER_COUNT_MAX: Final = 16
-# The outcome of a signal while its receiver is a dead letter. It is not final.
+# The outcome of a signal whose receiver is dead. The receiver may still answer after a redrive.
 RECEIVER_DEAD: Final = "dead"
 
-SignalKey = Annotated[str, Text(NAME_SIZE_MAX, 1), "tells a repeat from a further signal"]
+SignalKey = Annotated[
+    str, Text(NAME_SIZE_MAX, 1), "identifies the signal, so duplicates are ignored"
+]
 Receiver = Annotated[MaybeId, "id of the task that gets the signal; nil with a unique key"]
 HolderQueue = Annotated[str | None, Maybe(NAME), "the queue of `unique`"]
 Holder = Annotated[
-    str, Text(UNIQUE_SIZE_MAX), "unique key of the task that gets the signal, if none is to start"
+    str, Text(UNIQUE_SIZE_MAX), "the receiver's unique key, for a signal without `start`"
 ]
 Start = Annotated[
-    NewTask | None, Maybe(Record(NewTask)), "the task to start if none has its unique key"
+    NewTask | None, Maybe(Record(NewTask)), "the task to submit if no task has its unique key"
 ]
 
 
 class Answer(NamedTuple):
-    """What has become of a signal."""
+    """The answer to a signal, or the reason why there is none."""
 
     task_id: Annotated[TaskId, "id of the task that has the signal"]
     outcome: Annotated[
-        Word, "ok; failed: there will be no answer; dead: only after a redrive; empty: none yet"
+        Word, "ok: answered; failed: no answer will come; dead: needs a redrive; empty: pending"
     ] = ""
     value: Annotated[MaybeData, "the answer, as JSON unless the app encrypts it"] = None
     error: Annotated[Words, "why there is no answer"] = ""
@@ -60,15 +71,16 @@ class Answer(NamedTuple):
     weight=3,
 )
 class Deliver(NamedTuple):
-    """Signal, for a sender that starts the receiver or wants an answer.
+    """Sends a signal, and optionally starts its receiver or requests an answer.
 
-    With `start`, the signal goes to the task that has the unique key of `start`. If there is none,
-    `start` is submitted in the same entry. If that task has closed the signal or is being
-    cancelled, `start` becomes its successor. If it has died without closing the signal, the
-    signal is refused.
+    With `start`, the signal goes to the task that holds the unique key of `start`. If no task holds
+    the key, `start` is submitted atomically with the signal. If the holder has closed the signal or
+    is being cancelled, `start` receives the signal and runs after the holder. If the holder died
+    without closing the signal, the signal is refused.
 
-    With `start` or `unique`, the same name and key count once for all tasks of the unique key,
-    until the repeat window after their receiver's end.
+    With `start` or `unique`, duplicates are detected across all tasks of the unique key. A
+    duplicate has the same `name` and `key`. It is recognized until one repeat window after the
+    receiver has ended.
     """
 
     name: SignalName
@@ -76,7 +88,9 @@ class Deliver(NamedTuple):
     value: SignalValue = b""
     task_id: Receiver = None
     start: Start = None
-    ask: Annotated[Flag, "true: the sender reads the answer, and so hears of a wrong value"] = False
+    ask: Annotated[
+        Flag, "true: the sender reads the answer, which also reports an invalid value"
+    ] = False
     queue: HolderQueue = None
     unique: Holder = ""
 
@@ -91,14 +105,16 @@ class Deliver(NamedTuple):
     weight=4,
 )
 class DeliverFromRun(NamedTuple):
-    """Deliver, for a running task. Its token must be valid, and the key must cover both tasks.
+    """Sends a signal from a running task, with the same rules as Deliver.
 
-    With `ask`, the sender gets that timer. A final `Answer` ends it: the step then has the
-    answer's `outcome`, `value` and `error`, its `task_id` in `child_id`, and its `step` without
-    the signal's name in `child_name`.
+    The sender's lease token must be valid, and the API key must have access to both tasks.
 
-    From feature level 5 on, `start` may have the term `past_caps` if the sender or one of its
-    ancestors has `until_end`.
+    With `ask`, that timer is added to the sender's steps. A final `Answer` ends the timer, and its
+    `outcome`, `value` and `error` are copied to the step. The step's `child_id` holds the answer's
+    `task_id`. Its `child_name` holds the answer's `step`, without the signal's name.
+
+    From feature level 5 on, `start` may use `past_caps` to exceed the caps on waiting tasks. This
+    requires that the sender or one of its ancestors has the option `until_end`.
     """
 
     sender: Annotated[bytes, Id(), "id of the task that sends the signal"]
@@ -108,7 +124,9 @@ class DeliverFromRun(NamedTuple):
     value: SignalValue = b""
     task_id: Receiver = None
     start: Start = None
-    ask: Annotated[Timer | None, Maybe(Record(Timer)), "the step that gets the answer"] = None
+    ask: Annotated[
+        Timer | None, Maybe(Record(Timer)), "the timer step that receives the answer"
+    ] = None
     queue: HolderQueue = None
     unique: Holder = ""
 
@@ -116,8 +134,11 @@ class DeliverFromRun(NamedTuple):
 @route("GET /v1/tasks/{task_id}/answer", "Read the answer to a signal", Way.ANSWER)
 @message(0x5E, Sort.READ, role=Role.PRODUCER, reply=Answer, scope=By.ANSWER)
 class ReadAnswer(NamedTuple):
-    """The answer to a signal. With `wait_ms` the reply waits for an outcome. An answer is kept for
-    as long as its step, and at least for the repeat window. A viewer's key may not read it."""
+    """Returns the answer to a signal, waiting up to `wait_ms` for an outcome.
+
+    An answer is kept for as long as the receiver keeps its step, and at least for the repeat
+    window. An API key with the role viewer may not read answers.
+    """
 
     task_id: TaskId
     name: SignalName

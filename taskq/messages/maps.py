@@ -1,6 +1,11 @@
-"""Messages of maps: named sets of keys and values, with TTL, conditions and atomic add.
+"""Defines the messages of maps, the small key-value stores that the cluster keeps.
 
-A map exists while it has keys. A limited API key may use the maps whose names match its pattern.
+Maps support expiry (TTL), conditional writes and atomic addition. A map exists for as long as it
+has keys. An API key that is limited to a queue pattern may use only the maps whose names match that
+pattern.
+
+`@message` registers a request under its wire code, and `@route` adds a REST endpoint
+(`taskq/registry.py`). The string in an annotation describes the field in the generated references.
 """
 
 from __future__ import annotations
@@ -33,30 +38,34 @@ from taskq.results import (
     MaybeDuration,
 )
 
-# Characters of a key: room for two names of 255, and some more.
+# The maximum characters in a key. This is enough to combine two names of 255 characters.
 KEY_SIZE_MAX = 600
-# Keys that one question names. A question that waits is kept in memory under each of them.
+# The maximum number of keys in one query. A waiting query uses memory for each of its keys.
 KEY_COUNT_MAX = 100
+# This many bytes of a value count as one unit of work, because a large value may evict many others.
+_SIZE_PER_WEIGHT = 512
 
 MapName = Annotated[str, NAME, "name of the map"]
 Key = Annotated[str, Text(KEY_SIZE_MAX, 1), "a key of the map"]
 MaybeKey = Annotated[str | None, Maybe(Text(KEY_SIZE_MAX, 1)), NEXT_PAGE]
-ChangeId = Annotated[RepeatId, "random; a repeat within 600 s gets the same answer, and no effect"]
-IfVersion = Annotated[MaybeCount, "only if the key has this version; 0: if missing; nil: always"]
+ChangeId = Annotated[RepeatId, "a random id; a retry within 600 s only returns the first reply"]
+IfVersion = Annotated[
+    MaybeCount, "the version that the key must have; 0: the key must not exist; nil: no condition"
+]
 Signed = Annotated[int, Int(-U63, U63)]
 
 
 def appended_key(version: int) -> str:
-    """The key of a value that was stored without one. Such keys sort as their versions do."""
+    """Returns the key of an appended value. Zero padding makes such keys sort by version."""
     return f"{version:019d}"
 
 
 class Pair(NamedTuple):
-    """A key of a map, its value, and the version that its last change gave it."""
+    """A key of a map, with its value and the version of its last change."""
 
     key: Key
-    value: Annotated[Data, "what was stored"]
-    version: Annotated[Count, "greater than every version and token before it"]
+    value: Annotated[Data, "the stored value"]
+    version: Annotated[Count, "greater than all earlier versions and lease tokens"]
 
 
 class KeyChanged(NamedTuple):
@@ -73,7 +82,7 @@ class Added(NamedTuple):
 
 
 class FoundKeys(NamedTuple):
-    """The keys that exist, in the order asked for."""
+    """The requested keys that exist, in the order of the request."""
 
     pairs: Annotated[list[Pair], ListOf(Record(Pair), KEY_COUNT_MAX)]
     looked_at: Annotated[Count, "keys examined; if fewer than requested, ask for the rest"]
@@ -82,14 +91,14 @@ class FoundKeys(NamedTuple):
 
 
 class KeyPage(NamedTuple):
-    """Keys in the order of their UTF-8 bytes."""
+    """A page of keys, ordered by their UTF-8 bytes."""
 
     pairs: Annotated[list[Pair], ListOf(Record(Pair), limits.LIST_LIMIT_MAX)]
     after: MaybeKey
 
 
 class MapView(NamedTuple):
-    """A map and what it holds."""
+    """The name and size of a map."""
 
     map: MapName
     key_count: Annotated[Count, "keys in the whole map"]
@@ -97,7 +106,7 @@ class MapView(NamedTuple):
 
 
 class MapPage(NamedTuple):
-    """Maps in the order of their names."""
+    """A page of maps, ordered by name."""
 
     maps: Annotated[list[MapView], ListOf(Record(MapView), limits.LIST_LIMIT_MAX)]
     after: MaybeKey
@@ -107,7 +116,7 @@ class Cleared(NamedTuple):
     """How many keys were deleted."""
 
     deleted: Annotated[Count, "keys that were deleted"]
-    more: Annotated[Flag, "keys are left"]
+    more: Annotated[Flag, "true: the map still has keys"]
 
 
 @route("POST /v1/maps/{map}/keys", "Append a value", key=None)
@@ -120,32 +129,37 @@ class Cleared(NamedTuple):
     reply=KeyChanged,
     since=2,
     scope=By.FEATURE,
-    weight=lambda command: 1 + len(command.value) // 512,  # a large value evicts many small ones
+    weight=lambda command: 1 + len(command.value) // _SIZE_PER_WEIGHT,
 )
 class SetKey(NamedTuple):
-    """Stores a value under a key, and replaces the key's TTL. Without a key the value is appended:
-    its key is its version in 19 digits. `QUEUE_FULL` if maps hold as many bytes as they may."""
+    """Stores a value under a key, and replaces the key's TTL.
+
+    If `key` is nil, the value is appended, and its version in 19 digits becomes its key. The
+    request is refused with `QUEUE_FULL` if the storage for maps is full.
+    """
 
     map: MapName
     key: Annotated[MaybeKey, "the key; nil: append"]
     value: Annotated[Data, "at most `result_size_max` bytes"]
     ttl_ms: Annotated[MaybeDuration, "cluster time until the key expires; nil: never"] = None
     if_version: IfVersion = None
-    evictable: Annotated[Flag, "true: it may be deleted early if maps are full"] = False
+    evictable: Annotated[Flag, "true: the key may be deleted early if map storage is full"] = False
     change_id: ChangeId = None
 
 
 @route("POST /v1/maps/{map}/add", "Add to the number under a key")
 @message(0x29, Sort.COMMAND, role=Role.PRODUCER, reply=Added, since=2, scope=By.FEATURE, weight=1)
 class AddToKey(NamedTuple):
-    """Adds to the number that a key holds in decimal digits. A missing key counts as 0 and gets
-    `ttl_ms`; a key that exists keeps its TTL. `WRONG_STATE` if the value is no number, or if the
-    sum would be out of range."""
+    """Atomically adds to a value that is stored as decimal digits.
+
+    A missing key starts at 0 and gets `ttl_ms`. An existing key keeps its TTL. The request is
+    refused with `WRONG_STATE` if the value is not a number, or if the sum would be out of range.
+    """
 
     map: MapName
     key: Key
-    amount: Annotated[Signed, "what is added; may be negative"] = 1
-    ttl_ms: Annotated[MaybeDuration, "for a key that is missing; nil: it stays"] = None
+    amount: Annotated[Signed, "the number to add; may be negative"] = 1
+    ttl_ms: Annotated[MaybeDuration, "the TTL if the key is created; nil: it never expires"] = None
     change_id: ChangeId = None
 
 
@@ -174,8 +188,10 @@ class DeleteKey(NamedTuple):
     weight=limits.ADVANCE_LIMIT,
 )
 class ClearMap(NamedTuple):
-    """Deletes the keys of a map. Bounded: while the answer says `more`, send it again with a new
-    `change_id`."""
+    """Deletes a batch of a map's keys.
+
+    While the reply has `more` set, send the request again with a new `change_id`.
+    """
 
     map: MapName
     change_id: ChangeId = None
@@ -186,7 +202,7 @@ class ClearMap(NamedTuple):
 @route("GET /v1/maps/{map}/values", "Read several keys at one moment")
 @message(0x2C, Sort.READ, role=Role.PRODUCER, reply=FoundKeys, scope=By.FEATURE, since=2)
 class GetKeys(NamedTuple):
-    """The values of keys, all at one moment. With `wait_ms` the answer waits until it has one."""
+    """Reads several keys atomically, waiting up to `wait_ms` until at least one is found."""
 
     map: MapName
     keys: Annotated[list[str], ListOf(Text(KEY_SIZE_MAX, 1), KEY_COUNT_MAX, 1), "keys of the map"]
@@ -198,12 +214,11 @@ class GetKeys(NamedTuple):
 @route("GET /v1/maps/{map}/keys", "List keys with their values")
 @message(0x2D, Sort.READ, role=Role.PRODUCER, reply=KeyPage, scope=By.FEATURE, listing=True)
 class ListKeys(NamedTuple):
-    """Keys of a map with their values, in order. With `wait_ms` the answer waits until it has
-    one."""
+    """Lists keys and values in order, waiting up to `wait_ms` until at least one is found."""
 
     map: MapName
-    prefix: Annotated[str, Text(KEY_SIZE_MAX), "only keys that begin with it"] = ""
-    after: Annotated[MaybeKey, "only greater keys"] = None
+    prefix: Annotated[str, Text(KEY_SIZE_MAX), "only keys with this prefix"] = ""
+    after: Annotated[MaybeKey, "only keys that sort after this key"] = None
     limit: ListLimit = 100
     wait_ms: Annotated[Wait, "how long to wait until there is such a key"] = 0
     stale: Stale = False
@@ -212,7 +227,7 @@ class ListKeys(NamedTuple):
 @route("GET /v1/maps", "List maps by name")
 @message(0x2E, Sort.READ, role=Role.PRODUCER, reply=MapPage, scope=By.FEATURE, listing=True)
 class ListMaps(NamedTuple):
-    """Maps in the order of their names."""
+    """Lists maps, ordered by name."""
 
     after: MaybeKey = None
     limit: ListLimit = 100

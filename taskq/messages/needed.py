@@ -1,4 +1,13 @@
-"""Messages by which a worker whose runs all wait gets the tasks that they wait for."""
+"""Defines the messages with which a worker claims the tasks that its own tasks are waiting for.
+
+A worker is stuck if all its running tasks wait for the results of tasks that have not started. It
+then finds such a task with `FindNeededTask`, and claims it with `ClaimById`.
+
+A *lane* holds one tenant's tasks in a queue. A *unique key* is held by only one task at a time.
+
+`@message` registers a request under its wire code (`taskq/registry.py`).
+The string in an annotation describes the field in the generated references.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +19,7 @@ from taskq.fields import Id, ListOf, Maybe
 from taskq.registry import By, Role, Sort, message
 from taskq.results import NAME, Claimed, TaskId, WorkerId
 
-# The most tasks in one question. Released nodes close the connection at a longer list.
+# The maximum number of tasks in one query. Older nodes close the connection if a list is longer.
 AWAITED_COUNT_MAX: Final = 64
 
 ServedQueues = Annotated[
@@ -34,9 +43,12 @@ class NeededTask(NamedTuple):
     since=levels.CLAIMS_BY_ID,
 )
 class FindNeededTask(NamedTuple):
-    """Finds a task of the queues that could start now, and that one of the awaited tasks depends
-    on. That is an awaited task itself, a child or receiver for which a workflow waits, or a task
-    that goes first in a lane or unique key. It reads at most 1,000 tasks and steps."""
+    """Finds a task in `queues` that can start now, and that an awaited task depends on.
+
+    The result can be an awaited task itself. It can also be a workflow's child, a task that owes a
+    workflow an answer, or an earlier task with the same lane or unique key. The search reads at
+    most 1,000 tasks and steps.
+    """
 
     task_ids: Annotated[
         list[bytes], ListOf(Id(), AWAITED_COUNT_MAX, 1), "the awaited tasks, tried in order"
@@ -55,10 +67,12 @@ class FindNeededTask(NamedTuple):
     weight=1,
 )
 class ClaimById(NamedTuple):
-    """Takes one ready task under a lease, ahead of others in its queue. It returns no task if that
-    one is not in the queues, or if a pause, block, lane or limit holds it back. In a lane with
-    `lane_concurrency`, a task does not pass earlier ones. It is numbered and repeated like
-    ClaimTask."""
+    """Leases one specific ready task, ahead of the other tasks in its queue.
+
+    The reply is empty if the task is not in `queues`, or if a pause, block, lane or limit holds it
+    back. In a lane with `lane_concurrency`, a task never overtakes earlier tasks. Claim numbers and
+    retries work as for ClaimTask.
+    """
 
     worker_id: WorkerId
     claim_number: Annotated[Number, "grows by one with each new claim of this worker"]

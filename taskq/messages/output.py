@@ -1,6 +1,11 @@
-"""Messages of what a run tells while it runs: its output, progress, values and log.
+"""Defines the messages for a running task's output, progress, named values and log.
 
-Output and log are two rings of a task, each numbered from 1. The cluster does not read their bytes.
+A *run* is one execution of a task. Each time it writes output, it adds one *piece*. A task's pieces
+and its log lines are kept in two ring buffers, each numbered from 1. The cluster does not interpret
+their content.
+
+`@message` registers a request under its wire code, and `@route` adds a REST endpoint
+(`taskq/registry.py`). The string in an annotation describes the field in the generated references.
 """
 
 from __future__ import annotations
@@ -29,29 +34,33 @@ from taskq.results import (
     Words,
 )
 
-# The feature level of everything in this module.
+# The feature level (version of the cluster's rules) that introduced output and logs.
 LEVEL: Final = 3
-# From this level on, a value may be as large as a step's result. Below it, as large as a piece.
+# From this feature level on, `result_size_max` limits a named value, instead of `PIECE_SIZE_MAX`.
 LARGE_VALUES: Final = 5
-# Bytes that a task keeps of its latest output, and of its latest lines.
+# The sizes of a task's two ring buffers, in bytes.
 OUTPUT_SIZE_MAX: Final = limits.MIB
 LOG_SIZE_MAX: Final = 256 * limits.KIB
-# Bytes of one piece or line.
+# The maximum bytes of one piece or log line.
 PIECE_SIZE_MAX: Final = 64 * limits.KIB
-# Named values of one task.
+# The maximum number of named values per task.
 VALUE_COUNT_MAX: Final = 32
-# In the place of a piece or line: one or more were lost here.
+# The placeholder for one or more lost pieces or lines.
 LOST: Final = b""
 
-# The work of a command is bounded by its weight (`weight_of`). A write is much smaller than the
-# ring, so that a reader can fetch it before it is dropped.
+# A write's weight is its size plus an overhead for each item (`weight_of`). Limiting the weight
+# limits the work of a command. A write is much smaller than the output buffer, so that readers can
+# fetch it before it is overwritten.
 WRITE_WEIGHT_MAX: Final = 256 * limits.KIB
 COMMAND_WEIGHT_MAX: Final = limits.MIB
-# Whatever `result_size_max` allows, a named value must share its frame with a full command.
+# A named value must fit into one frame together with a full command, even if `result_size_max` is
+# higher.
 NAMED_VALUE_SIZE_MAX: Final = limits.CONTENT_SIZE_MAX - COMMAND_WEIGHT_MAX
+# The overhead of each piece and log line.
 PIECE_WEIGHT: Final = 32
+# The overhead of each write, `Part` and named value.
 PART_WEIGHT: Final = limits.KIB
-# Entries or lines in one answer.
+# The maximum number of output entries or log lines in one reply.
 PAGE_COUNT_MAX: Final = 4_000
 
 _PIECE = Content(PIECE_SIZE_MAX)
@@ -62,21 +71,23 @@ ContentType = Annotated[Words, "the task's header `content-type`; empty: it has 
 
 
 class Part(NamedTuple):
-    """Pieces that one step has written in a row."""
+    """Consecutive pieces of output from one workflow step, or from the task itself."""
 
     step: Annotated[MaybeName, "name of the step; empty: the task itself"]
-    pieces: Annotated[Pieces, "the pieces; an empty one says that some were lost here"]
-    again: Annotated[Flag, "true: the step began anew before these, within the same run"] = False
+    pieces: Annotated[Pieces, "the pieces; an empty piece marks lost output"]
+    again: Annotated[Flag, "true: the step started again before these pieces, in the same run"] = (
+        False
+    )
 
 
-Sequence = Annotated[Number, "1 for the first write of the run, and one more for each further"]
+Sequence = Annotated[Number, "the number of this write within the run, starting at 1"]
 Parts = Annotated[list[Part], ListOf(Record(Part), WRITE_WEIGHT_MAX // PART_WEIGHT), "its output"]
-Lines = Annotated[Pieces, "lines of its log; an empty one says that some were lost here"]
-NewProgress = Annotated[ProgressDone, "how much is done; nil: as before"]
+Lines = Annotated[Pieces, "log lines; an empty line marks lost lines"]
+NewProgress = Annotated[ProgressDone, "how much is done; nil: unchanged"]
 
 
 class Write(NamedTuple):
-    """What a run has told since its last write."""
+    """The output, log lines and progress that a run has produced since its last write."""
 
     task_id: TaskId
     token: Token
@@ -95,12 +106,12 @@ class NewValue(NamedTuple):
     order: Annotated[
         list[int],
         ListOf(Int(0, U63), 8),
-        "it is ignored if an earlier run's value has a greater order; empty: it always counts",
+        "the value is ignored if an earlier run stored a greater order; empty: never ignored",
     ] = []
 
 
 class ValueWrite(NamedTuple):
-    """A write of WriteValues: the fields of Write, and values."""
+    """A write in WriteValues. It has the fields of Write, followed by named values."""
 
     task_id: TaskId
     token: Token
@@ -113,52 +124,64 @@ class ValueWrite(NamedTuple):
 
 
 def weight_of(write: Write | ValueWrite) -> int:
-    """The bytes of a write, with `PIECE_WEIGHT` for each piece and line, and `PART_WEIGHT` for each
-    part and value, and for the write itself."""
-    parts: Any = write.parts  # they may be lists, as they came
+    """Returns the bytes in a write, plus the overhead of the write and of each item in it."""
+    # Nested records may be plain lists, so their fields are accessed by index.
+    parts: Any = write.parts
+    piece_lists = [part[1] for part in parts]  # `Part.pieces`
     weight = PART_WEIGHT * (1 + len(parts))
-    for pieces in (write.lines, *[part[1] for part in parts]):
+    for pieces in (write.lines, *piece_lists):
         weight += PIECE_WEIGHT * len(pieces) + sum(map(len, pieces))
-    return weight + sum([PART_WEIGHT + len(one[1]) for one in getattr(write, "values", ())])
+    for value in getattr(write, "values", ()):
+        weight += PART_WEIGHT + len(value[1])  # `NewValue.data`
+    return weight
 
 
 def large_value_size(write: ValueWrite) -> int:
-    """Returns the size of a write's largest value if that is larger than a piece, and otherwise 0.
-    The write and its command may exceed their weights by one such value."""
+    """Returns the size of a write's largest value if it exceeds `PIECE_SIZE_MAX`, or else 0.
+
+    A write and its command may exceed their weight limits by one such value.
+    """
     size = max([len(NewValue(*fields).data) for fields in write.values], default=0)
     return size if size > PIECE_SIZE_MAX else 0
 
 
 def _weight_of_all(command: Any) -> int:
-    return sum([weight_of(ValueWrite(*one)) for one in command.writes]) // PART_WEIGHT
+    """Returns the total weight of a command's writes, in units of `PART_WEIGHT`."""
+    return sum([weight_of(ValueWrite(*fields)) for fields in command.writes]) // PART_WEIGHT
 
 
 class EntryKind(StrEnum):
-    """What an entry of a task's output tells a reader."""
+    """The kinds of entries in a task's output."""
 
     PIECE = "piece"
-    AGAIN = "again"  # discard the pieces of this step that came before
+    AGAIN = "again"  # the step has started again, so readers should discard its earlier pieces
     GAP = "gap"  # pieces are missing here
 
 
 class Entry(NamedTuple):
     """A piece of output, or a notice between pieces."""
 
-    number: Annotated[Count, "`after` for what follows it"]
-    kind: Annotated[str, Text(40), "piece; again: discard the step's pieces; gap: some are missing"]
-    step: Annotated[MaybeName, "the step, as `name #2` after a restart; empty: the task, or a gap"]
+    number: Annotated[Count, "pass this as `after` to read the following entries"]
+    kind: Annotated[
+        str,
+        Text(40),
+        "piece: output; again: discard the step's earlier pieces; gap: pieces are missing",
+    ]
+    step: Annotated[
+        MaybeName, "the step, as `name #2` after a restart; empty outside steps and for a gap"
+    ]
     data: Annotated[bytes, _PIECE, "the piece; UTF-8, unless the app encrypts it"]
     step_name: Annotated[MaybeName, "name of the step, without the number of a restart"] = ""
 
 
 class OutputPage(NamedTuple):
-    """Output in the order in which it was written, and what is known of the task now."""
+    """A page of output, oldest first, with the task's current state and progress."""
 
     entries: Annotated[list[Entry], ListOf(Record(Entry), PAGE_COUNT_MAX + 2)]
     after: Annotated[Count, "`after` for the next request"]
     origin: Annotated[Count, "`origin` for the next request"]
-    more: Annotated[Flag, "true: further entries are there already"]
-    state: Annotated[State, "state of the task; if it has ended, only `more` entries follow"]
+    more: Annotated[Flag, "true: further entries are already available"]
+    state: Annotated[State, "state of the task; an ended task writes no new entries"]
     progress: ProgressDone = None
     progress_of: ProgressOf = None
     progress_version: Annotated[Count, "grows with each change of the progress"] = 0
@@ -168,7 +191,7 @@ class OutputPage(NamedTuple):
 class LogLine(NamedTuple):
     """A line that a run has logged."""
 
-    number: Annotated[Count, "`after` for what follows it"]
+    number: Annotated[Count, "pass this as `after` to read the following lines"]
     attempt: Annotated[Count, "number of the run"]
     data: Annotated[bytes, _PIECE, "UTF-8, unless the app encrypts it; empty: lines were lost"]
 
@@ -195,11 +218,13 @@ class LogPage(NamedTuple):
     weight=_weight_of_all,
 )
 class WriteOutput(NamedTuple):
-    """Writes of running tasks, answered one by one in order. A repeated write changes nothing. One
-    that skips a `sequence` is refused with `WRONG_STATE`.
+    """Stores writes of running tasks, and returns one result for each write, in order.
 
-    A write may weigh 256 KiB, and all together 1 MiB: their bytes, 32 more for each piece and line,
-    and 1 KiB for each write and part.
+    Repeating a write has no effect. A write that skips a `sequence` number is refused with
+    `WRONG_STATE`.
+
+    Each write is limited to 256 KiB, and the command to 1 MiB. In addition to the content, each
+    piece and line counts as 32 bytes, and each write and part as 1 KiB.
     """
 
     writes: Annotated[
@@ -213,16 +238,19 @@ class WriteOutput(NamedTuple):
 )
 @message(0x4E, Sort.READ, role=Role.PRODUCER, reply=OutputPage, scope=By.TASK)
 class ReadOutput(NamedTuple):
-    """The output and progress of a task. With `wait_ms` the answer waits until there is an entry,
-    or the task has ended. It is refused with `WRONG_STATE` if `after` is beyond the end, or if
-    `origin` is that of an earlier task with this id."""
+    """Returns a page of a task's output, and the task's progress.
+
+    The reply waits up to `wait_ms` until there is an entry or the task has ended. The request is
+    refused with `WRONG_STATE` if `after` is beyond the end of the output, or if `origin` belongs to
+    an earlier task with the same id.
+    """
 
     task_id: TaskId
     after: Annotated[Count, "only entries after this number"] = 0
-    origin: Annotated[Count, "`origin` of the answer that had this number; 0: do not check"] = 0
+    origin: Annotated[Count, "`origin` from the same reply as `after`; 0: do not check"] = 0
     wait_ms: Annotated[Wait, "how long to wait for something new"] = 0
     progress_version: Annotated[
-        MaybeCount, "the wait also ends when the progress has another version; nil: it does not"
+        MaybeCount, "also stop waiting if the progress version differs; nil: ignore progress"
     ] = None
     stale: Stale = False
 
@@ -230,10 +258,10 @@ class ReadOutput(NamedTuple):
 @route("GET /v1/tasks/{task_id}/log", "Read the kept log of a task")
 @message(0x4F, Sort.READ, role=Role.PRODUCER, reply=LogPage, scope=By.TASK, listing=True)
 class ReadLog(NamedTuple):
-    """The lines that are kept of a task's log."""
+    """Returns a page of a task's stored log lines."""
 
     task_id: TaskId
-    attempt: Annotated[MaybeCount, "only those of this run; nil: of all"] = None
+    attempt: Annotated[MaybeCount, "only lines of this run; nil: all runs"] = None
     after: Annotated[Count, "only lines after this number"] = 0
     stale: Stale = False
 
@@ -249,11 +277,14 @@ class ReadLog(NamedTuple):
     weight=_weight_of_all,
 )
 class WriteValues(NamedTuple):
-    """WriteOutput, with named values. Both commands count in one `sequence`. A value weighs its
-    bytes and 1 KiB. A task keeps the 32 names that were set last.
+    """Stores writes as WriteOutput does, and also sets named values.
 
-    A value above 64 KiB needs feature level 5, and may have `result_size_max` bytes. The largest
-    such value of a write, and of the command, does not count towards its weight limit.
+    The two commands share their `sequence` numbers. For the size limits, a value counts as its
+    bytes plus 1 KiB. A task keeps the 32 most recently set names.
+
+    A value above 64 KiB requires feature level 5, and may have up to `result_size_max` bytes. The
+    largest such value in a write does not count towards the limit of that write. The same applies
+    to the command as a whole.
     """
 
     writes: Annotated[
@@ -264,11 +295,11 @@ class WriteValues(NamedTuple):
 
 
 def has_large_value(command: WriteValues) -> bool:
-    """Whether a command needs the feature level `LARGE_VALUES`."""
+    """Returns whether a command requires the feature level `LARGE_VALUES`."""
     return any(large_value_size(ValueWrite(*fields)) for fields in command.writes)
 
 
-# The answer to such a command below that level.
+# The reply to a command with a large value while the cluster is below `LARGE_VALUES`.
 VALUE_TOO_LARGE: Final = refuse(
     ErrorCode.PAYLOAD_TOO_LARGE,
     f"a value may have at most {PIECE_SIZE_MAX} bytes below feature level {LARGE_VALUES}",
@@ -300,12 +331,16 @@ class ValuePage(NamedTuple):
 @route("GET /v1/tasks/{task_id}/values", "Read the values of a task")
 @message(0x66, Sort.READ, role=Role.PRODUCER, reply=ValuePage, scope=By.TASK)
 class ReadValues(NamedTuple):
-    """The values of a task. With `wait_ms` the answer waits until they have another `version`, or
-    the task has ended. It is refused below feature level 4."""
+    """Returns the named values of a task. Requires feature level 4.
+
+    The reply waits up to `wait_ms` until the values differ from `version` or the task has ended.
+    """
 
     task_id: TaskId
     name: Annotated[str, Text(NAME_SIZE_MAX), "only the value of this name; empty: all"] = ""
-    version: Annotated[Count, "`version` of the last answer; 0: there was no value"] = 0
+    version: Annotated[Count, "`version` of the last reply; 0: there was no value"] = 0
     wait_ms: Annotated[Wait, "how long to wait for a change"] = 0
-    reveal: Annotated[Flag, "true: also hidden values, unless the key is a viewer's"] = False
+    reveal: Annotated[
+        Flag, "true: include hidden values, unless the API key has the role viewer"
+    ] = False
     stale: Stale = False

@@ -1,4 +1,4 @@
-"""The roles of API keys, and the messages that each may send."""
+"""Decides which messages an API key may send, based on the key's role."""
 
 from __future__ import annotations
 
@@ -6,25 +6,30 @@ from taskq.messages.mailbox import ReadAnswer
 from taskq.registry import Message, Role, Sort
 
 VIEWER = "viewer"
-# Role of a key -> the roles whose messages it may send.
-_CARRIES = {
+# Each message requires a `Role`. This maps a key's role to the requirements that it satisfies.
+_GRANTED_ROLES = {
     VIEWER: {Role.ANYONE},
     "producer": {Role.ANYONE, Role.PRODUCER},
     "worker": {Role.ANYONE, Role.WORKER},
     "admin": {Role.ANYONE, Role.PRODUCER, Role.WORKER, Role.ADMIN},
 }
-ROLES = tuple(_CARRIES)
+ROLES = tuple(_GRANTED_ROLES)
 
 
 def only_looks(message: Message) -> bool:
-    """Whether a message is a question that changes nothing. Not a backup: only admins may read
-    everything at once. Nor the answer to a signal, which is for its sender even if it is hidden."""
-    is_question = message.role is Role.PRODUCER and message.sort in (Sort.READ, Sort.CLUSTER)
-    return is_question and message.shape is not ReadAnswer
+    """Returns whether a message is a read-only query that a viewer may send.
+
+    Backups are excluded, because only admins may read all data at once. `ReadAnswer` is excluded,
+    because it returns a signal's answer even if the task hides its values.
+    """
+    is_query = message.role is Role.PRODUCER and message.sort in (Sort.READ, Sort.CLUSTER)
+    return is_query and message.shape is not ReadAnswer
 
 
 def may_send(role: str, message: Message) -> bool:
-    """Whether a key with this role may send a message. An unknown role may send none."""
+    """Returns whether a key with this role may send a message. Unknown roles may send nothing."""
     if message.sort in (Sort.INTERNAL, Sort.PUSH):
         return False
-    return message.role in _CARRIES.get(role, ()) or (role == VIEWER and only_looks(message))
+    if message.role in _GRANTED_ROLES.get(role, ()):
+        return True
+    return role == VIEWER and only_looks(message)

@@ -1,4 +1,12 @@
-"""Messages about schedules, and their replies. Handlers: `taskq/machine/schedules`."""
+"""Defines the messages of schedules, which submit a task at each of their *due times*.
+
+A schedule is either created through the API, or *declared* by the workers of an app whose code
+defines it. A *release* is one deployed version of that code. The handlers are in
+`taskq/machine/schedules`.
+
+`@message` registers a request under its wire code, and `@route` adds a REST endpoint
+(`taskq/registry.py`). The string in an annotation describes the field in the generated references.
+"""
 
 from __future__ import annotations
 
@@ -57,30 +65,31 @@ from taskq.results import (
     WorkerId,
 )
 
-# Every node has all schedules in memory, without their tasks: about 1 KiB each.
+# Every node keeps all schedules in memory. Each takes about 1 KiB, excluding its task.
 SCHEDULE_COUNT_MAX = 100_000
-# Bytes of the tasks of all schedules together. No retention ever frees them.
+# The maximum total bytes of the task definitions in all schedules. They never expire.
 SCHEDULES_SIZE_MAX = 256 * limits.MIB
-# It is copied for each run, and a hundred runs may be one entry.
+# The payload is copied for each run, and one log entry may start a hundred runs.
 SCHEDULE_PAYLOAD_SIZE_MAX = 64 * limits.KIB
-# Each due time takes a round of the log.
+# The shortest interval. Each due time requires one round of replication.
 EVERY_MS_MIN = 100
-# Much longer than a change of leader, so that none loses a due time.
+# How late a run may be by default. A leader election is much shorter, so it causes no missed runs.
 GRACE_MS_DEFAULT = 10_000
-# With less, due times would be missed because a disk was slow.
+# With a shorter grace period, a slow disk would cause missed runs.
 GRACE_MS_MIN = 1_000
-# Due times in one question, or in one backfill: some milliseconds of the leader's time.
+# The maximum number of due times in a query or backfill. They take the leader a few milliseconds.
 TIME_COUNT_MAX = 100
-# Runs that a schedule remembers.
+# The number of recent runs that a schedule remembers.
 RECENT_COUNT = 10
-# Modules that a declaration lists: several times those of a large project.
+# The maximum number of modules in a declaration. Even large projects have far fewer.
 MODULE_COUNT_MAX = 10_000
-# Longer than any path that Python can import on Windows.
+# This is longer than any path that Python can import on Windows.
 MODULE_NAME_SIZE_MAX = 500
-# Warnings in one answer. More would not be read.
+# The maximum number of warnings in one reply. Users would not read more.
 WARNING_COUNT_MAX = 20
-# Other apps in a worker's queues that one review looks at.
+# The maximum number of other apps that one `ReviewWorker` query examines.
 RIVAL_COUNT_MAX = 20
+_DAY_MS = 86_400_000
 
 # Each task of a schedule has these headers: the schedule's name, and the due time (ISO 8601, UTC).
 SCHEDULE_HEADER = "taskq-schedule"
@@ -90,7 +99,8 @@ OVERLAPS = ("all", "skip", "queue", "cancel")
 CATCH_UPS = ("last", "all", "none")
 
 _WALL = Time(1, limits.WALL_MS_MAX)
-_HEADERS = replace(HEADERS, count_max=HEADERS.count_max - 2)  # the cluster adds two
+# Leave space for the two headers that the cluster adds.
+_HEADERS = replace(HEADERS, count_max=HEADERS.count_max - 2)
 MaybeWall = Annotated[int | None, Maybe(_WALL)]
 Every = Annotated[int | None, Maybe(Duration(EVERY_MS_MIN, limits.DURATION_MS_MAX))]
 Grace = Annotated[int, Duration(GRACE_MS_MIN, limits.DURATION_MS_MAX)]
@@ -98,23 +108,29 @@ ScheduleNames = Annotated[list[str], ListOf(NAME, limits.BATCH_COUNT_MAX)]
 Warnings = Annotated[list[str], ListOf(Text(limits.ERROR_SIZE_MAX), WARNING_COUNT_MAX)]
 Modules = Annotated[list[str], ListOf(Text(MODULE_NAME_SIZE_MAX), MODULE_COUNT_MAX)]
 ScheduleName = Annotated[str, NAME, "name of the schedule"]
-Cron = Annotated[Short, "minute, hour, day, month, weekday, perhaps with seconds first; or empty"]
+Cron = Annotated[Short, "optional second, then minute, hour, day, month, weekday; or empty"]
 Start = Annotated[MaybeWall, "no due time before this; nil: from now on"]
 End = Annotated[MaybeWall, "no due time after this; nil: no end"]
 Jitter = Annotated[DurationMs, "each run is submitted up to this long after its due time"]
 Overlap = Annotated[Short, "if the previous run has not ended: all, skip, queue or cancel"]
-CatchUp = Annotated[Short, "which due times run if over `grace_ms` late: last, all or none"]
+CatchUp = Annotated[
+    Short, "which due times still run when later than `grace_ms`: last, all or none"
+]
 AppName = Annotated[str, Text(200, 1), "name of the app"]
 AppVersion = Annotated[Short, "version of the app; empty: it has none"]
 AppQueues = Annotated[list[str], ListOf(NAME, limits.CLAIM_QUEUE_COUNT_MAX), "its tasks' queues"]
 Written = Annotated[WallMs, "when the app's source files were last changed"]
 Force = Annotated[Flag, "true: apply the declaration even if the cluster has a newer one"]
 Fingerprint = Annotated[bytes, Bytes(64), "hash of the code, equal within a release"]
-Imported = Annotated[Modules, "imported modules with the app, its tasks or schedules"]
-Unloaded = Annotated[Modules, "modules that exist but are not imported; *: any may"]
+Imported = Annotated[Modules, "imported modules that define the app, its tasks or its schedules"]
+Unloaded = Annotated[Modules, "modules that exist but were not imported; `*` stands for any module"]
 Declarer = Annotated[WorkerId, "the worker that runs this code; zeros: none"]
-Age = Annotated[DurationMs, "if the declaration is late: the worker's uptime"]
-AppTasks = Annotated[list[str], ListOf(Text(1_000), limits.BATCH_COUNT_MAX), '"queue name" of each']
+Age = Annotated[DurationMs, "the worker's uptime, if the declaration was delayed"]
+AppTasks = Annotated[
+    list[str],
+    ListOf(Text(1_000), limits.BATCH_COUNT_MAX),
+    'the tasks of the app, each as "QUEUE NAME"',
+]
 Owners = Annotated[Modules, "for each schedule, the module that declares it"]
 Probe = Annotated[Flag, "true: only ask whether the cluster knows the command"]
 
@@ -143,12 +159,12 @@ class ScheduleView(NamedTuple):
     catch_up: CatchUp
     grace_ms: Annotated[DurationMs, "a due time at most this late always runs"]
     app: Annotated[Short, "the app that declares it; empty: it was created at run time"]
-    paused: Annotated[Flag, "true: claims skip the queue"]
+    paused: Annotated[Flag, "true: the schedule is paused"]
     note: Annotated[Words, "the reason for the pause"]
     next_wall_ms: Annotated[list[int], ListOf(_WALL, TIME_COUNT_MAX), "the next due times"]
     late_ms: Annotated[Total, "how long the next run was overdue at the last log entry"]
-    waits: Annotated[Words, "why the last due time has no task, as text; empty: it has one"]
-    runs: Annotated[Count, "tasks that it has made"]
+    waits: Annotated[Words, "why no task was submitted at the last due time; otherwise empty"]
+    runs: Annotated[Count, "tasks that the schedule has submitted"]
     skipped: Annotated[Count, "due times that `overlap`, a unique key or a refusal left out"]
     missed: Annotated[Count, "due times that `catch_up` left out"]
     recent: Annotated[list[ScheduleRun], ListOf(Record(ScheduleRun), RECENT_COUNT), "newest first"]
@@ -163,16 +179,16 @@ class SchedulePage(NamedTuple):
 
 
 class Triggered(NamedTuple):
-    """The task of a run."""
+    """The task that a trigger or a backfill has submitted."""
 
     task_id: TaskId
-    made: Annotated[Flag, "false: the task was there already"]
+    made: Annotated[Flag, "false: the task already existed"]
 
 
 class Declared(NamedTuple):
-    """What a declaration changed."""
+    """The result of declaring an app's schedules."""
 
-    outdated: Annotated[Flag, "true: the cluster has other schedules, of newer code"]
+    outdated: Annotated[Flag, "true: the cluster keeps different schedules from newer code"]
     version: Annotated[Short, "the version of the app whose schedules the cluster has now"]
     changed: Annotated[ScheduleNames, "schedules that were created or changed"]
     dropped: Annotated[ScheduleNames, "schedules that were deleted"]
@@ -185,8 +201,11 @@ class Declared(NamedTuple):
 @route("PUT /v1/schedules/{name}", "Create or change a schedule")
 @message(0x44, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=2, scope=By.FEATURE, weight=1)
 class PutSchedule(NamedTuple):
-    """Creates or changes a schedule, which submits a task at each due time. A repeat changes
-    nothing, and a pause stays. Give either `cron` or `every_ms`."""
+    """Creates or changes a schedule, which submits a task at each due time.
+
+    Specify either `cron` or `every_ms`. A paused schedule stays paused. Repeating the request has
+    no effect.
+    """
 
     name: ScheduleName
     queue: Target
@@ -213,12 +232,15 @@ class PutSchedule(NamedTuple):
 
 
 def check_schedule(command: PutSchedule, level: int = LEVEL_MAX) -> None:
-    """Raises ValueError if fields do not go together. `cron` itself is for `due_times.py`."""
-    if bool(command.cron) == (command.every_ms is not None):
+    """Raises ValueError if a schedule is invalid. `due_times.py` checks the cron expression."""
+    has_cron = bool(command.cron)
+    has_interval = command.every_ms is not None
+    if has_cron == has_interval:
         raise ValueError("cron, every: give exactly one of them")
-    for field, words in (("overlap", OVERLAPS), ("catch_up", CATCH_UPS)):
-        if (word := getattr(command, field)) not in words:
-            raise ValueError(f"{field}: must be one of {', '.join(words)}, not {word!r}")
+    for field, choices in (("overlap", OVERLAPS), ("catch_up", CATCH_UPS)):
+        value = getattr(command, field)
+        if value not in choices:
+            raise ValueError(f"{field}: must be one of {', '.join(choices)}, not {value!r}")
     if not command.name.strip("."):
         raise ValueError("name: must not consist only of dots, because it is used in URLs")
     if (command.start_wall_ms or 0) > (command.end_wall_ms or limits.WALL_MS_MAX):
@@ -231,7 +253,7 @@ def check_schedule(command: PutSchedule, level: int = LEVEL_MAX) -> None:
 @route("DELETE /v1/schedules/{name}", "Delete a schedule")
 @message(0x45, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=2, scope=By.FEATURE, weight=1)
 class DeleteSchedule(NamedTuple):
-    """Deletes a schedule. Tasks that it made stay."""
+    """Deletes a schedule, without affecting the tasks that it has submitted."""
 
     name: ScheduleName
 
@@ -239,7 +261,7 @@ class DeleteSchedule(NamedTuple):
 @route("POST /v1/schedules/{name}/pause", "Pause a schedule")
 @message(0x46, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=2, scope=By.FEATURE, weight=1)
 class PauseSchedule(NamedTuple):
-    """A schedule has no due times until it is resumed."""
+    """Pauses a schedule, so that it has no due times until it is resumed."""
 
     name: ScheduleName
     note: Annotated[str, Text(500), "the reason for the pause"] = ""
@@ -248,7 +270,7 @@ class PauseSchedule(NamedTuple):
 @route("POST /v1/schedules/{name}/resume", "Resume a schedule")
 @message(0x47, Sort.COMMAND, role=Role.PRODUCER, reply=Done, since=2, scope=By.FEATURE, weight=1)
 class ResumeSchedule(NamedTuple):
-    """A paused schedule goes on with its first due time after now."""
+    """Resumes a paused schedule, starting with its next due time in the future."""
 
     name: ScheduleName
 
@@ -258,8 +280,10 @@ class ResumeSchedule(NamedTuple):
     0x48, Sort.COMMAND, role=Role.PRODUCER, reply=Triggered, since=2, scope=By.FEATURE, weight=1
 )
 class TriggerSchedule(NamedTuple):
-    """Submits a schedule's task now, also during a pause and whatever `overlap` says. `id`: as in
-    `SubmitTask`."""
+    """Submits a schedule's task now, even if the schedule is paused.
+
+    The schedule's `overlap` setting is ignored. `id` has the same meaning as in `SubmitTask`.
+    """
 
     name: ScheduleName
     id: NewId = None
@@ -277,8 +301,11 @@ class TriggerSchedule(NamedTuple):
     weight=count_of("due_wall_ms"),
 )
 class BackfillSchedule(NamedTuple):
-    """Submits a schedule's task for due times that have passed; `GetSchedule` lists them. A due
-    time whose task is still kept gets no second one. One in the future is `WRONG_STATE`."""
+    """Submits a schedule's task for past due times, which `GetSchedule` can list.
+
+    No task is submitted for a due time whose task is still stored. A due time in the future is
+    refused with `WRONG_STATE`.
+    """
 
     due_wall_ms: Annotated[list[int], ListOf(_WALL, TIME_COUNT_MAX, 1), "up to 100 due times"]
     name: ScheduleName
@@ -295,13 +322,18 @@ class BackfillSchedule(NamedTuple):
     weight=limits.BATCH_COUNT_MAX,
 )
 class DeclareSchedules(NamedTuple):
-    """All schedules in the code of an app. Those that it had before and lacks now are deleted.
+    """Sets all schedules of an app. The app's other schedules are deleted.
 
-    It counts unless the cluster has those of newer code: `version` decides (numbers in it compare
-    as numbers), then `written_wall_ms`. `queues` are those of the app's tasks: an app that shares
-    none with the known app of its name is refused as another program. With `force` neither is
-    checked, and schedules of other apps are taken over. From feature level 3 on, versions compare
-    as in `DeclareRelease`, which workers send instead.
+    The declaration is ignored if the cluster has schedules from newer code. Code is compared first
+    by `version`, whose numbers are compared numerically, and then by `written_wall_ms`.
+
+    If a known app has the same name but none of the same `queues`, it is considered a different
+    program, and the declaration is refused.
+
+    `force` skips both checks, and takes over schedules that belong to other apps.
+
+    From feature level 3 on, workers send `DeclareRelease` instead, and both commands use its rules
+    to compare versions.
     """
 
     app: AppName
@@ -323,12 +355,16 @@ class DeclareSchedules(NamedTuple):
     weight=limits.BATCH_COUNT_MAX,
 )
 class DeclareRelease(NamedTuple):
-    """The schedules that one process found in one release of an app's code.
+    """Declares the schedules that one process found in one release of an app's code.
 
-    The highest `version` counts (PEP 440, `git describe`). If versions do not decide, a new
-    `fingerprint` replaces the known ones. A schedule that the release lacks is deleted, unless its
-    module is `unloaded`, or its app shares few `tasks` with this one. With `force` the app has
-    exactly these schedules, and those of other apps are taken over.
+    The release with the highest `version` wins. Versions may follow PEP 440 or `git describe`. If
+    the versions do not decide, a release with a new `fingerprint` replaces the known releases.
+
+    A schedule that is missing from the release is deleted, with two exceptions. It is kept if its
+    module is in `unloaded`. It is also kept if the app that declared it has few `tasks` in common
+    with this release.
+
+    With `force`, the app gets exactly these schedules, even if some belong to other apps.
     """
 
     app: AppName
@@ -348,13 +384,15 @@ class DeclareRelease(NamedTuple):
 
 
 def probe_of(command: DeclareRelease) -> DeclareRelease:
-    """What is sent first, to learn whether the cluster knows the command. A node of version 0.2.0
-    closes the connection if a message that it does not know has a long list."""
+    """Returns an empty declaration that tests whether the cluster supports the command.
+
+    A node of version 0.2.0 closes the connection if an unknown message contains a long list.
+    """
     return DeclareRelease(command.app, [], probe=True)
 
 
 def older_form(command: DeclareRelease) -> DeclareSchedules:
-    """What is sent instead to a cluster below feature level 3."""
+    """Converts a declaration for a cluster below feature level 3."""
     return DeclareSchedules._make(command[: len(DeclareSchedules._fields)])
 
 
@@ -368,11 +406,11 @@ def older_form(command: DeclareRelease) -> DeclareSchedules:
     weight=lambda command: 1 if command.probe or command.stopping else limits.BATCH_COUNT_MAX,
 )
 class DeclareWorker(NamedTuple):
-    """A `DeclareRelease` that also describes the worker that sends it.
+    """Declares schedules as `DeclareRelease` does, and ties the declaration to a worker.
 
-    The declaration stands until the worker begins to stop or is taken for dead. An app has the
-    schedules of the latest release for which a declaration stands. Send it again whenever
-    `ReviewWorker` asks for that.
+    The declaration is active until the worker begins to stop or is considered dead. An app uses the
+    schedules of the latest release that has an active declaration. Send the command again whenever
+    the reply to `ReviewWorker` requests it.
     """
 
     app: AppName
@@ -393,7 +431,7 @@ class DeclareWorker(NamedTuple):
         list[str], ListOf(NAME, limits.CLAIM_QUEUE_COUNT_MAX), "the queues that the worker serves"
     ] = []
     is_local: Annotated[Flag, "true: it replaces the previous worker of `taskq up`"] = False
-    stopping: Annotated[Flag, "true: only withdraw the worker's declaration, for good"] = False
+    stopping: Annotated[Flag, "true: only withdraw the worker's declaration, permanently"] = False
 
 
 class Rival(NamedTuple):
@@ -404,7 +442,7 @@ class Rival(NamedTuple):
 
 
 class Review(NamedTuple):
-    """What a worker should know about the other workers."""
+    """The result of comparing a worker with the other running workers."""
 
     wanted: Annotated[Flag, "true: send DeclareWorker again; the app's workers changed"] = False
     rivals: Annotated[
@@ -414,8 +452,10 @@ class Review(NamedTuple):
 
 @message(0x72, Sort.READ, role=Role.WORKER, reply=Review, scope=By.WORKER, listing=True)
 class ReviewWorker(NamedTuple):
-    """Compares a worker's declaration with those of the other running workers. Workers ask every
-    few seconds. It is refused below feature level 5."""
+    """Compares a worker's declaration with those of the other running workers.
+
+    Workers send this query every few seconds. It requires feature level 5.
+    """
 
     app: AppName
     worker_id: WorkerId
@@ -425,7 +465,7 @@ class ReviewWorker(NamedTuple):
 @route("GET /v1/schedules", "List schedules by name")
 @message(0x4B, Sort.READ, role=Role.PRODUCER, reply=SchedulePage, scope=By.FEATURE, listing=True)
 class ListSchedules(NamedTuple):
-    """Schedules in the order of their names, at most 100, each with its next three due times."""
+    """Lists up to 100 schedules, ordered by name, each with its next three due times."""
 
     queue: MaybeQueue = None
     after: Cursor = None
@@ -436,7 +476,7 @@ class ListSchedules(NamedTuple):
 @route("GET /v1/schedules/{name}", "Show a schedule and its due times")
 @message(0x4C, Sort.READ, role=Role.PRODUCER, reply=ScheduleView, scope=By.FEATURE, listing=True)
 class GetSchedule(NamedTuple):
-    """A schedule with its next due times, or with earlier ones for a backfill."""
+    """Returns a schedule with its next due times, or with past due times for a backfill."""
 
     name: ScheduleName
     time_count: Annotated[int, Int(0, TIME_COUNT_MAX), "how many due times to return"] = 3
@@ -445,25 +485,28 @@ class GetSchedule(NamedTuple):
 
 
 class Firing(NamedTuple):
-    """One step of a schedule. It counts only if `revision` and `due_wall_ms` are still the
-    schedule's. `run_wall_ms`: the due time that gets a task (0: none). `following_wall_ms` is the
-    next due time (0: none), the first after `since_wall_ms`, when the zone was `offset_ms` ahead of
-    UTC. With a `problem` the leader could not compute it."""
+    """Advances one schedule to its next due time."""
 
     name: ScheduleName
+    # The firing is ignored unless the schedule still has this revision and this due time.
     revision: Count
     due_wall_ms: WallMs
+    # The due time for which a task is submitted, or 0.
     run_wall_ms: WallMs = 0
+    # The time from which the next due time was computed.
     since_wall_ms: WallMs = 0
-    offset_ms: Annotated[int, Duration(-86_400_000, 86_400_000)] = 0
+    # How far the schedule's time zone was ahead of UTC at that time.
+    offset_ms: Annotated[int, Duration(-_DAY_MS, _DAY_MS)] = 0
+    # The next due time, or 0 if there is none.
     following_wall_ms: WallMs = 0
     jitter_ms: Jitter = 0
     missed: Count = 0
+    # The error, if the leader could not compute the next due time.
     problem: Words = ""
 
 
 @message(0x64, Sort.INTERNAL, since=2, weight=count_of("firings"))
 class Fire(NamedTuple):
-    """Moves schedules on, as the leader computed it. The same again changes nothing."""
+    """Applies the firings that the leader has computed. Repeating the command has no effect."""
 
     firings: Annotated[list[Firing], ListOf(Record(Firing), limits.BATCH_COUNT_MAX, 1)]

@@ -1,9 +1,15 @@
-"""How encrypted tasks and values are recognised without a key.
+"""Recognizes encrypted tasks and values without needing the encryption key.
 
-    header   content-type: application/vnd.taskq.encrypted; key=1a2b3c4d; type="application/json"
-    value    c1 "tq1" | id of the key, 8 hex digits | nonce, 16 bytes | tag, 16 bytes | ciphertext
+An encrypted task has a header that names the key and the original content type:
 
-No UTF-8, JSON or msgpack begins with the byte c1. `taskq/functions/encryption.py` has the keys.
+    content-type: application/vnd.taskq.encrypted; key=1a2b3c4d; type="application/json"
+
+An encrypted value has this layout:
+
+    0xc1 "tq1" | key id, 8 hex digits | nonce, 16 bytes | tag, 16 bytes | ciphertext
+
+Valid UTF-8, JSON and msgpack never begin with the byte 0xc1. The encryption itself is in
+`taskq/functions/encryption.py`.
 """
 
 from __future__ import annotations
@@ -18,10 +24,13 @@ MARK: Final = b"\xc1tq1"
 KEY_ID_SIZE: Final = 8
 HEAD_SIZE: Final = len(MARK) + KEY_ID_SIZE
 NONCE_SIZE: Final = 16
-# With the tag, and one byte before the clear value: some versions of OpenSSL refuse an empty one.
-OVERHEAD: Final = HEAD_SIZE + NONCE_SIZE + 16 + 1
+_TAG_SIZE: Final = 16
+# One byte is prepended to the plaintext, because some OpenSSL versions reject empty input.
+_PADDING_SIZE: Final = 1
+# The bytes that encryption adds to a value.
+OVERHEAD: Final = HEAD_SIZE + NONCE_SIZE + _TAG_SIZE + _PADDING_SIZE
 
-# What a value is. One that was encrypted for one purpose is refused for all others.
+# The purposes of values. A value can be decrypted only for the purpose that it was encrypted for.
 PAYLOAD: Final = b"payload"
 RESULT: Final = b"result"
 STEP: Final = b"step"
@@ -31,10 +40,11 @@ LOG: Final = b"log"
 VALUE: Final = b"value"
 
 CONTENT_TYPE: Final = "application/vnd.taskq.encrypted"
-# Claims add it to the name of an encrypted task, so that a worker of version 0.2.0 or earlier takes
-# the task for an unknown one, and gives it back.
+# Appended to an encrypted task's name when a worker claims it. Workers up to version 0.2.0 cannot
+# decrypt. They do not recognize the changed name, so they release the task.
 NAME_SUFFIX: Final = "+encrypted"
-# From this feature level on, a restart with an encrypted payload changes the task's header.
+# From this feature level (version of the cluster's rules) on, restarting a workflow with an
+# encrypted payload also updates the task's header.
 RESTART_LEVEL: Final = 4
 
 _HEADER: Final = "content-type"
@@ -47,57 +57,66 @@ _PARAMETERS: Final = re.compile(re.escape(CONTENT_TYPE) + r'; key=([0-9a-f]{8});
 
 
 def key_id_of(data: bytes | None) -> str:
-    """The id of the key of a value, or of its beginning; "" if it is not encrypted."""
-    found = _HEAD.match(data or b"")
-    return found[1].decode() if found else ""
+    """Returns a value's key id, or "" if it is not encrypted. The value may be truncated."""
+    match = _HEAD.match(data or b"")
+    return match[1].decode() if match else ""
 
 
 def overhead_of(data: bytes | None) -> int:
-    """The bytes that encryption has added to a value that is not empty."""
-    return OVERHEAD if data and len(data) > OVERHEAD and data.startswith(MARK) else 0
+    """Returns the bytes that encryption has added, or 0 for an unencrypted or empty value."""
+    if data and len(data) > OVERHEAD and data.startswith(MARK):
+        return OVERHEAD
+    return 0
 
 
 def shown(data: bytes | None) -> str | None:
-    """What people see in place of an encrypted value; None for any other."""
+    """Returns the placeholder to display for an encrypted value, or None for other values."""
     key_id = key_id_of(data)
     return f"(encrypted with key {key_id})" if key_id else None
 
 
 def is_shown(text: str) -> bool:
-    """Whether a text is one that `shown` makes."""
+    """Returns whether a text is the placeholder for an encrypted value."""
     return _SHOWN.fullmatch(text) is not None
 
 
-def content_type(key_id: str, clear: str) -> str:
-    """The header of an encrypted task."""
-    return f'{CONTENT_TYPE}; key={key_id}; type="{clear}"'
+def content_type(key_id: str, plain_type: str) -> str:
+    """Returns the value of an encrypted task's `content-type` header."""
+    return f'{CONTENT_TYPE}; key={key_id}; type="{plain_type}"'
 
 
 def with_key(headers: Mapping[str, str], key_id: str) -> dict[str, str]:
-    """The headers of a task that restarts with a payload of this key. They stay as they are if
-    there is no room for another one."""
+    """Returns a copy of a task's headers that names a new encryption key.
+
+    The copy is unchanged if adding the header would exceed the maximum number of headers.
+    """
     if _HEADER not in headers and len(headers) >= HEADER_COUNT_MAX:
         return dict(headers)
-    clear = clear_type(headers) or _JSON
-    if not task_key_id(headers):  # any client may have written it
-        clear = clear.partition(";")[0].replace('"', "")[:_TYPE_SIZE_MAX]
-    return {**headers, _HEADER: content_type(key_id, clear)}
+    plain_type = clear_type(headers) or _JSON
+    if not task_key_id(headers):
+        # The header can contain any text, so sanitize it before quoting it.
+        plain_type = plain_type.partition(";")[0].replace('"', "")[:_TYPE_SIZE_MAX]
+    return {**headers, _HEADER: content_type(key_id, plain_type)}
 
 
 def is_encrypted(headers: Mapping[str, str]) -> bool:
-    """Whether a task with these headers is encrypted."""
+    """Returns whether a task with these headers is encrypted."""
     return headers.get(_HEADER, "").startswith(CONTENT_TYPE)
 
 
 def task_key_id(headers: Mapping[str, str]) -> str:
-    """The id of a task's key, or "". After a restart below `RESTART_LEVEL`, its payload may have
-    another."""
-    found = _PARAMETERS.match(headers.get(_HEADER, ""))
-    return found[1] if found else ""
+    """Returns the key id in a task's headers, or "" if there is none.
+
+    If the task was restarted below `RESTART_LEVEL`, its payload may use a different key.
+    """
+    match = _PARAMETERS.match(headers.get(_HEADER, ""))
+    return match[1] if match else ""
 
 
 def clear_type(headers: Mapping[str, str]) -> str | None:
-    """The content type of a task's payload and result, once they are decrypted."""
-    given = headers.get(_HEADER)
-    found = given and _PARAMETERS.match(given)
-    return found[2] if found else given
+    """Returns the content type that a task's payload and result have after decryption."""
+    header = headers.get(_HEADER)
+    if not header:
+        return header
+    match = _PARAMETERS.match(header)
+    return match[2] if match else header

@@ -1,4 +1,10 @@
-"""Messages that search and count tasks, and the filter that selects them."""
+"""Defines the messages that search and count tasks, and the filter that they share.
+
+A *failure group* consists of the tasks that failed with the same error type and a similar message.
+
+`@message` registers a request under its wire code, and `@route` adds a REST endpoint
+(`taskq/registry.py`). The string in an annotation describes the field in the generated references.
+"""
 
 from __future__ import annotations
 
@@ -28,24 +34,32 @@ from taskq.results import (
     Words,
 )
 
-# Characters of the text that is searched for, and of the two parts of a failure group.
+# The maximum characters in the filter fields `text`, `error` and `message`.
 TEXT_SIZE_MAX = 500
-# Bytes of a payload that a row shows at most.
+# The maximum bytes of a payload that a search result includes.
 ROW_PAYLOAD_SIZE_MAX = 8 * limits.KIB
-# The text is searched in so many bytes at the beginning of a payload.
+# A text search examines only this many bytes at the start of each payload.
 SEARCHED_SIZE_MAX = 256 * limits.KIB
 
-_Part = Annotated[str | None, Maybe(Text(TEXT_SIZE_MAX))]
+_FilterText = Annotated[str | None, Maybe(Text(TEXT_SIZE_MAX))]
 
-# The fields of the filter. A message with a filter has all of them, under the names in `Filter`.
+# The types of the filter's fields. Every message that takes a filter repeats all `Filter` fields.
 OfQueue = MaybeQueue
 OfName = Annotated[MaybeName, "only tasks of this name; nil: any"]
-OfTag = Annotated[str | None, Maybe(TAG), "only tasks with this tag, or with `*:value`; nil: any"]
+OfTag = Annotated[
+    str | None, Maybe(TAG), "only tasks with this tag, where `*:value` matches any label; nil: any"
+]
 Since = Annotated[WallMs, "only tasks submitted at this time or later; 0: any"]
 Until = Annotated[WallMs, "only tasks submitted before this time; 0: any"]
-OfError = Annotated[_Part, "only dead and retrying tasks whose failure group has this `error`"]
-OfMessage = Annotated[_Part, "only dead and retrying tasks whose failure group has this `message`"]
-OfText = Annotated[_Part, "only tasks with this text, in any case, in tags, arguments or errors"]
+OfError = Annotated[
+    _FilterText, "only dead and retrying tasks whose failure group has this `error`"
+]
+OfMessage = Annotated[
+    _FilterText, "only dead and retrying tasks whose failure group has this `message`"
+]
+OfText = Annotated[
+    _FilterText, "only tasks with this text in tags, arguments or errors, ignoring case"
+]
 WAIT_PATTERN = "(?:signal:[^/]{1,490}|child|sleep|answer|other)"
 OfWait = Annotated[
     str | None,
@@ -54,13 +68,13 @@ OfWait = Annotated[
 ]
 
 Seen = Annotated[Count, "number of tasks examined for this page"]
-Estimate = Annotated[MaybeCount, "about how many tasks all pages examine; nil: unknown"]
+Estimate = Annotated[MaybeCount, "estimated number of tasks to examine in all pages; nil: unknown"]
 Partial = Annotated[Count, "tasks left out whose payload is too large to be searched completely"]
 Now = Annotated[WallMs, JsonName("time"), "the cluster's current wall time"]
 
 
 class Filter(NamedTuple):
-    """Selects the tasks that meet all of its conditions."""
+    """A set of conditions. A task matches if it meets all of them."""
 
     queue: OfQueue = None
     state: OfState = None
@@ -75,12 +89,12 @@ class Filter(NamedTuple):
 
 
 def filter_of(request: Any) -> Filter:
-    """The filter of a message that has its fields."""
+    """Extracts the filter fields from a request."""
     return Filter(*[getattr(request, name) for name in Filter._fields])
 
 
 class TaskRow(NamedTuple):
-    """A task in a list. A time is 0 if the moment has not come."""
+    """A task in a search result. The time of an event that has not happened is 0."""
 
     task_id: TaskId
     state: State
@@ -96,17 +110,17 @@ class TaskRow(NamedTuple):
     ended_wall_ms: Annotated[WallMs, "when the task ended"]
     attempt: Annotated[Count, "number of runs begun"]
     retries: Annotated[Count, "failed runs so far"]
-    max_retries: Annotated[Count, "retries after the first run; past them the task is dead"]
+    max_retries: Annotated[Count, "retries allowed after the first run, before the task is dead"]
     worker: Annotated[Short, "id of the current or last worker, in hex; empty: none"]
     cancel_requested: Annotated[Flag, "true: the running task was asked to stop"]
     reason: Annotated[Words, "why a task is retrying, dead, cancelled or expired; else empty"]
-    payload: Annotated[MaybeData, "its beginning; nil: not requested, hidden, or not kept"]
+    payload: Annotated[MaybeData, "start of the payload; nil: not requested, hidden, or not kept"]
     payload_hidden: Annotated[Flag, "true: it has the header `taskq-hide-args`"]
     suspended: Suspended = False
 
 
 class SearchPage(NamedTuple):
-    """Tasks that match, the newest first. A page may be empty although `after` is set."""
+    """A page of matching tasks, newest first. More pages may follow even if this page is empty."""
 
     tasks: Annotated[list[TaskRow], ListOf(Record(TaskRow), limits.LIST_LIMIT_MAX)]
     after: Cursor
@@ -117,7 +131,7 @@ class SearchPage(NamedTuple):
 
 
 class CountPage(NamedTuple):
-    """A part of a count. Add up the pages until `after` is nil."""
+    """A partial count. To get the total, add up the pages until `after` is nil."""
 
     matched: Annotated[Count, JsonName("count"), "number of tasks of this page that match"]
     after: Cursor
@@ -138,8 +152,11 @@ class CountPage(NamedTuple):
     listing=True,
 )
 class SearchTasks(NamedTuple):
-    """The tasks that match a filter, the newest first. The work for one page is bounded: repeat the
-    request with `after` until that is nil."""
+    """Returns the tasks that match a filter, newest first.
+
+    Each request examines a limited number of tasks. Repeat it with the reply's `after` until that
+    is nil.
+    """
 
     queue: OfQueue = None
     state: OfState = None
@@ -153,7 +170,7 @@ class SearchTasks(NamedTuple):
     after: Cursor = None
     limit: ListLimit = 100
     payload_size_max: Annotated[
-        int, Int(0, ROW_PAYLOAD_SIZE_MAX), "most bytes of each payload to return"
+        int, Int(0, ROW_PAYLOAD_SIZE_MAX), "maximum bytes of each payload to return"
     ] = limits.KIB
     stale: Stale = False
     waits_for: OfWait = None
@@ -170,8 +187,11 @@ class SearchTasks(NamedTuple):
     listing=True,
 )
 class CountTasks(NamedTuple):
-    """Counts the tasks that match a filter. The work for one page is bounded: repeat the request
-    with `after` until that is nil, and add up the counts."""
+    """Counts the tasks that match a filter.
+
+    Each request examines a limited number of tasks. Repeat it with the reply's `after` until that
+    is nil, and add up the counts.
+    """
 
     queue: OfQueue = None
     state: OfState = None
@@ -188,16 +208,16 @@ class CountTasks(NamedTuple):
 
 
 class WaitCount(NamedTuple):
-    """Suspended workflows of one queue and name that wait for the same thing."""
+    """The number of suspended workflows with the same queue, name and reason for waiting."""
 
     queue: QueueName
     name: TaskName
     waits_for: Annotated[Words, "`signal:NAME`, `child`, `sleep`, `answer` or `other`"]
-    workflows: Annotated[Count, "how many; one that waits for several things counts for each"]
+    workflows: Annotated[Count, "number of workflows; a workflow can count in several rows"]
 
 
 class WaitPage(NamedTuple):
-    """Counts in the order of their queues."""
+    """A page of counts, ordered by queue."""
 
     waits: Annotated[list[WaitCount], ListOf(Record(WaitCount), limits.LIST_LIMIT_MAX)]
     after: Cursor
@@ -207,7 +227,10 @@ class WaitPage(NamedTuple):
 @route("GET /v1/waits", "Count suspended workflows by what they wait for")
 @message(0x69, Sort.READ, role=Role.PRODUCER, reply=WaitPage, scope=By.QUEUE, listing=True)
 class ListWaits(NamedTuple):
-    """What suspended workflows wait for. `waits_for` of SearchTasks lists those of one row."""
+    """Counts suspended workflows by what they wait for.
+
+    To list the workflows behind one row, pass the row's `waits_for` to SearchTasks.
+    """
 
     queue: OfQueue = None
     after: Cursor = None

@@ -1,8 +1,12 @@
-"""The keys that taskq generates for signals whose senders give none.
+"""Generates and recognizes the default deduplication keys of signals.
 
-Such a key only has to outlast the automatic repeats of one request, so a workflow forgets it a
-repeat window after its restart. The cluster recognises it by its form: a UUIDv8 in hex, with a
-fixed mark in the middle. To have the key kept like a user's, send its signal a second time.
+Every signal to a workflow has a key, by which the cluster detects duplicates. If the sender
+provides no key, taskq generates one. A generated key is a UUIDv8 in hex, with a fixed mark in the
+middle.
+
+A generated key only has to cover the automatic retries of one request. After a workflow restarts,
+the cluster therefore keeps such a key only for as long as retries are possible. If the signal was
+sent a second time, its key is kept for as long as a key that a user has chosen.
 """
 
 from __future__ import annotations
@@ -16,11 +20,11 @@ _LENGTH: Final = 32
 
 
 def key_from(random: bytes) -> str:
-    """Returns a generated key that has 96 bits of these 16 random bytes."""
+    """Builds a key from 16 random bytes. The mark replaces 4 bytes, leaving 96 random bits."""
     digits = random.hex()
     return digits[:_MARK_START] + _MARK + digits[_MARK_END:]
 
 
 def is_generated(key: str) -> bool:
-    """Whether a key has the form that `key_from` gives."""
+    """Returns whether a key has the length and the mark of a generated key."""
     return len(key) == _LENGTH and key[_MARK_START:_MARK_END] == _MARK

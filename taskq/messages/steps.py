@@ -1,7 +1,16 @@
-"""Messages of workflows: a task has steps, and a step is a name that gets one result, once.
+"""Defines the messages with which workflows store their steps, wait, and receive signals.
 
-The result comes from the task's run, the end of a child, a timer or a signal. One counter of the
-task numbers all that happens to its steps, in the order of the log.
+- A *step* is a name in a workflow that receives exactly one result. The result comes from the
+  workflow's code, a child task, a timer or a signal. Until then, the step is *open*.
+- Each change to a task's steps gets the next *number* from the task's counter.
+- A *run* is one execution of the workflow's function. It is identified by its lease *token*.
+- A *note* is a step in which a run stores internal information for later runs.
+- A *redrive* runs a dead task again. Redrives and restarts *drop* steps, which discards them.
+- An *undo* is a task that compensates for earlier steps.
+- The *repeat window* is the period in which the cluster recognizes a retried request.
+
+`@message` registers a request under its wire code, and `@route` adds a REST endpoint
+(`taskq/registry.py`). The string in an annotation describes the field in the generated references.
 """
 
 from __future__ import annotations
@@ -37,137 +46,144 @@ from taskq.results import (
     Words,
 )
 
-# Most queues in `LoadSteps.yields_to`. A longer list would need a new message.
+# The maximum length of `LoadSteps.yields_to`. Raising it would require a new message.
 YIELD_QUEUE_COUNT_MAX: Final = 32
-# The feature level of everything in this module.
+# The feature level (version of the cluster's rules) that introduced workflows.
 LEVEL: Final = 3
-# Keys of dropped signals that a task keeps. An older one stays known for the repeat window.
+# How many keys of dropped signals a task keeps. Older keys last only for the repeat window.
 SIGNAL_KEY_COUNT_MAX: Final = 10_000
-# Names in `StepPage.read_to`. After more, workers read all signals once again.
+# The maximum number of names in `StepPage.read_to`. Beyond that, workers reload all signals.
 READ_NAME_COUNT_MAX: Final = 32
-# Signals that one result may close, and the newer steps that it looks at before it gives up.
+# The maximum number of signal names that one result may close. It also limits the number of newer
+# steps that are checked for such signals.
 CLOSE_COUNT_MAX: Final = 32
-# Follows the name of a step in the note that the workflow's own code has cancelled it.
+# Appended to a step's name for the note that the workflow's own code has cancelled the step.
 INTERRUPTED_SUFFIX: Final = "/(interrupted)"
-# Claims add this to the name of a task that has put a step or waited.
+# Appended to a claimed task's name if the task has already stored a step or waited.
 STEPS_SUFFIX: Final = "+steps"
-# They add this instead if the task has undos or repeated names, so that older workers give it back.
+# Appended instead if the task has undos or repeats step names, so that older workers release it.
 NEW_STEPS_SUFFIX: Final = "+v5"
 WORKFLOW_NAME_SIZE_MAX: Final = limits.TASK_NAME_SIZE_MAX - len(STEPS_SUFFIX)
-# Characters in the name of a step or signal, and in the key of a signal.
+# The maximum characters in the name of a step or signal, and in the key of a signal.
 NAME_SIZE_MAX: Final = 200
-# The steps that belong to a step are called `name/part`, and a signal is the step `name/key`.
+# The parts of a step are named `name/part`. A signal is stored as the step `name/key`.
 SEPARATOR: Final = "/"
 STEP_NAME_SIZE_MAX: Final = 2 * NAME_SIZE_MAX + 1
-# The size of a step's or signal's value that every cluster takes. From feature level 5 on, a higher
-# `result_size_max` replaces it.
+# Every cluster accepts step and signal values of this size. From feature level 5 on, the setting
+# `result_size_max` can raise the limit.
 VALUE_SIZE_MAX: Final = limits.MIB
 # From that level on, notes and entries of the undo log may exceed the limit by this many bytes,
 # because they wrap a whole result or payload in further fields.
 WRAPPING_SIZE_MAX: Final = 32 * limits.KIB
-# Of the error of a step, so many bytes at its end are kept.
+# A step's error is truncated to this many bytes, keeping the end.
 ERROR_SIZE_MAX: Final = 8 * limits.KIB
-# Results, children, timers and drops of one command together.
+# The maximum total of results, children, timers and drops in one command.
 COMMAND_COUNT_MAX: Final = limits.BATCH_COUNT_MAX
-# Steps of one task, with its children and signals. Signals may take half of each.
+# The maximum number and bytes of a task's steps. Signals may use up to half of each limit.
 STEP_COUNT_MAX: Final = 20_000
 STEPS_SIZE_MAX: Final = 32 * limits.MIB
-# Generations of children below a task that has no parent.
+# The maximum nesting depth of children.
 DEPTH_MAX: Final = 32
-# What a task waits for whose children found no room.
+# Describes the wait of a task whose children exceed a limit on waiting tasks.
 ROOM_NOTE: Final = "room for its children"
 # The built-in workflow whose payload is a plan of other tasks.
 GRAPH_NAME: Final = "taskq.graph"
-# A node sets this header on a graph from a limited key. Its children must match that pattern.
+# If a graph's API key is limited to a queue pattern, the node stores the pattern in this header.
+# The queues of the graph's children must match it.
 SCOPE_HEADER: Final = "taskq-scope"
-# A cancel of the parent does not reach a child with this header, unless the cancel is forced.
+# A child with this header is not cancelled with its parent, unless the cancellation is forced.
 SHIELDED_HEADER: Final = "taskq-shielded"
-# Begins the last part of the name of a note by which a replay repeats the turns of a coroutine.
+# Identifies the notes that record how a coroutine was scheduled, so that a replay can repeat it.
 TURN_NOTE_PREFIX: Final = "(turn "
-# The `idempotency_key` of a child is its id XOR this header, which is in hex. So a task to which
-# the child passes its own headers still has another key.
+# A child's `idempotency_key` is its id XOR the hex value of this header. Because the id is mixed
+# in, a task that copies the child's headers still gets a different key.
 KEY_HEADER: Final = "taskq-key"
-# Follows the name of a child in `PutSteps.drops` if it is to be dropped only if it fails.
+# Appended to a child's name in `PutSteps.drops` to drop the step only if the child fails.
 IF_FAILED_SUFFIX: Final = "/(if failed)"
 # The bytes in the digest of a step's arguments.
 DIGEST_SIZE: Final = 4
-# Notes that the machine reads from feature level 5 on.
+# The names of the notes that the cluster interprets from feature level 5 on.
 REPEATS_NOTE: Final = "(repeated names)"  # the workflow has repeated the name of a step
-RESERVE_NOTE: Final = "(reserve)"  # its steps have filled their space
-SWALLOWED_NOTE: Final = "(cancellation swallowed)"  # it has caught its cancellation, and continued
-# Follows the name of a refused send in the note that the workflow did not catch its error.
+RESERVE_NOTE: Final = "(reserve)"  # the workflow has reached the limits of its steps
+SWALLOWED_NOTE: Final = "(cancellation swallowed)"  # it caught its cancellation and continued
+# Appended to a step's name for the note that sending a signal raised an uncaught error.
 UNCAUGHT_SUFFIX: Final = "/(uncaught)"
-# A worker tells a run by it that its task has steps. The value is the cluster's id, for the cache.
+# A worker adds this header to a task that already has steps. Its value is the cluster's id, which
+# the cache of steps needs.
 RESUMED_HEADER = "taskq-resumed"
 
 
 def is_name(text: str) -> bool:
-    """Whether clients take a text as the name of a step or signal, or as the key of a signal."""
+    """Returns whether clients accept a text as a step name, a signal name or a signal key."""
     return 0 < len(text) <= NAME_SIZE_MAX and text.isprintable()
 
 
 def is_turn_note(kind: str, name: str) -> bool:
-    """Whether a step is a note about turns. From feature level 5 on, `STEP_COUNT_MAX` leaves those
-    out."""
+    """Returns whether a step only records how a coroutine was scheduled.
+
+    From feature level 5 on, such steps do not count towards `STEP_COUNT_MAX`.
+    """
     return kind == "note" and name.rpartition(SEPARATOR)[2].startswith(TURN_NOTE_PREFIX)
 
 
 def answer_name(signal: str, number: int) -> str:
-    """The name of the step that answers the signal `name/key` with this number."""
+    """Returns the name of the step that answers a signal, given its `name/key` and number."""
     return f"{signal.partition(SEPARATOR)[0]}{SEPARATOR}(answer {number})"
 
 
 def read_name(signal: str, number: int) -> str:
-    """The name of the step by which a loop has read the signal `name/key` with this number."""
+    """Returns the name of the step that reads a signal in a loop, given its name and number."""
     return f"{signal.partition(SEPARATOR)[0]}{SEPARATOR}(read {number})"
 
 
 def dead_end_name(token: int) -> str:
-    """The name of the note by which the run with this token says that a plain redrive would only
-    raise a stored error again. Its value is the name of the step that has failed."""
+    """Returns the name of the note that warns that a plain redrive would fail again.
+
+    The note's value names the step whose stored error would be raised again.
+    """
     return f"(dead end {token})"
 
 
 def close_name(signal: str) -> str:
-    """The name of the step that closes the signals of this name."""
+    """Returns the name of the step that makes a workflow refuse further signals of this name."""
     return f"{signal}{SEPARATOR}(closed)"
 
 
 class StepKind(StrEnum):
-    """The kinds that the machine knows. A run may give its results any other, such as `step`."""
+    """The kinds of steps that the cluster interprets. Runs may use other kinds, such as `step`."""
 
-    CHILD = "child"  # its result is the end of a task
-    TIMER = "timer"  # its result is that its time has come
-    SIGNAL = "signal"  # has a name of its own: another step may have the same
-    CANCEL = "cancel"  # the request to cancel the task; its name is empty
-    # A result by which a run says where it has noticed that request. Open children that were made
-    # before it are cancelled, later ones are not.
+    CHILD = "child"  # receives the outcome of a child task
+    TIMER = "timer"  # receives its result when it is due
+    SIGNAL = "signal"  # signals have their own namespace, so another step may have the same name
+    CANCEL = "cancel"  # the cancellation request; its name is empty
+    # Records where the workflow's code received the cancellation. Only the children that were
+    # created before this point are cancelled.
     CANCEL_POINT = "cancel_point"
-    # In a `Wait`, no step, but the news that a step awaits its retry.
+    # Reports in a `Wait` that a step is waiting for its retry. It is not stored as a step.
     BACKOFF = "backoff"
-    # In a `Wait`, no step, but how far the run has come; see `StepPage.passed`.
+    # Reports in a `Wait` how far the run has come (`StepPage.passed`). It is not stored as a step.
     PASSED = "(passed)"
-    # Alone in a `PutSteps`, no step, but the news that tasks of this name are workflows.
+    # Reports that tasks of this name are workflows. It is sent alone, and not stored as a step.
     WORKFLOW = "(workflow)"
-    # Results of waits. With the value {"signal": "name/key"}, they have read that signal.
+    # The results of waits. The value {"signal": "name/key"} marks that signal as read.
     WAIT = "wait"
     FIRST = "first"
-    # What a run notes for later runs. From level 4 on, it gives the task no retries back.
+    # Information for later runs. From level 4 on, a note does not reset the task's retry count.
     NOTE = "note"
-    # From level 4 on: the answer to a signal, or with an error why it gets none (`answer_name`).
+    # The answer to a signal, or the error that prevents an answer. Requires level 4.
     ANSWER = "answer"
-    # From level 4 on: the task takes no more signals of a name (`close_name`).
+    # Makes the task refuse further signals of a name. Requires level 4.
     CLOSE = "(close)"
-    # From level 5 on: no step, but the digests of the arguments of a command's other steps.
+    # Carries the argument checksums of a command's other steps. From level 5 on, it is not stored.
     DIGESTS = "(digests)"
-    # From level 5 on, in a `Wait`: no step, but what the task waits for (`awaited.py`).
+    # Lists in a `Wait` what the task waits for (`awaited.py`). From level 5 on, it is not a step.
     AWAITED = "(awaited)"
 
 
 class StepOutcome(StrEnum):
-    """What kind of result a step has."""
+    """The ways in which a step can end."""
 
-    OPEN = ""  # none yet
+    OPEN = ""  # the step has not ended yet
     OK = "ok"
     FAILED = "failed"  # the run has stored an error, or the child is dead
     CANCELLED = "cancelled"  # the child was cancelled, or the timer stopped
@@ -181,46 +197,51 @@ StepName = Annotated[str, _NAME, "name of the step"]
 MaybeName = Annotated[str, Text(_NAME.size_max)]
 MaybeId = Annotated[bytes | None, Maybe(Id())]
 ErrorType = Annotated[str, Text(200), "name of the error's type; empty: none"]
-Ended = Annotated[Count, "how many children have got their result so far; it never falls"]
-Told = Annotated[Count, "how many signals, timers and cancels have come so far; it never falls"]
+Ended = Annotated[Count, "number of children that have ended; it never decreases"]
+Told = Annotated[Count, "number of signals, timers and cancellations received; it never decreases"]
 Generation = Annotated[Count, "grows whenever steps are dropped"]
-Origin = Annotated[Count, "tells the steps from those of an earlier task with this id; 0: none"]
-Last = Annotated[Count, "the greatest number that the task has given out"]
+Origin = Annotated[Count, "distinguishes this task from earlier tasks with the same id; 0: none"]
+Last = Annotated[Count, "the number of the latest change to the task's steps"]
 CancelNumber = Annotated[Count, "number of the cancellation request, or 0 without one"]
 RetriesLeft = Annotated[Count, "how often the task would be retried if its run failed now"]
-After = Annotated[Count, "only steps that were made, ended or dropped after this number"]
+After = Annotated[Count, "only steps that were created, ended or dropped after this number"]
 SignalName = Annotated[str, Text(NAME_SIZE_MAX, 1), "name of the signal, without `/`"]
 SignalValue = Annotated[Data, "JSON of at most `result_size_max` bytes; empty: null"]
 UniqueKey = Annotated[str, Text(limits.UNIQUE_SIZE_MAX, 1), "the unique key"]
 
 
 class StepResult(NamedTuple):
-    """A result that a run stores: a value, or with `error_type` an error."""
+    """A result that a run stores. It is an error if `error_type` is set, and otherwise a value."""
 
     name: StepName
-    kind: Annotated[str, Text(40, 1), "any word but child, timer, signal and cancel"] = "step"
+    kind: Annotated[str, Text(40, 1), "any word except child, timer, signal and cancel"] = "step"
     value: Annotated[MaybeData, "at most `result_size_max` bytes; nil: none"] = None
     error_type: ErrorType = ""
     error: Annotated[Error, "error text; its last 8 KiB are kept"] = ""
-    duration_ms: Annotated[DurationMs, "how long the step took; it is only shown"] = 0
-    timer: Annotated[MaybeName, "an open timer to stop; that does not count as `told`"] = ""
+    duration_ms: Annotated[DurationMs, "how long the step took; used only for display"] = 0
+    timer: Annotated[MaybeName, "an open timer to stop, without increasing `told`"] = ""
 
 
 class Child(NamedTuple):
-    """A step whose result is the end of a new task. If that task is refused, if its id is known or
-    if its unique key is taken, the step gets the outcome `refused` at once.
+    """A step that submits a task, and receives that task's outcome.
 
-    If the step was dropped, and its child is dead and has the same queue, name and payload, that
-    task is redriven instead, and the step keeps its id."""
+    The step immediately gets the outcome `refused` if the task is refused, its id is in use, or its
+    unique key is taken.
+
+    The step may replace a dropped step whose child is dead. If that child has the same queue, name
+    and payload, it is redriven under its existing id, and no new task is submitted.
+    """
 
     name: StepName
     task: Annotated[NewTask, Record(NewTask), "the child"]
-    invalid: Annotated[Error, "set by nodes: why their configuration forbids this child"] = ""
-    denied: Annotated[Error, "set by nodes: why a graph from a limited key may not have it"] = ""
+    invalid: Annotated[Error, "set by the node: why its configuration forbids this child"] = ""
+    denied: Annotated[
+        Error, "set by the node: why a graph from a limited API key may not submit it"
+    ] = ""
 
 
 class Timer(NamedTuple):
-    """A step that gets its result at a time. If that has passed, it gets it at once."""
+    """A step that ends at a given time. If that time has passed, the step ends immediately."""
 
     name: StepName
     delay_ms: Annotated[DurationMs, "cluster time from now"] = 0
@@ -236,17 +257,22 @@ Numbers = Annotated[list[int], ListOf(Int(0, U63), STEP_COUNT_MAX // 2)]
 
 
 def _weight_of(command: PutSteps | Wait) -> int:
-    """A child is a step and a task. An answer has a receipt, and may wake its asker."""
-    lists: Any = command.results  # as they came, perhaps without a kind
-    results: int = sum([_WEIGHTS.get(one[1], 1) if len(one) > 1 else 1 for one in lists])
-    return results + 2 * len(command.children) + len(command.timers) or 1
+    """Estimates the work of a command, in units of one stored step."""
+    # A child counts twice, because it is both a step and a task.
+    weight = 2 * len(command.children) + len(command.timers)
+    results: Any = command.results  # Nested records arrive as lists, which may omit the kind.
+    for fields in results:
+        kind = fields[1] if len(fields) > 1 else ""
+        weight += _WEIGHTS.get(kind, 1)
+    return weight or 1
 
 
+# The kinds of results that cause extra work. An answer is stored twice, and may resume the sender.
 _WEIGHTS: Final = {StepKind.ANSWER.value: 3, StepKind.CLOSE.value: CLOSE_COUNT_MAX}
 
 
 class StepsStored(NamedTuple):
-    """The steps are stored. The counts are those after the command."""
+    """Confirms that steps were stored, and reports the task's updated counters."""
 
     ended: Ended
     told: Told
@@ -258,11 +284,11 @@ class StepsStored(NamedTuple):
 
 
 class Step(NamedTuple):
-    """A step of a task. Of several results, the one with the lowest `number` came first."""
+    """A step of a task. Sorting by `number` gives the order in which the results arrived."""
 
     name: Annotated[MaybeName, "name of the step; `name/key` for a signal"]
     kind: Annotated[Word, "child, timer, signal, cancel, or the kind that the run gave it"]
-    made: Annotated[Count, "the number at which it was made"]
+    made: Annotated[Count, "the number at which the step was created"]
     number: Annotated[Count, "the number of its result; 0: it has none yet"]
     outcome: Annotated[Word, "ok, failed, cancelled, expired, refused, too_large; empty: open"]
     made_wall_ms: Annotated[WallMs, JsonName("made_at"), "when it began"]
@@ -274,7 +300,9 @@ class Step(NamedTuple):
     child_id: Annotated[MaybeId, "id of the child; nil for other kinds, and if refused"] = None
     child_name: Annotated[TaskName, "task name of the child"] = ""
     due_wall_ms: Annotated[WallMs, "when an open timer gets its result"] = 0
-    dropped: Annotated[Flag, "true: it is only shown; a run must take it for missing"] = False
+    dropped: Annotated[
+        Flag, "true: kept only for display; a run must treat the step as missing"
+    ] = False
     child_state: Annotated[
         int | None, Maybe(STATE), "in ReadSteps, the child's state now; nil: it is not kept"
     ] = None
@@ -286,8 +314,10 @@ class Step(NamedTuple):
 
 
 class StepPage(NamedTuple):
-    """Steps in the order of their latest change, and what is known of the task now. A step that
-    changes between two pages comes again in a later one, and the later form counts."""
+    """A page of steps, ordered by their latest change, with the task's current state.
+
+    A step that changes between two requests appears again in a later page. Use its later version.
+    """
 
     steps: Annotated[list[Step], ListOf(Record(Step), limits.LIST_LIMIT_MAX)]
     after: Annotated[int | None, Maybe(Int(0, U63)), "`after` for the next page; nil: no more"]
@@ -300,14 +330,20 @@ class StepPage(NamedTuple):
     state: State
     parent: Annotated[MaybeId, "id of the task's parent; nil: it has none"]
     count: Annotated[Count, "how many steps the task has"]  # type: ignore[assignment]
-    size: Annotated[Count, "bytes of these, as they count against the limit"]
+    size: Annotated[Count, "bytes of all steps, as counted against the limit"]
     hidden: Annotated[Flag, "true: values are left out, because of `taskq-hide-args`"]
     wall_ms: Annotated[WallMs, JsonName("time"), "the cluster's current wall time"]
     origin: Origin = 0
-    waited_for: Annotated[Words, "in LoadSteps of the first run after a wait, its note"] = ""
+    waited_for: Annotated[
+        Words, "in LoadSteps for the first run after a wait, that wait's note"
+    ] = ""
     waited_wall_ms: Annotated[WallMs, "when that wait began; 0: there was none"] = 0
-    unknown_releases: Annotated[Count, "in LoadSteps, releases for an unknown name or key"] = 0
-    signal_count: Annotated[Count, "in LoadSteps from feature level 4 on, the task's signals"] = 0
+    unknown_releases: Annotated[
+        Count, "in LoadSteps, how often workers released the task for an unknown name or key"
+    ] = 0
+    signal_count: Annotated[
+        Count, "in LoadSteps from feature level 4 on, the number of signals"
+    ] = 0
     read_to: Annotated[
         dict[str, int],
         MapOf(Text(NAME_SIZE_MAX), Int(0, U63), READ_NAME_COUNT_MAX),
@@ -323,30 +359,30 @@ class StepPage(NamedTuple):
     lost_runs: Annotated[Count, "in LoadSteps, leases lost since the task's last progress"] = 0
     stopping: Annotated[
         Count,
-        "in LoadSteps between a cancel and its cancel point, how many children were asked to stop"
-        " and still run, except begun workflows; at least 1 until all have been asked",
+        "in LoadSteps, until a run receives the cancellation: children that were asked to stop"
+        " and still run, except started workflows; at least 1 until all have been asked",
     ] = 0
     passed: Annotated[
-        Count, "in LoadSteps, a run has done all that follows from the results below this number"
+        Count, "in LoadSteps, a run has fully processed all results below this number"
     ] = 0
     unread: Annotated[
         Numbers, "in ReadSteps from feature level 4 on, the numbers of this page's unread signals"
     ] = []
     repeats_names: Annotated[Flag, "true: the workflow may repeat the names of steps"] = False
     life: Annotated[
-        Count, "1, and 1 more for each restart or redrive from a step; 0: the node is older"
+        Count, "1 plus the number of restarts and redrives from a step; 0: the node is older"
     ] = 0
     fatal_error: Annotated[
-        Words, "in LoadSteps, the error that would have killed the task, had it no undos pending"
+        Words, "in LoadSteps, the fatal error that the task survived because undos are pending"
     ] = ""
     fatal_cycle: Annotated[
         CycleIds, "in LoadSteps, the deadlock for which the task must fail if it cannot continue"
     ] = []
     result_size_max: Annotated[
-        Count, "in LoadSteps, most bytes of a step's or signal's value; 0: the node is older"
+        Count, "in LoadSteps, maximum bytes of a step's or signal's value; 0: the node is older"
     ] = 0
     payload_size_max: Annotated[
-        Count, "in LoadSteps, most bytes of a payload; 0: the node is older"
+        Count, "in LoadSteps, maximum bytes of a payload; 0: the node is older"
     ] = 0
     may_linger: Annotated[
         Flag, "in LoadSteps, true: the run may wait for its next signal with `wait_ms`"
@@ -354,10 +390,10 @@ class StepPage(NamedTuple):
 
 
 class Signalled(NamedTuple):
-    """The task has the signal."""
+    """Confirms that a task has received a signal."""
 
     task_id: TaskId
-    known: Annotated[Flag, "true: it had one with this name and key, and nothing was changed"]
+    known: Annotated[Flag, "true: the signal was a duplicate, and nothing was changed"]
 
 
 class KeyHolder(NamedTuple):
@@ -376,25 +412,34 @@ class KeyHolder(NamedTuple):
     weight=lambda command: _weight_of(command) + len(command.drops),
 )
 class PutSteps(NamedTuple):
-    """Stores steps of a running task, all or none: results first, then children, then timers. A
-    name that the task has already changes nothing, so the command can be repeated.
+    """Atomically stores steps of a running task: first results, then children, then timers.
 
-    A new result sets the task's counts of retries, lost leases and releases to 0. `drops` names
-    steps with a result. They are dropped if this run kills the task, so a redrive makes them again.
+    Steps whose names already exist are ignored, so the command is safe to retry. A new result
+    resets the task's counts of retries, lost leases and releases.
 
-    From feature level 4 on, a single result of the kind `(workflow)` is not stored, and does not
-    begin the task. The cluster only learns its name, so that a cancel lets a first step be undone.
+    `drops` names steps that have a result. If the task dies in this run, those steps are dropped,
+    so that a redrive executes them again.
 
-    From that level on, a result of the kind `(close)` with the value `17/a/b` closes the signals
-    `a` and `b`, unless one has come after the number 17. Either way, it counts as `told`. A result
-    `a/(answer 9)` of the kind `answer` is what ReadAnswer tells of the signal `a` with number 9.
+    The command is refused with `RESULT_TOO_LARGE` if one value, or the task's steps in total, would
+    be too large. It is refused with `QUEUE_FULL` if it has new children while too many tasks are
+    waiting.
 
-    From feature level 5 on, a last result of the kind `(digests)` is not stored. Its value has the
-    `digest` of each other result and then of each child, in 4 bytes each. The drop
-    `child/(if failed)` also applies to an open child, if that fails before the task's next run.
+    From feature level 4 on, three kinds of results have a special meaning.
 
-    It is refused with `RESULT_TOO_LARGE` if a value or all steps of the task would be too large,
-    and with `QUEUE_FULL` if it has new children while more tasks wait than may.
+    A `(workflow)` result that is sent alone is not stored. It only registers the task's name as a
+    workflow, so that a task that is cancelled during its first step can still compensate for it.
+
+    A `(close)` result with the value `17/a/b` closes the signals `a` and `b`, unless such a signal
+    has arrived after number 17. It increases `told` in either case.
+
+    An `answer` result named `a/(answer 9)` answers the signal `a` with number 9. ReadAnswer returns
+    this result.
+
+    From feature level 5 on, the last result may have the kind `(digests)`, and is then not stored.
+    Its value holds a 4-byte `digest` for each other result, and then for each child.
+
+    Also from level 5 on, `drops` may contain `child/(if failed)`. This applies even to an open
+    child, if the child fails before the task's next run.
     """
 
     task_id: TaskId
@@ -415,43 +460,51 @@ class PutSteps(NamedTuple):
     weight=_weight_of,
 )
 class Wait(NamedTuple):
-    """Stores steps as PutSteps does, and ends the run. The task is suspended until one of its two
-    counts has reached the number given here; if one has already, it is ready at once.
+    """Stores steps as PutSteps does, ends the run, and suspends the task.
 
-    Count from the answer to the run's last LoadSteps, and always ask for one more `told`.
+    The task becomes ready as soon as its counter `ended` or `told` reaches the number in this
+    command. Compute both numbers from the reply to the run's last LoadSteps. Always set `told` to
+    that reply's `told` plus one.
 
-    If its children find no room, it is refused with `QUEUE_FULL`. From feature level 4 on, only its
-    results are stored instead, and the task is ready when there is room or `told` is reached.
+    If there is no capacity for the children, the command is refused with `QUEUE_FULL`. From feature
+    level 4 on, it stores only the results instead. The task then becomes ready when there is
+    capacity, or when `told` is reached.
 
-    From feature level 4 on, a result of the kind `backoff` is not stored. It says that a step is
-    retried at the timer `until`, so the task is `retrying` instead of suspended; the same things
-    wake it. If it has an `error`, that is recorded as a failed attempt, which uses no retry.
-    Nor is a result of the kind `(passed)`. Its value, 8 bytes in big-endian order, is the `passed`
-    that LoadSteps tells until a restart or a redrive from a step.
+    Three kinds of results describe the wait, and are not stored as steps.
 
-    From feature level 5 on, a result of the kind `(awaited)` is not stored either. It lists all
-    that can let the task continue, one line each: `c` and the name of a child, `g` and that of a
-    gather, `a` and that of an ask's timer, `o` for any open child, or `t` for a timer. Only tasks
-    that have sent it can be found in a deadlock.
+    `backoff` (feature level 4) says that a step will be retried when the timer `until` fires. The
+    task is then `retrying` instead of suspended, but the same events resume it. An `error` in the
+    result is recorded as a failed attempt, without using one of the task's retries.
+
+    `(passed)` (feature level 4) holds a big-endian integer of 8 bytes. LoadSteps returns it as
+    `passed`, until a restart or a redrive from a step.
+
+    `(awaited)` (feature level 5) lists all events that can resume the task, one per line. A line is
+    `c` plus a child's name, `g` plus a gather's name, or `a` plus the name of a timer that awaits
+    an answer. The line `o` stands for any open child, and `t` for a timer. Deadlocks are detected
+    only among tasks that send this list.
     """
 
     task_id: TaskId
     token: Token
-    ended: Annotated[Count, "ready when `ended` has reached this; 0: children do not wake it"]
-    told: Annotated[int, Int(1, U63), "ready when `told` has reached this"]
+    ended: Annotated[Count, "resume when the task's `ended` reaches this; 0: ignore children"]
+    told: Annotated[int, Int(1, U63), "resume when the task's `told` reaches this"]
     cancelled: Annotated[Flag, "true: the task does not wait, but ends as cancelled"] = False
     note: Annotated[
-        str, Text(limits.NOTE_SIZE_MAX), 'what it waits for, to follow "It is waiting for"'
+        str, Text(limits.NOTE_SIZE_MAX), 'completes "It is waiting for" in the status'
     ] = ""
     results: Results = []
     children: Children = []
     timers: Timers = []
-    until: Annotated[MaybeName, "the timer that ends this wait at the latest; it is shown"] = ""
-    pause_ms: Annotated[DurationMs, "also ready after this long, without a step; 0: never"] = 0
+    until: Annotated[MaybeName, "the timer that limits this wait, as shown in the status"] = ""
+    pause_ms: Annotated[DurationMs, "resume after this time at the latest; 0: no limit"] = 0
 
 
 def without_children(wait: Wait, pause_ms: int = 1_000) -> Wait:
-    """The wait of a task whose children found no room. Its next run makes them again."""
+    """Returns a command that waits for capacity instead of creating children and timers.
+
+    The next run creates them again.
+    """
     return wait._replace(
         ended=0, children=[], timers=[], until="", note=ROOM_NOTE, pause_ms=pause_ms
     )
@@ -462,18 +515,23 @@ def without_children(wait: Wait, pause_ms: int = 1_000) -> Wait:
     0x06, Sort.COMMAND, role=Role.PRODUCER, reply=Signalled, since=LEVEL, scope=By.TASK, weight=1
 )
 class Signal(NamedTuple):
-    """Gives a task a signal, which is kept with its steps. A new signal to a task that has ended or
-    is dead, or has closed the signal, is refused with `WRONG_STATE`, and one to a task that has as
-    many as it may with `QUEUE_FULL`.
+    """Sends a signal to a task, which stores it among its steps.
 
-    The same name and key count once. If a restart has dropped the signal, that holds for the repeat
-    window, and from feature level 4 on until 10,000 later signals have been dropped. From level 5
-    on, a key that taskq has generated counts that long only if its signal was repeated."""
+    A new signal is refused with `WRONG_STATE` if the task has ended, is dead, or has closed the
+    signal. It is refused with `QUEUE_FULL` if the task has reached its limit of signals.
+
+    A duplicate, which has the same name and key, is ignored. After a restart has dropped the
+    signal, duplicates are still recognized for the repeat window. From feature level 4 on, they are
+    also recognized until 10,000 later signals have been dropped. From level 5 on, that longer
+    period applies to a generated key only if its signal was sent more than once.
+    """
 
     task_id: TaskId
     name: SignalName
     key: Annotated[
-        str, Text(NAME_SIZE_MAX), "tells a repeat from a further signal; REST and gRPC can make one"
+        str,
+        Text(NAME_SIZE_MAX),
+        "identifies the signal, so duplicates are ignored; REST and gRPC can generate it",
     ] = ""
     value: SignalValue = b""
 
@@ -481,7 +539,7 @@ class Signal(NamedTuple):
 @route("GET /v1/tasks/{task_id}/steps", "List the steps of a workflow")
 @message(0x07, Sort.READ, role=Role.PRODUCER, reply=StepPage, scope=By.TASK, listing=True)
 class ReadSteps(NamedTuple):
-    """The steps of a task, to be shown. A task without steps has an empty page."""
+    """Returns a page of a task's steps for display. The page is empty if the task has no steps."""
 
     task_id: TaskId
     after: After = 0
@@ -489,22 +547,25 @@ class ReadSteps(NamedTuple):
     value_size_max: Annotated[
         int,
         Int(0, limits.FRAME_SIZE_MAX),
-        "most bytes of each value; version 0.4.0 refuses more than 1 MiB",
+        "maximum bytes of each value; version 0.4.0 refuses more than 1 MiB",
     ] = limits.KIB
     stale: Stale = False
 
 
 @message(0x08, Sort.READ, role=Role.WORKER, reply=StepPage, field_count=6, scope=By.TASK)
 class LoadSteps(NamedTuple):
-    """The steps of a task for its run, with whole values, also hidden ones. If the task has another
-    `generation` or `origin`, the answer begins with its first step, whatever `after` says.
+    """Returns a page of steps for a run to replay, with complete values, including hidden values.
 
-    With `keeps_signals`, the answer in another generation may have `kept`. Then forget all steps
-    except the signals after `read_to`. If these and the new ones are not `signal_count` in all,
-    read again from the beginning.
+    If the task's `generation` or `origin` differs from the request, the worker's cache is outdated.
+    The page then starts at the first step, regardless of `after`.
 
-    After an answer with `may_linger`, a run can wait for its next signal with `wait_ms`, and keep
-    its lease. If the answer to that lacks `may_linger`, ignore it, and end the run with Wait.
+    With `keeps_signals`, the reply for a changed generation may have `kept` set instead. In that
+    case, discard all cached steps except the signals after `read_to`. The remaining and the newly
+    loaded signals must add up to `signal_count`. If they do not, load all steps again.
+
+    If a reply has `may_linger` set, the run may keep its lease and wait for its next signal with
+    `wait_ms`. If the next reply does not have `may_linger` set, ignore that reply, and end the run
+    with Wait.
     """
 
     task_id: TaskId
@@ -517,7 +578,7 @@ class LoadSteps(NamedTuple):
         Flag, "true: the reader still has the signals up to `after`; version 0.3.0 refuses it"
     ] = False
     wait_ms: Annotated[WaitMs, "how long to wait for a result; version 0.4.0 refuses it"] = 0
-    known_count: Annotated[Count, "with `wait_ms`, `ended` plus `told` of the last answer"] = 0
+    known_count: Annotated[Count, "with `wait_ms`, `ended` plus `told` of the last reply"] = 0
     yields_to: Annotated[
         list[str],
         ListOf(NAME, YIELD_QUEUE_COUNT_MAX),
@@ -535,10 +596,14 @@ class LoadSteps(NamedTuple):
     weight=lambda command: 1 + len(command.read) // 8,
 )
 class Restart(NamedTuple):
-    """Ends the run, and starts the task anew with another payload. Its steps are dropped; open
-    children go on. It keeps the signals that it has not read, and a request to cancel that
-    it has not noticed. From feature level 4 on, an encrypted payload puts its key's id into the
-    task's header `content-type`."""
+    """Ends the run, drops the task's steps, and starts the task again with a new payload.
+
+    Unfinished children continue. The task keeps its unread signals, and any cancellation that its
+    code has not received yet.
+
+    From feature level 4 on, the key id of an encrypted payload is written to the task's
+    `content-type` header.
+    """
 
     task_id: TaskId
     token: Token
@@ -557,21 +622,26 @@ class Restart(NamedTuple):
     weight=100,  # it reads up to 100 parts of the step
 )
 class RedriveFrom(NamedTuple):
-    """Runs a dead task again, or a cancelled one that has kept its arguments. First it drops
-    `step`, the steps called `step/...`, and all that were made later, and cancels their open
-    children. Signals are kept."""
+    """Runs a task again from one of its steps.
+
+    The task must be dead, or cancelled with its arguments kept. The command drops `step`, its parts
+    (named `step/...`) and all later steps, and cancels their unfinished children. Signals are kept.
+    """
 
     task_id: TaskId
     step: Annotated[MaybeName, "name of the first step to run again; empty: all steps"] = ""
-    change_id: Annotated[RepeatId, "random; a repeat gets the same answer, and no effect"] = None
+    change_id: Annotated[RepeatId, "a random id; a retry only returns the first reply"] = None
 
 
 @route("GET /v1/queues/{queue}/holder", "Find the task that has a unique key")
 @message(0x0E, Sort.READ, role=Role.PRODUCER, reply=KeyHolder, scope=By.QUEUE)
 class FindKey(NamedTuple):
-    """Finds the unfinished task with a unique key, or is refused with `NOT_FOUND`. If it is
-    being cancelled and has a successor, the answer is the successor. From level 4 on, a free key
-    finds the workflow that has died with an open mailbox."""
+    """Finds the unfinished task that holds a unique key.
+
+    If the holder is being cancelled and another task waits for the key, that task is returned. From
+    feature level 4 on, a free key returns its last holder if that workflow died while expecting
+    signals. If there is no such task, the request is refused with `NOT_FOUND`.
+    """
 
     queue: QueueName
     unique: UniqueKey
@@ -582,19 +652,25 @@ class FindKey(NamedTuple):
     0x0F, Sort.COMMAND, role=Role.WORKER, reply=Signalled, since=LEVEL, scope=By.FEATURE, weight=1
 )
 class SendSignal(NamedTuple):
-    """Signal, for a running task. Its token must be valid, and the key must cover both tasks."""
+    """Sends a signal from a running task, with the same rules as Signal.
+
+    The lease token must be valid, and the API key must have access to both tasks.
+    """
 
     task_id: TaskId
     token: Token
     to: Annotated[bytes, Id(), "id of the task that gets the signal"]
     name: SignalName
-    key: Annotated[str, Text(NAME_SIZE_MAX, 1), "tells a repeat from a further signal"]
+    key: Annotated[str, Text(NAME_SIZE_MAX, 1), "identifies the signal, so duplicates are ignored"]
     value: SignalValue = b""
 
 
 @message(0x2F, Sort.READ, role=Role.WORKER, reply=KeyHolder, scope=By.FEATURE)
 class FindReceiver(NamedTuple):
-    """FindKey, for a running task. Its token must be valid, and the key must cover both tasks."""
+    """Finds the holder of a unique key for a running task, with the same rules as FindKey.
+
+    The lease token must be valid, and the API key must have access to both tasks.
+    """
 
     task_id: TaskId
     token: Token

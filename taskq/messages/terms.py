@@ -1,9 +1,15 @@
-"""The terms of a task: the options that the machine stores beside the fields of `SubmitTask`.
+"""Encodes and validates a task's *terms*, the options that are not fields of `SubmitTask`.
 
-On the wire they are a map of strings, so that a later feature level can add some without a new
-command. Numbers are decimal digits; a flag is 1; lists have commas between their items. In a
-tag, a comma or a backslash has a backslash before it. A rate is stored in its shortest spelling.
-`taskq/client/submitting/options.py` says what each one means to a caller.
+On the wire, terms are a map of strings. A new *feature level* (version of the cluster's rules) can
+therefore add terms without needing a new command. The values are encoded as follows:
+
+- A number is written in decimal digits.
+- A flag that is set is written as 1.
+- The items of a list are separated by commas.
+- In a tag, commas and backslashes are escaped with a backslash.
+- A rate is normalized to its shortest spelling.
+
+`taskq/client/submitting/options.py` documents each option for users.
 """
 
 from __future__ import annotations
@@ -20,50 +26,59 @@ from taskq.results import NAME
 from taskq.text.rate import plain_rate
 from taskq.text.refusal_text import unknown_term_text
 
-JOIN, REFUSE, REPLACE = "join", "refuse", "replace"
-# From feature level 3 on, beside the terms of a task: the tokens of the run that submits it.
+# The values of `Terms.on_conflict`.
+JOIN = "join"
+REFUSE = "refuse"
+REPLACE = "replace"
+
+# The next two options are sent in the same map as the terms, but are not stored with the task.
+# The lease tokens of the running task that submits the new task. Requires feature level 3.
 SUBMITTER = "submitted_by"
-# From feature level 4 on, beside the terms of a task: no cap of its queue or lane refuses it.
+# Exempts the task from the caps on waiting tasks in its queue and lane. Requires feature level 4.
 PAST_CAPS = "past_caps"
-# What terms cost beside their texts. For limits in bytes.
+
+# The bytes that size limits charge for a task's terms, in addition to their texts.
 _TERMS_SIZE = 64
-# What the two keys of a tag cost beside its text.
+# The bytes that size limits charge for a tag's two index keys, in addition to its text.
 _TAG_KEYS_SIZE = 80
-# The feature level of the first terms.
+# The feature level that introduced terms.
 _FIRST_LEVEL = 2
 
-# Ranges of tokens, each with its first and its last.
+# Inclusive ranges of lease tokens, as (first, last).
 Tokens = list[tuple[int, int]]
 
 
 class Terms(NamedTuple):
-    """An empty string or 0 means "not set". Stored by position: add new fields at the end."""
+    """The parsed terms of a task. An empty string or 0 means that a term is not set.
 
-    lane: str = ""
-    lane_concurrency: int = 0
-    limits: str = ""  # sorted
-    unique: str = ""
-    unique_for_ms: int = 0
-    on_conflict: str = ""  # JOIN if empty
-    debounce_ms: int = 0
-    debounce_max_ms: int = 0
-    notify: str = ""
-    tags: str = ""
-    keep_args: bool = False
-    lane_rate: str = ""
-    until_end: bool = False
+    Fields are stored in this order, so add new fields at the end.
+    """
+
+    lane: str = ""  # the tenant within the queue
+    lane_concurrency: int = 0  # how many tasks of the lane may run at the same time
+    limits: str = ""  # the names of rate and concurrency limits, sorted and separated by commas
+    unique: str = ""  # a key that only one task of the queue holds at a time
+    unique_for_ms: int = 0  # a completed task keeps its key until this long after its submission
+    on_conflict: str = ""  # what to do if the key is taken; empty means JOIN
+    debounce_ms: int = 0  # start only after no duplicate has been submitted for this long
+    debounce_max_ms: int = 0  # the longest delay that debouncing may cause
+    notify: str = ""  # the webhook URL to call when the task ends
+    tags: str = ""  # encoded by `write_tags`
+    keep_args: bool = False  # whether the arguments are kept after the task ends
+    lane_rate: str = ""  # how many tasks of the lane may start per period
+    until_end: bool = False  # whether the task keeps its concurrency slots between runs
 
 
 class TermRule(NamedTuple):
-    """When a term is valid."""
+    """The validation rule for one term."""
 
-    # Its values: a Text, an Int, a Duration, a Time, a Bool, a ListOf names, or TAGS.
+    # The type of the value: a Text, an Int, a Duration, a Time, a Bool, a ListOf names, or TAGS.
     kind: Any
-    # The feature level that introduced it.
+    # The feature level that introduced the term.
     since: int
-    # The term without which it has no meaning.
+    # Another term that must also be set, if any.
     needs: str = ""
-    # The only values of a Text, if there are few.
+    # The allowed values of a Text. If this is empty, any text is allowed.
     choices: tuple[str, ...] = ()
 
 
@@ -91,6 +106,7 @@ assert tuple(RULES) == Terms._fields, (
     "taskq/messages/terms.py: Terms and RULES must list the same terms"
 )
 _LEVELS = [rule.since for rule in RULES.values()]
+# The number of original terms. They are always stored, so this number must never change.
 _FIRST_COUNT = _LEVELS.count(_FIRST_LEVEL)
 assert sorted(_LEVELS) == _LEVELS and _FIRST_COUNT == 9, (  # noqa: PT018
     "taskq/messages/terms.py: add a new term at the end,"
@@ -103,36 +119,43 @@ assert all(isinstance(rule.kind, (Text, Int, Bool, ListOf)) for rule in RULES.va
 
 NO_TERMS = Terms()
 # The positions of the terms whose length counts towards the size of a task.
-_SIZED = [at for at, one in enumerate(RULES.values()) if NO_TERMS[at] == "" and not one.choices]
+_SIZED_INDICES = [
+    index for index, rule in enumerate(RULES.values()) if NO_TERMS[index] == "" and not rule.choices
+]
 _is_number = re.compile("[0-9]{1,18}").fullmatch
-_written_tags = re.compile(r"(?:[^,\\]|\\[,\\]?)+").findall
+_split_escaped_tags = re.compile(r"(?:[^,\\]|\\[,\\]?)+").findall
 _ESCAPED = re.compile(r"\\([,\\])")
 
 
 def write_terms(terms: Terms) -> dict[str, str]:
-    """The map that goes on the wire."""
+    """Encodes the terms that are set as a map of strings."""
     pairs = zip(Terms._fields, terms, strict=True)
     return {name: "1" if value is True else str(value) for name, value in pairs if value}
 
 
 def stored_terms(terms: Terms | None) -> tuple[Any, ...] | None:
-    """The array in a task's head. Later terms that are not set are left out at its end, so that
-    a new term does not change the bytes of tasks without it."""
+    """Returns the terms as they are stored in a task's record.
+
+    Newer terms at the end are omitted if they are not set. Adding a term therefore does not change
+    the records of tasks that do not use it.
+    """
     stored: Any = terms
     while stored is not None and len(stored) > _FIRST_COUNT and not stored[-1]:
         stored = stored[:-1]
     return stored  # type: ignore[no-any-return]
 
 
-def read_terms(written: Mapping[str, str], level: int = LEVEL_MAX) -> Terms:
-    """The terms of a map, as a cluster of this feature level reads it. Raises ValueError that
-    names the first invalid term."""
-    return _terms_of(tuple(written.items()), max(level, _FIRST_LEVEL))
+def read_terms(encoded: Mapping[str, str], level: int = LEVEL_MAX) -> Terms:
+    """Parses and validates terms for a cluster at this feature level.
+
+    Raises ValueError, whose message names the first invalid term.
+    """
+    return _terms_of(tuple(encoded.items()), max(level, _FIRST_LEVEL))
 
 
-@lru_cache(maxsize=1_024)  # most tasks have the terms of one shortly before
-def _terms_of(written: tuple[tuple[str, str], ...], level: int) -> Terms:
-    values = {name: _read(name, text, level) for name, text in written}
+@lru_cache(maxsize=1_024)  # Most tasks have the same terms as a recent task.
+def _terms_of(encoded: tuple[tuple[str, str], ...], level: int) -> Terms:
+    values = {name: _read(name, text, level) for name, text in encoded}
     for name, value in values.items():
         needed = RULES[name].needs
         if value and needed and not values.get(needed):
@@ -148,9 +171,9 @@ def _terms_of(written: tuple[tuple[str, str], ...], level: int) -> Terms:
 
 
 def terms_size(terms: Terms) -> int:
-    """The bytes that a task is counted with for its terms."""
+    """Returns the bytes that size limits charge for a task's terms."""
     values: Any = terms
-    texts = "".join([values[at] for at in _SIZED])
+    texts = "".join([values[index] for index in _SIZED_INDICES])
     size = len(texts.encode()) + _TERMS_SIZE if texts else 0
     if terms.tags:
         size += 2 * len(terms.tags.encode()) + _TAG_KEYS_SIZE * len(read_tags(terms.tags))
@@ -158,22 +181,33 @@ def terms_size(terms: Terms) -> int:
 
 
 def controls_flow(terms: Terms) -> bool:
-    """Whether the terms do more than describe their task."""
+    """Returns whether the terms affect how the task is scheduled, or request a webhook."""
     return bool(terms.lane or terms.limits or terms.unique or terms.notify)
 
 
 def write_tokens(tokens: Iterable[int]) -> str:
-    """Such as "7,9-12". If that would be too long, one range covers all of them."""
+    """Encodes tokens as ranges, such as "7,9-12".
+
+    If the text would be too long, a single range covers all tokens.
+    """
     ranges: Tokens = []
     for token in sorted(tokens):
-        first = ranges.pop()[0] if ranges and ranges[-1][1] + 1 >= token else token
-        ranges.append((first, token))
+        if ranges:
+            first, last = ranges[-1]
+            if token <= last + 1:
+                ranges[-1] = (first, token)
+                continue
+        ranges.append((token, token))
     text = ",".join([str(low) if low == high else f"{low}-{high}" for low, high in ranges])
-    return text if len(text) <= limits.TERM_SIZE_MAX else f"{ranges[0][0]}-{ranges[-1][1]}"
+    if len(text) <= limits.TERM_SIZE_MAX:
+        return text
+    lowest, _ = ranges[0]
+    _, highest = ranges[-1]
+    return f"{lowest}-{highest}"
 
 
 def read_tokens(text: str) -> Tokens:
-    """The ranges of such a text. Raises ValueError."""
+    """Parses the output of `write_tokens`. Raises ValueError if the text is invalid."""
     ranges = [part.split("-", 1) for part in text.split(",")] if text else []
     if not all(_is_number(end) for ends in ranges for end in ends):
         raise ValueError(f"{SUBMITTER}: must be tokens or ranges of them, such as 7,9-12")
@@ -181,24 +215,24 @@ def read_tokens(text: str) -> Tokens:
 
 
 def limit_names(names: str) -> list[str]:
-    """The names in `Terms.limits`, or in another term that is a list."""
+    """Splits a term that is a list of names, such as `Terms.limits`."""
     return names.split(",") if names else []
 
 
 def write_tags(tags: Iterable[str]) -> str:
-    """The text of `Terms.tags`. A tag that is given twice counts once."""
+    """Encodes tags for `Terms.tags`, removing duplicates."""
     return ",".join([tag.replace("\\", "\\\\").replace(",", "\\,") for tag in dict.fromkeys(tags)])
 
 
 def read_tags(text: str) -> list[str]:
-    """The tags in `Terms.tags`."""
+    """Decodes `Terms.tags`."""
     if "\\" not in text:
         return [tag for tag in text.split(",") if tag]
-    return [_ESCAPED.sub(r"\1", tag) for tag in _written_tags(text)]
+    return [_ESCAPED.sub(r"\1", tag) for tag in _split_escaped_tags(text)]
 
 
 def add_tags(text: str, more: str) -> str:
-    """The tags of `text`, followed by as many of `more` as a task has room for."""
+    """Merges two encoded lists of tags. Tags that exceed a task's limits are cut from the end."""
     tags = list(dict.fromkeys(read_tags(text) + read_tags(more)))[: limits.TAGS_PER_TASK_MAX]
     while len(write_tags(tags)) > limits.TERM_SIZE_MAX:
         tags.pop()
@@ -206,6 +240,7 @@ def add_tags(text: str, more: str) -> str:
 
 
 def _checked_tags(text: str) -> str:
+    """Returns encoded tags without duplicates. Raises ValueError if they exceed a limit."""
     tags = read_tags(text)
     if len(tags) > 1:
         tags = list(dict.fromkeys(tags))
@@ -213,16 +248,17 @@ def _checked_tags(text: str) -> str:
         raise ValueError(f"tags: must be at most {limits.TAGS_PER_TASK_MAX}, not {len(tags)}")
     for tag in tags:
         if len(tag) > limits.TAG_SIZE_MAX:
-            most = limits.TAG_SIZE_MAX
-            raise ValueError(f"tags: each must have at most {most} characters, not {len(tag)}")
+            size_max = limits.TAG_SIZE_MAX
+            raise ValueError(f"tags: each must have at most {size_max} characters, not {len(tag)}")
     text = write_tags(tags)
     if len(text) > limits.TERM_SIZE_MAX:
-        most = limits.TERM_SIZE_MAX
-        raise ValueError(f"tags: must have at most {most} characters together, not {len(text)}")
+        size_max = limits.TERM_SIZE_MAX
+        raise ValueError(f"tags: must have at most {size_max} characters together, not {len(text)}")
     return text
 
 
 def _read(name: str, text: str, level: int) -> Any:
+    """Parses the value of one term. Raises ValueError if the term is unknown or invalid."""
     rule = RULES.get(name)
     if rule is None or rule.since > level:
         supported = [term for term in RULES if RULES[term].since <= level]
@@ -240,8 +276,9 @@ def _read(name: str, text: str, level: int) -> Any:
             raise ValueError(f"{name}: must be an integer from 0 to {kind.high}")
         return int(text)
     if isinstance(kind, ListOf):
-        names, pattern = sorted(set(limit_names(text))), rule.kind.inner.pattern
-        if len(names) > kind.count_max or not all(re.fullmatch(pattern, one) for one in names):
+        names = sorted(set(limit_names(text)))
+        pattern = rule.kind.inner.pattern
+        if len(names) > kind.count_max or not all(re.fullmatch(pattern, item) for item in names):
             raise ValueError(f"{name}: must be at most {kind.count_max} names that match {pattern}")
         return ",".join(names)
     if rule.choices and text and text not in rule.choices:

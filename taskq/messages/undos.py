@@ -1,8 +1,13 @@
-"""The undo log of a workflow, as runs write it and the machine reads it (feature level 5).
+"""Defines the format of a workflow's undo log, which workers write and the cluster reads.
 
-The log is a series of results that are named `(undos)/1`, `(undos)/2` and so on. The kind of an
-entry is the state of the workflow after it, so the machine reads only the last one. A redrive from
-a step drops the end of the log, which restores an earlier state.
+An *undo* is a task that compensates for earlier steps if the workflow fails or is cancelled. It is
+*pending* from its declaration until it runs or is discarded. Undos require feature level 5.
+
+Each log entry is stored as a workflow step, named `(undos)/1`, `(undos)/2` and so on. The step's
+kind is the `UndoState` after that entry, so the cluster has to read only the last entry.
+
+Running the workflow again from an earlier step (a *redrive*) deletes the later entries, and thereby
+restores the earlier state.
 """
 
 from __future__ import annotations
@@ -11,30 +16,30 @@ from collections.abc import Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-# The header of a child that runs an undo.
+# Marks a child task that runs an undo.
 UNDO_HEADER: Final = "taskq-undo"
-# The header of a child that undos may follow: those of its parent, or of an earlier ancestor. Such
-# a child does not end as cancelled while its own children or threads still run.
+# Marks a child task whose ancestors have undos pending. The undos must not overlap with the child's
+# work, so cancelling such a child waits for its own children and threads to finish.
 BEFORE_UNDOS_HEADER: Final = "taskq-before-undos"
-# An entry names at most so many pending tasks.
+# The maximum number of pending undos that an entry names.
 PENDING_NAME_COUNT_MAX: Final = 10
-# Ends the reason of a dead child. It is stored there because the child may outlast its parent.
+# Appended to a dead child's `reason`. It is stored in the child, which may outlive its parent.
 PARENT_ROLLED_BACK: Final = " (its workflow has run its undos)"
 
 _ENTRY_PREFIX: Final = "(undos)/"
 _SERIAL_DIGITS_MAX: Final = 9
-# The machine reads at most so many bytes of the names in an entry.
+# The maximum bytes that are decoded from one line of names.
 _NAMES_SIZE_MAX: Final = 4_000
 
 
 class UndoState(StrEnum):
     """The state of a workflow's undos."""
 
-    CLEAR = "(no undos)"  # a commit has dropped all of them
+    CLEAR = "(no undos)"  # none were declared, or an irreversible step has discarded them
     PENDING = "(undos pending)"
-    COMMITTING = "(committing)"  # an irreversible step may have happened, so none may run
-    ROLLING_BACK = "(rolling back)"  # the function has ended, and all of them are due
-    CLEANING_UP = "(cleaning up)"  # it has returned or restarted, and those with `always` are due
+    COMMITTING = "(committing)"  # an irreversible step may have happened, so no undo may run
+    ROLLING_BACK = "(rolling back)"  # the workflow failed or was cancelled, so all undos must run
+    CLEANING_UP = "(cleaning up)"  # it returned or restarted, so only undos with `always` must run
     ROLLED_BACK = "(rolled back)"
     CLEANED_UP = "(cleaned up)"
 
@@ -42,35 +47,44 @@ class UndoState(StrEnum):
 UNDO_STATES: Final = frozenset(UndoState)
 RUNNING_STATES: Final = frozenset({UndoState.ROLLING_BACK, UndoState.CLEANING_UP})
 FINISHED_STATES: Final = frozenset({UndoState.ROLLED_BACK, UndoState.CLEANED_UP})
-# In these states, the workflow cannot end without a further run.
+# In these states, the workflow must run again before it can end.
 OWING_STATES: Final = RUNNING_STATES | {UndoState.PENDING, UndoState.COMMITTING}
 
 
 class UndoEntry(NamedTuple):
-    """The value of an entry. It has four lines: the pending undos, the two steps for a redrive, the
-    event and the task, which may be any bytes. Tabs separate the names in a line."""
+    """An entry of the undo log.
+
+    The encoding has four lines:
+
+    1. The names in `pending`, separated by tabs.
+    2. `redrive_from` and `redrive_limit`, separated by a tab.
+    3. `event`.
+    4. `task`, which may contain any bytes, including newlines.
+    """
 
     # The task names of the pending undos.
     pending: Sequence[str] = ()
-    # Once the undos have run: the first step whose work they may have reversed.
+    # The first step whose work may have been reversed. It is set after the undos have run.
     redrive_from: str = ""
-    # What has happened, as JSON. Only runs read it. It is empty in an entry of the machine.
+    # What has happened, as JSON that only workers read. Empty if the cluster wrote the entry.
     event: bytes = b""
-    # The packed task of a new undo. Only runs get it, because its arguments may be hidden.
+    # The packed task of a new undo. Only workers receive it, because its arguments may be secret.
     task: bytes = b""
     # The latest step from which the workflow may be redriven, if that is not `redrive_from`.
     redrive_limit: str = ""
 
     def encode(self) -> bytes:
-        """Returns the value of the step."""
+        """Encodes the entry as the value of a step."""
+        # Normalizing whitespace removes tabs and newlines from the names.
         names = "\t".join([" ".join(name.split()) for name in self.pending])
         steps = "\t".join(filter(None, [self.redrive_from, self.redrive_limit]))
         return b"\n".join([names.encode(), steps.encode(), self.event, self.task])
 
 
 def decode_entry(value: bytes | None) -> UndoEntry:
-    """Reads the value of an entry. It accepts any bytes, because any worker may have sent them."""
-    lines = [*(value or b"").split(b"\n", 3), b"", b"", b""]
+    """Decodes an entry. This never raises, because a worker may have sent arbitrary bytes."""
+    lines = (value or b"").split(b"\n", maxsplit=3)
+    lines += [b"", b"", b""]  # Missing lines count as empty.
     names, steps, event, task = lines[:4]
     redrive_from, _, redrive_limit = _text_of(steps).partition("\t")
     pending = _text_of(names).split("\t") if names else []
@@ -82,25 +96,26 @@ def _text_of(line: bytes) -> str:
 
 
 def entry_name(serial: int) -> str:
-    """Returns the name of the step for an entry. The first one has the serial 1."""
+    """Returns the step name of the entry with this serial number. Numbers start at 1."""
     return f"{_ENTRY_PREFIX}{serial}"
 
 
 def serial_of(kind: str, name: str) -> int:
-    """Returns the serial of a step that is an entry, and 0 for any other step."""
+    """Returns a step's serial number in the undo log, or 0 if the step is not a log entry."""
     if kind not in UNDO_STATES:
         return 0
     digits = name.removeprefix(_ENTRY_PREFIX)
     if not (digits.isascii() and digits.isdigit()) or len(digits) > _SERIAL_DIGITS_MAX:
         return 0
-    return int(digits) if name == entry_name(int(digits)) else 0
+    serial = int(digits)
+    return serial if name == entry_name(serial) else 0
 
 
 def has_rollback_mark(reason: str) -> bool:
-    """Whether the reason of a dead child records that its parent has run its undos."""
+    """Returns whether a dead child's `reason` records that its parent has run its undos."""
     return reason.endswith(PARENT_ROLLED_BACK)
 
 
 def not_undone_text(pending: Sequence[str]) -> str:
-    """Returns the words that end the error of a workflow which has died with undos pending."""
+    """Returns the text to append to the error of a workflow that died with undos pending."""
     return f"(not undone: {', '.join(pending)})"

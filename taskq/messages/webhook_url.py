@@ -1,6 +1,6 @@
-"""The URL of a webhook: how it is read, and which URLs no node calls, whatever its settings are.
+"""Parses webhook URLs, and rejects those that are forbidden under every configuration.
 
-Which of the other URLs a node calls depends on its group `webhooks`, and is the gateway's business.
+The gateway decides whether to call the remaining URLs, based on the node's `webhooks` settings.
 """
 
 from __future__ import annotations
@@ -11,50 +11,54 @@ from typing import NamedTuple
 
 Address = IPv4Address | IPv6Address
 
-_USUAL_PORTS = {"https": 443, "http": 80}
+_DEFAULT_PORTS = {"https": 443, "http": 80}
 _PORT_MAX = 65_535
+# Captures the origin, and then the path with the query. A fragment is ignored.
 _URL = re.compile(r"([^:/?#]+://[^/?#]*)([^#]*)(?:#.*)?")
+# Captures the scheme, an IPv6 address or another host, and the port.
 _ORIGIN = re.compile(r"(https?)://(?:\[([0-9a-f:.]+)\]|([^:/]+?)\.?)(?::([0-9]{1,5}))?")
+# Matches a host name, which may be or begin with a wildcard.
 _NAME = re.compile(r"\*|(\*\.)?([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}")
-# Resolvers read a name that ends like this as an IPv4 address in one of many spellings.
+# Resolvers interpret a name whose last label is a number as an IPv4 address.
 _ENDS_AS_NUMBER = re.compile(r"(.*\.)?(0x[0-9a-f]*|[0-9]+)")
-# A NAT64 gateway passes these on to the IPv4 address in their last 32 bits (RFC 6052).
+# A NAT64 gateway forwards these addresses to the IPv4 address in their last 32 bits (RFC 6052).
 _NAT64 = ip_network("64:ff9b::/96")
-# Where clouds serve a machine's own metadata, beside the link-local addresses.
+# The addresses of cloud metadata services that are not link-local.
 _METADATA = tuple(map(ip_network, ("100.100.100.200", "168.63.129.16", "fd00:ec2::/32")))
 
 
 class NotAllowed(Exception):
-    """A webhook may not go there. The text says why, and has no path or query of the URL."""
+    """Raised for a forbidden webhook URL. The message never includes the URL's path or query."""
 
 
 class Origin(NamedTuple):
-    """Scheme, host and port in one spelling. `host` may be a pattern: `*`, or `*.example.com`."""
+    """A normalized scheme, host and port. `host` may be a pattern: `*` or `*.example.com`."""
 
     scheme: str
     host: str
     port: int
 
     @classmethod
-    def parse(cls, written: str) -> Origin:
-        """Of `https://host:port`. Raises ValueError."""
-        found = _ORIGIN.fullmatch(written.lower())
-        if found is None:
+    def parse(cls, text: str) -> Origin:
+        """Parses a text such as `https://host:port`. Raises ValueError if it is invalid."""
+        match = _ORIGIN.fullmatch(text.lower())
+        if match is None:
             raise ValueError("expected https://HOST or https://HOST:PORT")
-        scheme, ipv6, name, port = found.groups()
-        number = int(port) if port else _USUAL_PORTS[scheme]
-        if not 1 <= number <= _PORT_MAX:
+        scheme, ipv6, name, port = match.groups()
+        port_number = int(port) if port else _DEFAULT_PORTS[scheme]
+        if not 1 <= port_number <= _PORT_MAX:
             raise ValueError(f"the port must be from 1 to {_PORT_MAX}")
-        return cls(scheme, str(IPv6Address(ipv6)) if ipv6 else _host(name), number)
+        host = str(IPv6Address(ipv6)) if ipv6 else _host(name)
+        return cls(scheme, host, port_number)
 
     @property
     def authority(self) -> str:
-        """Host and port as the header Host has them."""
+        """Returns the host and port in the format of the HTTP `Host` header."""
         host = f"[{self.host}]" if ":" in self.host else self.host
-        return host if self.port == _USUAL_PORTS[self.scheme] else f"{host}:{self.port}"
+        return host if self.port == _DEFAULT_PORTS[self.scheme] else f"{host}:{self.port}"
 
     def covers(self, other: Origin) -> bool:
-        """Whether this one, as a pattern, allows the other."""
+        """Returns whether `other` matches this origin, which may contain a wildcard."""
         if (self.scheme, self.port) != (other.scheme, other.port):
             return False
         if self.host.startswith("*"):
@@ -66,8 +70,9 @@ class Origin(NamedTuple):
 
 
 def _host(name: str) -> str:
+    """Validates and returns a host name or an IPv4 address. Raises ValueError if it is invalid."""
     if not name.isascii():
-        # The two standards for such names disagree on which host some of them mean.
+        # The two IDNA standards map some international names to different hosts.
         raise ValueError("write an international host name in Punycode (xn--)")
     if not _NAME.fullmatch(name):
         raise ValueError("the host is not a valid name or address")
@@ -75,36 +80,39 @@ def _host(name: str) -> str:
 
 
 def why_never_called(url: str) -> str | None:
-    """Why every node refuses this URL; None if the settings of a node can allow it."""
+    """Returns why a URL is always forbidden, or None if a node's settings can allow it."""
     try:
         origin, _ = split_url(url)
         receiver_at(origin, ip_address(origin.host))
     except NotAllowed as error:
         return str(error)
     except ValueError:
-        return None  # the host is a name, which is looked up at each attempt
+        return None  # The host is a name, which is resolved at each delivery attempt.
     return None
 
 
 def split_url(url: str) -> tuple[Origin, str]:
-    """The origin of a URL, and its path and query as they are written. Raises NotAllowed."""
-    found = _URL.fullmatch(url)
-    if found is None or not url.isprintable() or "*" in found[1]:
+    """Returns a URL's origin, and its unmodified path and query. Raises NotAllowed if invalid."""
+    match = _URL.fullmatch(url)
+    if match is None or not url.isprintable() or "*" in match[1]:
         raise NotAllowed("expected a URL such as https://example.com/done")
-    if "@" in found[1]:
+    origin, path_and_query = match.groups()
+    if "@" in origin:
         raise NotAllowed("the URL must not contain a user name or password")
     try:
-        return Origin.parse(found[1]), found[2]
+        return Origin.parse(origin), path_and_query
     except ValueError as error:
         raise NotAllowed(f"invalid URL: {error}") from None
 
 
 def receiver_at(origin: Origin, address: Address) -> Address:
-    """The address that a call to `address` really reaches. Raises NotAllowed if no receiver of
-    webhooks can be there."""
+    """Returns the address that a request really reaches, unwrapping IPv4 addresses inside IPv6.
+
+    Raises NotAllowed if that address is forbidden for webhooks.
+    """
     if isinstance(address, IPv6Address) and (address.ipv4_mapped or address in _NAT64):
         address = IPv4Address(address.packed[-4:])
     is_special = address.is_link_local or address.is_multicast or address.is_unspecified
-    if is_special or any(address in one for one in _METADATA):
+    if is_special or any(address in network for network in _METADATA):
         raise NotAllowed(f"{origin} has an address that is forbidden for webhooks")
     return address
