@@ -1,1 +1,1 @@
-"""Keys and records of the ordered map, and containers that are built on it."""
+"""The state's key-value store: its keys, its encodings, and the containers built on it."""

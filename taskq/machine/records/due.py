@@ -1,5 +1,7 @@
-"""Deadlines, the earliest first. A `DueIndex` has them in records, for things that are not in
-memory. A `DeadlineHeap` has those of things that are: leases and workers.
+"""Two priority queues that give the state machine its earliest deadline.
+
+`DueIndex` stores deadlines in the key-value store, for objects that are not in memory.
+`DeadlineHeap` tracks the deadlines of leases and workers, which are always in memory.
 """
 
 from __future__ import annotations
@@ -11,32 +13,31 @@ from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 from taskq.machine.records import keys
 from taskq.machine.records.view import View
 
-# Later than any time: no deadline is known.
+# A time later than all real times. It means that there is no deadline.
 NEVER: Final = (1 << 63) - 1
-# Is added to the time of a dead letter that retention must spare.
+# Adding this offset to the time of a dead letter keeps retention from deleting it.
 SPARED: Final = 1 << 60
-# Deadlines read ahead at once: about 0.2 MiB.
+# The number of deadlines that one scan reads into the cache (about 0.2 MiB).
 REFILL_COUNT = 1_024
+# The cache is trimmed when it exceeds this many deadlines.
 WINDOW_COUNT_MAX = 4 * REFILL_COUNT
+# The offset in a key at which the time ends.
+_TIME_END: Final = 9
 
 
 class Due(NamedTuple):
-    """A deadline: when, the rest of its key, its value."""
+    """One deadline of a `DueIndex`. Its first two fields, `due[:2]`, identify it."""
 
-    when: int
-    rest: bytes
-    value: bytes
+    when: int  # the time in milliseconds
+    rest: bytes  # the part of the key that follows the time
+    value: bytes  # the value stored under the key
 
 
 class DueIndex:
-    """The deadlines of one family of keys, in the order of the keys: family + due (8 bytes) + rest.
+    """Stores deadlines under the keys `<family: 1 byte> <time: 8 bytes> <rest>`.
 
-    `low` is a time before which no deadline is left. The owner stores it as part of the state, so
-    that a restart does not walk the keys that were deleted in front of it.
-
-    The next deadlines are cached in a window, like that of ready tasks. Everything up to `_edge` is
-    in `_heap`; an edge of None means everything there is. A deadline that was removed meanwhile is
-    in `_gone` until it comes up.
+    No deadline is earlier than `low`. The owner persists `low`, so that a scan after a restart can
+    skip the deleted keys before it.
     """
 
     __slots__ = ("_edge", "_family", "_gone", "_heap", "_view", "low")
@@ -45,15 +46,18 @@ class DueIndex:
         self._view = view
         self._family = family
         self.low = low
-        self._heap: list[Due] = []
+        self._heap: list[Due] = []  # a cache of the earliest deadlines
+        # The (when, rest) pairs of deadlines that were removed, but are still in the heap.
         self._gone: set[tuple[int, bytes]] = set()
+        # The heap is complete up to this (when, rest). None means that it has all deadlines.
         self._edge: tuple[int, bytes] | None = None
         self._refill((low, b""))
 
     def add(self, when: int, rest: bytes, value: bytes = b"") -> None:
-        """Adds a deadline that is not there yet, earlier than `NEVER`.
+        """Adds a new deadline, which must be earlier than `NEVER`.
 
-        The same one, added again after its removal, has the same value."""
+        A deadline that is removed and added again must keep its value.
+        """
         assert when < NEVER, when
         self._view.create(self._family + keys.u64(when) + rest, value)
         if when < self.low:
@@ -68,22 +72,23 @@ class DueIndex:
             self._shrink()
 
     def remove(self, when: int, rest: bytes) -> None:
-        """Removes a deadline that is there."""
+        """Removes an existing deadline."""
         self._view.delete(self._family + keys.u64(when) + rest)
         if self._edge is None or (when, rest) <= self._edge:
             self._gone.add((when, rest))
 
     def next(self) -> int:
-        """The earliest deadline, or NEVER."""
+        """Returns the earliest deadline, or `NEVER`."""
         if self._edge is None and not self._heap:
             return NEVER
         first = self._first()
         return NEVER if first is None else first.when
 
     def take(self, until: int, limit: int) -> list[Due]:
-        """At most `limit` deadlines not later than `until`, earliest first, removed from the index.
+        """Removes and returns up to `limit` deadlines that are due by `until`, earliest first.
 
-        Raises `low`: called at the same index with the same arguments on every node.
+        This advances `low`, which is replicated. Every node must therefore make the same call in
+        the same log entry.
         """
         if limit <= 0:
             return []
@@ -95,24 +100,34 @@ class DueIndex:
             heappop(self._heap)
             self._view.delete(self._family + keys.u64(first.when) + first.rest)
             taken.append(first)
-        self.low = max(self.low, taken[-1].when if len(taken) == limit else until)
+        emptied_until = taken[-1].when if len(taken) == limit else until
+        self.low = max(self.low, emptied_until)
         return taken
 
     def count_until(self, until: int, is_enough: Callable[[Due], bool]) -> int:
-        """Shows the deadlines not later than `until` to `is_enough`, earliest first, until it
-        returns true. Returns how many it has shown. Nothing is removed."""
-        shown: list[Due] = []
-        while (first := self._first()) is not None and first.when <= until:
-            shown.append(heappop(self._heap))
+        """Counts the deadlines that are due by `until`, without removing them.
+
+        Counting starts at the earliest deadline, and stops after `is_enough(deadline)` returns
+        true.
+        """
+        counted: list[Due] = []
+        while True:
+            first = self._first()
+            if first is None or first.when > until:
+                break
+            counted.append(heappop(self._heap))
             if is_enough(first):
                 break
-        for due in shown:
+        for due in counted:
             heappush(self._heap, due)
-        return len(shown)
+        return len(counted)
 
     def _first(self) -> Due | None:
-        heap, gone = self._heap, self._gone
+        """Returns the earliest deadline, and leaves it at the top of the heap."""
+        heap = self._heap
+        gone = self._gone
         while True:
+            # Discard removed deadlines from the top of the heap.
             while gone and heap and heap[0][:2] in gone:
                 gone.remove(heappop(heap)[:2])
             if heap:
@@ -122,14 +137,17 @@ class DueIndex:
             self._refill(self._edge)
 
     def _refill(self, edge: tuple[int, bytes]) -> None:
+        """Reads the deadlines that follow `edge` into the empty heap."""
         after = self._family + keys.u64(edge[0]) + edge[1]
         found = self._view.scan(self._family, after, REFILL_COUNT)
-        # In order, so that the list is a heap; it is changed in place, because `_first` holds it.
-        self._heap += [Due(keys.from_u64(key[1:9]), key[9:], value) for key, value in found]
+        # A sorted list is a valid heap. Extend it in place, because `_first` has a reference to it.
+        self._heap += [
+            Due(keys.from_u64(key[1:_TIME_END]), key[_TIME_END:], value) for key, value in found
+        ]
         self._edge = self._heap[-1][:2] if len(found) == REFILL_COUNT else None
 
     def _shrink(self) -> None:
-        """Lets go of what is far away, and of what is gone."""
+        """Trims the cache to the earliest deadlines that still exist."""
         live = sorted(due for due in self._heap if due[:2] not in self._gone)
         self._gone.clear()
         if len(live) > REFILL_COUNT:
@@ -139,7 +157,7 @@ class DueIndex:
 
 
 class Timed(Protocol):
-    """What has a deadline, in cluster time."""
+    """An object with a deadline."""
 
     @property
     def deadline(self) -> int: ...
@@ -150,10 +168,10 @@ Item = TypeVar("Item", bound=Timed)
 
 
 class DeadlineHeap(Generic[Key, Item]):
-    """The deadlines of `items`, which the owner changes. Ties are in the order of the keys.
+    """Finds the item with the earliest deadline in a mapping. The lowest key wins a tie.
 
-    Entries of the heap may be too early. If a deadline is put off, as with every heartbeat, its
-    entry stays and is put right when it comes up. Whoever brings a deadline forward must `push`.
+    The owner may remove items or postpone their deadlines without telling the heap, which keeps
+    heartbeats cheap. A stale entry is corrected when it reaches the top.
     """
 
     __slots__ = ("_heap", "_items")
@@ -164,14 +182,14 @@ class DeadlineHeap(Generic[Key, Item]):
         self._rebuild()
 
     def push(self, key: Key, deadline: int) -> None:
-        """An item was added, or its deadline may have come nearer."""
+        """Registers a deadline. Call it after adding an item or making its deadline earlier."""
         heappush(self._heap, (deadline, key))
-        # Entries of items that are gone, or pushed again and again, must not fill our memory.
+        # Rebuild the heap when most entries are stale, to bound its memory.
         if len(self._heap) > 64 + 4 * len(self._items):
             self._rebuild()
 
     def next(self) -> int:
-        """The earliest deadline, or NEVER."""
+        """Returns the earliest deadline, or `NEVER`."""
         heap = self._heap
         while heap:
             when, key = heap[0]
@@ -184,8 +202,10 @@ class DeadlineHeap(Generic[Key, Item]):
         return NEVER
 
     def first(self, until: int) -> Item | None:
-        """The item that is due first, if it is due not later than `until`. It stays."""
-        return None if self.next() > until else self._items[self._heap[0][1]]
+        """Returns the earliest item if it is due by `until`. The item is not removed."""
+        if self.next() > until:
+            return None
+        return self._items[self._heap[0][1]]  # heap entries are (deadline, key)
 
     def _rebuild(self) -> None:
         self._heap = [(item.deadline, key) for key, item in self._items.items()]

@@ -1,9 +1,13 @@
-"""Log entries: a version byte, then msgpack [elapsed_ms, wall_ms, [[code, fields], ...]].
+"""Encodes and decodes the entries of the replicated log.
 
-One entry holds all commands that arrived during a driver round, stamped by the leader. Its version
-is the feature level that the cluster had when it was proposed: which codes and fields it may hold,
-and how it is laid out. A node that does not run that level refuses the entry before anything of it
-is applied.
+    <feature level: 1 byte> <msgpack: [elapsed_ms, wall_ms, [[code, fields], ...]]>
+
+An entry holds the commands that the leader received in one round of its loop, and the leader's
+timestamps.
+
+The feature level is the version of the rules that the cluster ran when the entry was proposed. It
+determines the entry's layout and the commands that are allowed. A node that does not support the
+level rejects the whole entry.
 """
 
 from __future__ import annotations
@@ -17,7 +21,8 @@ from taskq.primitives.packing import UNPACK_ERRORS, pack_array, unpack_array
 from taskq.primitives.shaped import shaped
 from taskq.registry import MESSAGE_OF, MESSAGES
 
-_HEADS = [bytes((level,)) for level in range(LEVEL_LIMIT + 1)]
+_LEVEL_BYTES = [bytes((level,)) for level in range(LEVEL_LIMIT + 1)]
+# For each message code: the message's class and its number of fields.
 _SHAPES: dict[int, tuple[Any, int]] = {
     code: (message.shape, len(message.shape._fields))  # type: ignore[attr-defined]
     for code, message in MESSAGES.items()
@@ -25,20 +30,23 @@ _SHAPES: dict[int, tuple[Any, int]] = {
 
 
 class UnreadableEntry(Exception):
-    """Another version made the entry, and this one must not guess what it does."""
+    """Raised for a log entry that this version of taskq cannot decode."""
 
 
 def encode_entry(
     elapsed_ms: int, wall_ms: int, commands: Sequence[Any], level: int = LEVEL_FIRST
 ) -> bytes:
-    """The bytes of an entry of that level. Commands are the registry's `NamedTuple`s."""
+    """Encodes a log entry. Each command must be a `NamedTuple` from the message registry."""
     coded = [(MESSAGE_OF[type(command)].code, command) for command in commands]
-    return _HEADS[level] + pack_array((elapsed_ms, wall_ms, coded))
+    return _LEVEL_BYTES[level] + pack_array((elapsed_ms, wall_ms, coded))
 
 
 def decode_entry(entry: bytes, level_max: int = LEVEL_MAX) -> tuple[int, int, list[Any]]:
-    """(elapsed_ms, wall_ms, commands). Raises UnreadableEntry for one of a level above `level_max`,
-    and for one with anything that this version does not know."""
+    """Decodes a log entry into (elapsed_ms, wall_ms, commands).
+
+    Raises UnreadableEntry if the entry's level exceeds `level_max`, or if its content is unknown to
+    this version.
+    """
     level = entry[0] if entry else 0
     if not LEVEL_FIRST <= level <= level_max:
         raise UnreadableEntry(
@@ -54,6 +62,6 @@ def decode_entry(entry: bytes, level_max: int = LEVEL_MAX) -> tuple[int, int, li
 
 
 def _command(code: int, fields: list[Any]) -> Any:
-    """The command of a code; trailing fields with a default may be missing in an older entry."""
+    """Builds a command. Trailing fields that an older entry lacks get their defaults."""
     shape, count = _SHAPES[code]
     return shaped(shape, count, fields)

@@ -1,7 +1,7 @@
-"""Task ids: how the machine makes one, and records that hold them one behind the other.
+"""Generates task ids, and edits records whose value is a concatenation of ids.
 
-A record without ids is deleted. With another `size` the same functions work for longer items that
-end in an id.
+A record is deleted when its last id is removed. Functions with a `size` parameter also work on
+longer fixed-size items that end in an id.
 """
 
 from __future__ import annotations
@@ -14,80 +14,91 @@ from typing import Final
 from taskq.machine.records.view import View
 
 ID_SIZE: Final = 16
-# A UUIDv7 begins with so many bytes of Unix time in milliseconds.
+# The size of the Unix time in milliseconds at the start of a UUIDv7. We call it the id's "moment".
 MOMENT_SIZE: Final = 6
-# A record of 32 KiB: rewriting it takes some 20 us.
+# The maximum number of ids in a record. Rewriting these 32 KiB takes about 20 microseconds.
 RECORD_COUNT_MAX = 2_048
 
 
 def made_id(wall: int, origin: bytes) -> bytes:
-    """The id of a task that the machine submits by itself. It must be the same on every node, so
-    it is a UUIDv7 of this wall time with a hash of time and origin in place of chance.
+    """Returns the id for a task that the state machine submits itself.
+
+    The id is a UUIDv7 for the time `wall`. It must be the same on every node, so a hash of `wall`
+    and `origin` replaces the random bits.
     """
-    time = wall.to_bytes(6, "big")
-    lot = sha256(time + origin).digest()
-    return time + bytes((0x70 | lot[0] & 0x0F, lot[1], 0x80 | lot[2] & 0x3F)) + lot[3:10]
+    time = wall.to_bytes(MOMENT_SIZE, "big")
+    digest = sha256(time + origin).digest()
+    version_byte = 0x70 | (digest[0] & 0x0F)
+    variant_byte = 0x80 | (digest[2] & 0x3F)
+    return time + bytes((version_byte, digest[1], variant_byte)) + digest[3:10]
 
 
 def split_ids(record: bytes, size: int = ID_SIZE) -> tuple[bytes, ...]:
-    """The ids of a record."""
-    return unpack_struct(("16s" if size == ID_SIZE else f"{size}s") * (len(record) // size), record)
+    """Splits a record into its ids."""
+    item_format = "16s" if size == ID_SIZE else f"{size}s"  # the usual size needs no formatting
+    return unpack_struct(item_format * (len(record) // size), record)
 
 
 def by_moment(ids: list[bytes]) -> dict[bytes, list[bytes]]:
-    """Ids by their millisecond, each list in the order of `ids`."""
-    found: dict[bytes, list[bytes]] = {}
+    """Groups ids by their millisecond, and keeps their order within each group."""
+    groups: dict[bytes, list[bytes]] = {}
     moment = b""
-    some: list[bytes] = []
+    group: list[bytes] = []
     for task_id in ids:
-        if not some or not task_id.startswith(moment):
+        if not group or not task_id.startswith(moment):
             moment = task_id[:MOMENT_SIZE]
-            some = found.setdefault(moment, [])
-        some.append(task_id)
-    return found
+            group = groups.setdefault(moment, [])
+        group.append(task_id)
+    return groups
 
 
 def position_of(record: bytes, task_id: bytes, start: int) -> int:
-    """The byte at which an id stands, from `start` on; -1 if the record does not have it."""
-    at = record.find(task_id, start) if record and len(task_id) == ID_SIZE else -1
-    while at > 0 and at % ID_SIZE:  # the end of one id and the beginning of the next
-        at = record.find(task_id, at + 1)
-    return at
+    """Returns the byte offset of an id in a record, or -1. The search begins at `start`."""
+    if not record or len(task_id) != ID_SIZE:
+        return -1
+    offset = record.find(task_id, start)
+    while offset > 0 and offset % ID_SIZE:  # a false match that spans two ids
+        offset = record.find(task_id, offset + 1)
+    return offset
 
 
 def append(view: View, key: bytes, ids: bytes, size: int = ID_SIZE) -> bytes:
-    """Puts as many ids into a record as it takes. Returns those that are left."""
+    """Appends ids to a record until it is full. Returns the ids that did not fit."""
     record = view.get(key)
-    room = RECORD_COUNT_MAX * size
+    free_size = RECORD_COUNT_MAX * size
     if record is None:
-        view.create(key, ids[:room])
+        view.create(key, ids[:free_size])
     else:
-        room -= len(record)
-        if room:
-            view.put(key, record + ids[:room])
-    return ids[room:]
+        free_size -= len(record)
+        if free_size:
+            view.put(key, record + ids[:free_size])
+    return ids[free_size:]
 
 
 def take(view: View, key: bytes, ids: Sequence[bytes], size: int = ID_SIZE) -> Sequence[bytes]:
-    """Takes ids out of a record. Returns those that are not in it."""
+    """Removes ids from a record. Returns the ids that the record did not contain."""
     record = view.get(key)
     if record is None:
         return ids
     if _take_first(view, key, record, b"".join(ids)):
         return ()
-    there, wanted = split_ids(record, size), frozenset(ids)
-    kept = [task_id for task_id in there if task_id not in wanted]
-    if len(kept) == len(there):
+    stored = split_ids(record, size)
+    to_remove = frozenset(ids)
+    kept = [task_id for task_id in stored if task_id not in to_remove]
+    if len(kept) == len(stored):
         return ids
     _replace(view, key, b"".join(kept))
-    if len(there) - len(kept) == len(ids):
+    if len(stored) - len(kept) == len(ids):
         return ()
-    taken = frozenset(there)
-    return [task_id for task_id in ids if task_id not in taken]
+    stored_set = frozenset(stored)
+    return [task_id for task_id in ids if task_id not in stored_set]
 
 
 def take_first(view: View, key: bytes, ids: bytes) -> bool:
-    """Takes ids out of a record if it begins with them, as when tasks end in their order."""
+    """Removes ids from a record if the record starts with them. Returns whether it did.
+
+    This is the fast path for tasks that end in the order of their submission.
+    """
     record = view.get(key)
     return record is not None and _take_first(view, key, record, ids)
 

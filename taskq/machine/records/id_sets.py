@@ -1,18 +1,22 @@
-"""Sets of task ids in the state, read in the order of the ids: `i <set 9> <place>` -> ids.
+"""Stores the sorted sets of task ids that make up the task index.
 
-Most ids are UUIDv7: they begin with the time at which the client made them. So the ids of a
-quarter of a second share a record, and a thousand of them are added by writing a few records. If
-they are many or that record is full, those of 16 ms share one, then those of a sixteenth of a
-millisecond; if that is full, too, an id has a key of its own. Any other id has that at once: it
-would find no neighbours.
+    <family: 1 byte> <set name: 9 bytes> <place>  ->  concatenated ids
 
-From feature level 5 on, a set that gets few ids first tries a *sparse* record, which spans four
-seconds. Otherwise each task of a thousand slow queues would have records of its own. That record
-has the key of the first quarter of its span, so the sets of older levels need no conversion.
+Most ids are UUIDv7, which begin with their creation time. Ids from the same time span share a
+record, so adding a thousand ids takes only a few writes. A *place* is the id prefix that identifies
+such a span. An id is stored in the first of these records that has capacity:
 
-An id stands in one place only. The caller never adds an id that the set has.
+- The *sparse* record, which spans four seconds. Only `add_sparse` tries it.
+- The record for a quarter of a second. Large batches skip it.
+- The record for 16 ms.
+- The record for a sixteenth of a millisecond.
+- An empty record whose place is the whole id. Ids other than UUIDv7 always use this form.
 
-Sets of positions (`position.py`) are kept in the same way. All of them begin with a time.
+Sparse records exist from feature level 5 on, and let the tasks of slow queues share records too. A
+sparse record uses the key of its first quarter of a second, so older sets need no conversion.
+
+Callers must never add an id that the set already contains. The same functions also store
+*positions*, which are ids with a timestamp in front (see `position.py`).
 """
 
 from __future__ import annotations
@@ -28,29 +32,30 @@ from taskq.machine.records.position import POSITION_SIZE
 from taskq.machine.records.view import View
 
 SET_SIZE = 9  # bytes of a set's name
-# More ids than these that come together go to the records of their 16 ms at once: that of their
-# quarter of a second would be written anew again and again.
+# A batch with more ids than this goes straight to the 16 ms records. Otherwise, the record for the
+# quarter of a second would be rewritten too often.
 _FEW = 256
 # A sparse record is rewritten by each change, so it takes ids only up to this count.
 SPARSE_COUNT_MAX = 128
-# The byte of a UUID that begins with its version, and what it may be in a UUIDv7.
-_VERSION_AT, _UUID_7 = 6, bytes(range(0x70, 0x80))
+# The index of the version byte in a UUID.
+_VERSION_AT = 6
+# All values that the version byte can have in a UUIDv7.
+_UUID_7 = bytes(range(0x70, 0x80))
 # Each byte with its lower 4 bits cleared.
 _HIGH_BITS: Final = tuple(bytes((byte & 0xF0,)) for byte in range(256))
-# Records read at once: few at first, because many who ask want few ids.
+# The sizes of successive scans. They start small, because many callers need only a few ids.
 _SCAN_COUNTS = (8, 16, 32, 64)
 
-# Ids, one behind the other, by the first of the places in which they may stand; those that are no
-# UUIDv7 under `_NO_TIME`.
+# Concatenated ids, grouped by the first place to try. Ids other than UUIDv7 are under `_NO_TIME`.
 Places = dict[bytes, bytes]
 _NO_TIME = b""
 
 
 class Layout(NamedTuple):
-    """A kind of set: the family of its keys, and the bytes of an item."""
+    """The storage format of a set."""
 
-    family: bytes
-    size: int
+    family: bytes  # the first byte of its keys
+    size: int  # the size of one item in bytes
 
 
 IDS: Final = Layout(keys.LISTED, ID_SIZE)
@@ -58,34 +63,34 @@ POSITIONS: Final = Layout(keys.LISTED_BY_TIME, POSITION_SIZE)
 
 
 def _four_seconds(task_id: bytes) -> bytes:
-    """36 bits of the time, and 4 that are 0. A cursor may be shorter than that."""
+    """Returns the first 36 bits of an id, padded with zeros. A shorter cursor is unchanged."""
     if len(task_id) < 5:
         return task_id
     return task_id[:4] + _HIGH_BITS[task_id[4]]
 
 
 def _quarter(task_id: bytes) -> bytes:
-    """The first 40 of the 48 bits of the time in milliseconds."""
+    """Returns the first 40 bits of an id, which identify a quarter of a second."""
     return task_id[:5]
 
 
 def _sixteen_ms(task_id: bytes) -> bytes:
-    """44 bits of the time, and 4 that are 0: no id in this place is smaller."""
+    """Returns the first 44 bits of an id, padded with zeros."""
     return task_id[:5] + bytes([byte & 0xF0 for byte in task_id[5:6]])
 
 
 def _part_of_ms(task_id: bytes) -> bytes:
-    """The time, the version, and 4 bits of what follows."""
+    """Returns the first 56 bits of an id: the time, the version and 4 more bits."""
     return task_id[:7]
 
 
-# Where an id may stand together with others.
+# The functions that compute an id's possible places, from the longest span to the shortest.
 _SHARED = (_quarter, _sixteen_ms, _part_of_ms)
 _SPARSE_OR_SHARED = (_four_seconds, *_SHARED)
 
 
 def by_place(ids: list[bytes], layout: Layout = IDS) -> Places:
-    """The ids, given in order, as `add` and `remove` want them."""
+    """Groups sorted ids by place, as input for `add` and `remove`."""
     found: Places = {}
     ids, untimed = _split_untimed(ids, layout)
     if untimed:
@@ -96,17 +101,21 @@ def by_place(ids: list[bytes], layout: Layout = IDS) -> Places:
 
 def _timed_by_place(ids: Sequence[bytes]) -> Places:
     found: Places = {}
-    for place, some in _cut(ids, _quarter):
-        if len(some) <= _FEW:
-            found[place] = b"".join(some)
+    for place, group in _cut(ids, _quarter):
+        if len(group) <= _FEW:
+            found[place] = b"".join(group)
         else:
-            found.update({at: b"".join(part) for at, part in _cut(some, _sixteen_ms)})
+            found.update({subplace: b"".join(part) for subplace, part in _cut(group, _sixteen_ms)})
     return found
 
 
 def _split_untimed(ids: list[bytes], layout: Layout) -> tuple[list[bytes], list[bytes]]:
     """Returns the ids that begin with a time, and the others."""
-    if layout.size != ID_SIZE or not b"".join(ids)[_VERSION_AT::ID_SIZE].translate(None, _UUID_7):
+    if layout.size != ID_SIZE:
+        return ids, []  # positions always begin with a time
+    versions = b"".join(ids)[_VERSION_AT::ID_SIZE]
+    other_versions = versions.translate(None, _UUID_7)  # deletes the bytes that mean version 7
+    if not other_versions:
         return ids, []
     timed = [task_id for task_id in ids if task_id[_VERSION_AT] >> 4 == 7]
     untimed = [task_id for task_id in ids if task_id[_VERSION_AT] >> 4 != 7]
@@ -116,7 +125,7 @@ def _split_untimed(ids: list[bytes], layout: Layout) -> tuple[list[bytes], list[
 def _cut(
     ids: Sequence[bytes], place_of: Callable[[bytes], bytes]
 ) -> Iterator[tuple[bytes, Sequence[bytes]]]:
-    """Ids, given in order, by their places."""
+    """Splits sorted ids into groups with the same place. Yields (place, group)."""
     start = 0
     while start < len(ids):
         place = place_of(ids[start])
@@ -128,40 +137,45 @@ def _cut(
 
 
 def add(view: View, name: bytes, places: Places, layout: Layout = IDS) -> None:
-    """Adds ids to the set `name`, which has none of them."""
-    prefix, size = layout.family + name, layout.size
+    """Adds new ids to the set `name`."""
+    prefix = layout.family + name
+    size = layout.size
     for place, ids in places.items():
-        left = ids
+        remaining = ids
         if place != _NO_TIME:
-            left = append(view, prefix + place, ids, size)
+            remaining = append(view, prefix + place, ids, size)
+            # Ids that did not fit go to the records of shorter spans.
             for place_of in _SHARED[1:]:
-                if left:
-                    parts = _cut(sorted(split_ids(left, size)), place_of)
-                    left = b"".join(
-                        [append(view, prefix + at, b"".join(some), size) for at, some in parts]
-                    )
-        for task_id in split_ids(left, size):
+                if remaining:
+                    overflow: list[bytes] = []
+                    for subplace, group in _cut(sorted(split_ids(remaining, size)), place_of):
+                        overflow.append(append(view, prefix + subplace, b"".join(group), size))
+                    remaining = b"".join(overflow)
+        for task_id in split_ids(remaining, size):
             view.create(prefix + task_id, b"")
 
 
 def remove(view: View, name: bytes, places: Places, layout: Layout = IDS) -> None:
     """Removes ids from the set `name`."""
-    prefix, size = layout.family + name, layout.size
+    prefix = layout.family + name
+    size = layout.size
     for place, ids in places.items():
         if place != _NO_TIME and take_first(view, prefix + place, ids):
             continue
-        left: Sequence[bytes] = split_ids(ids, size)
+        remaining: Sequence[bytes] = split_ids(ids, size)
         if place != _NO_TIME:
-            left = _take_shared(view, prefix, left, size)
-        for task_id in left:
+            remaining = _take_shared(view, prefix, remaining, size)
+        for task_id in remaining:
             view.delete(prefix + task_id)
 
 
 def _take_shared(view: View, prefix: bytes, ids: Sequence[bytes], size: int) -> Sequence[bytes]:
-    """Takes ids out of the records in `_SHARED`. Returns those that have keys of their own."""
+    """Removes ids from the shared records. Returns the ids that were not found there."""
     for place_of in _SHARED:
-        parts = _cut(sorted(ids), place_of)
-        ids = [task_id for at, some in parts for task_id in take(view, prefix + at, some, size)]
+        not_found: list[bytes] = []
+        for place, group in _cut(sorted(ids), place_of):
+            not_found.extend(take(view, prefix + place, group, size))
+        ids = not_found
     return ids
 
 
@@ -171,9 +185,9 @@ def add_sparse(view: View, name: bytes, ids: list[bytes], layout: Layout = IDS) 
     timed, untimed = _split_untimed(ids, layout)
     for task_id in untimed:
         view.create(prefix + task_id, b"")
-    for place, some in _cut(timed, _four_seconds):
-        if not _append_sparse(view, prefix + place, some, layout):
-            add(view, name, _timed_by_place(some), layout)
+    for place, group in _cut(timed, _four_seconds):
+        if not _append_sparse(view, prefix + place, group, layout):
+            add(view, name, _timed_by_place(group), layout)
 
 
 def _append_sparse(view: View, key: bytes, ids: Sequence[bytes], layout: Layout) -> bool:
@@ -196,74 +210,85 @@ def remove_sparse(view: View, name: bytes, ids: list[bytes], layout: Layout = ID
     timed, untimed = _split_untimed(ids, layout)
     for task_id in untimed:
         view.delete(prefix + task_id)
-    for place, some in _cut(timed, _four_seconds):
-        left = take(view, prefix + place, some, layout.size)
-        if len(left) > _FEW:  # they may have skipped the records of their quarters
-            remove(view, name, _timed_by_place(left), layout)
-        elif left:
-            for task_id in _take_shared(view, prefix, left, layout.size):
+    for place, group in _cut(timed, _four_seconds):
+        remaining = take(view, prefix + place, group, layout.size)
+        if len(remaining) > _FEW:  # a large batch may have gone straight to the 16 ms records
+            remove(view, name, _timed_by_place(remaining), layout)
+        elif remaining:
+            for task_id in _take_shared(view, prefix, remaining, layout.size):
                 view.delete(prefix + task_id)
 
 
 def ids_after(view: View, name: bytes, after: bytes) -> Iterator[bytes]:
-    """The ids of the set `name` that are greater than `after`, in order. Reads as it is asked, and
-    the view must not change meanwhile."""
+    """Yields the ids of a set that are greater than `after`, in ascending order.
+
+    Records are read lazily, so the view must not change during the iteration.
+    """
     prefix = keys.LISTED + name
-    # Ids of records that were read: they come before any id of a record that was not.
-    known: list[bytes] = []
+    # A heap of ids that were read. An id is yielded once no unread record can have a smaller id.
+    pending: list[bytes] = []
     if after:
-        # These records may begin before `after` and end behind it.
+        # The scan starts after these records, but they may contain ids greater than `after`.
         for place in {place_of(after) for place_of in _SPARSE_OR_SHARED}:
-            known += [one for one in split_ids(view.get(prefix + place) or b"") if one > after]
-        heapify(known)
-    position, turn = prefix + after, 0
+            stored_ids = split_ids(view.get(prefix + place) or b"")
+            pending += [stored_id for stored_id in stored_ids if stored_id > after]
+        heapify(pending)
+    position = prefix + after
+    scan_number = 0
     while True:
-        count = _SCAN_COUNTS[min(turn, len(_SCAN_COUNTS) - 1)]
+        count = _SCAN_COUNTS[min(scan_number, len(_SCAN_COUNTS) - 1)]
         found = view.scan(prefix, position, count)
         for key, record in found:
             place = key[len(prefix) :]
-            while known and known[0] < place:
-                yield heappop(known)
-            for task_id in split_ids(record) if record else (place,):
+            while pending and pending[0] < place:
+                yield heappop(pending)
+            ids: Sequence[bytes] = split_ids(record) if record else (place,)
+            for task_id in ids:
                 if task_id > after:
-                    heappush(known, task_id)
+                    heappush(pending, task_id)
         if len(found) < count:
             break
-        position, turn = found[-1][0], turn + 1
-    while known:
-        yield heappop(known)
+        position = found[-1][0]
+        scan_number += 1
+    while pending:
+        yield heappop(pending)
 
 
 def ids_before(view: View, name: bytes, before: bytes, layout: Layout = IDS) -> Iterator[bytes]:
-    """The ids of the set `name` that are less than `before` (empty: all), the greatest first. Reads
-    as it is asked, and the view must not change meanwhile."""
+    """Yields the ids of a set that are less than `before`, in descending order.
+
+    An empty `before` selects all ids. Records are read lazily, so the view must not change during
+    the iteration.
+    """
     prefix = layout.family + name
-    # Ids of records that were read, sorted, and the shared records that were read ahead.
-    known: list[bytes] = []
-    read: set[bytes] = set()
-    edge, turn = prefix + before if before else None, 0
+    pending: list[bytes] = []  # ids that were read, but not yet yielded
+    places_read: set[bytes] = set()
+    cursor = prefix + before if before else None
+    scan_number = 0
     while True:
-        count = _SCAN_COUNTS[min(turn, len(_SCAN_COUNTS) - 1)]
-        found = view.scan_back(prefix, edge, count)
+        count = _SCAN_COUNTS[min(scan_number, len(_SCAN_COUNTS) - 1)]
+        found = view.scan_back(prefix, cursor, count)
         records = {key[len(prefix) :]: record for key, record in found}
-        last = b""
+        last = b""  # the lowest place scanned, or empty if the scan has reached the start
         if len(found) == count:
-            edge, turn = found[-1][0], turn + 1
-            last = edge[len(prefix) :]
-            # These records begin before the last key, and may end behind it.
-            for place in {place_of(last) for place_of in _SPARSE_OR_SHARED} - read:
-                if record := view.get(prefix + place):
+            cursor = found[-1][0]
+            scan_number += 1
+            last = cursor[len(prefix) :]
+            # The scan has not reached these records, but they may contain ids greater than `last`.
+            for place in {place_of(last) for place_of in _SPARSE_OR_SHARED} - places_read:
+                record = view.get(prefix + place)
+                if record:
                     records[place] = record
         for place, record in records.items():
             if not record:
-                known.append(place)
-            elif place not in read:
-                read.add(place)
-                known += split_ids(record, layout.size)
-        known.sort()
+                pending.append(place)
+            elif place not in places_read:
+                places_read.add(place)
+                pending += split_ids(record, layout.size)
+        pending.sort()
         if before:
-            del known[bisect_left(known, before) :]
-        while known and known[-1] >= last:
-            yield known.pop()
+            del pending[bisect_left(pending, before) :]
+        while pending and pending[-1] >= last:
+            yield pending.pop()
         if not last:
             return

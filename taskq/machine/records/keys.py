@@ -1,38 +1,54 @@
-"""Keys of the state's ordered map. All order comes from them; integers are big-endian.
+"""Defines the keys of the ordered key-value store that holds the state.
 
-g                                  settings                 n   counters         m   clocks
-v                                  feature level, once it was raised, and the offset of age time
-h                                  when the log's wall time moved last, and by how much
-q <queue>                          queue: settings and counts
-t <id>                             task head                p <id>  payload      o <id>  result
-b <millisecond 6>                  heads of completed tasks, together (`bundles.py`)
-a <id> <attempt 4>                 one ended attempt        (p, o: what is large, or kept)
-r <queue> 00 <rank 8> <seq 8>      ready -> id              smallest key is claimed first
-7 <queue> 00 <second 8>            how many became ready then (`ready_times.py`)
-s <due 8> <seq 8>                  due in cluster time -> id
-w <due 8> <seq 8>                  due in wall time -> id
-u <queue> 00 <id>                  waits for its time       what a purge finds
-x <deadline 8> <id>                end of the TTL
-k <worker>                         worker
-8 ...                              names of workers that have gone (`former_workers.py`)
-c <worker> <claim number 8>        claim: its leases; while it has any, or may be repeated
-f <age time 8> <number 8>          ids of tasks that ended  d <age time 8> <id>    dead (`age_time`)
-* ...                              those of both that are large (`large_tasks.py`)
-i <set 9> <place>                  ids of tasks by state, queue and name (`id_sets.py`)
-j <generation 8> <number 8>        ids of tasks that changed and are not in their sets yet
-l                                  up to which id older tasks are in those sets
-I <set 9> <place>                  positions of those tasks whose ids tell no time (`position.py`)
-L                                  up to which id older tasks are in `I` (`timeline.py`)
-G <value> <queue> 00 <label> <position>    a task with a tag (`tag_index.py`)
-9 ...                              suspended workflows by what they wait for (`wait_index.py`)
-z <id>                             id of a removed task     y <due 8> <id>  when to forget it
-                                   or of a submit that joined a task -> that task's id
-Z <millisecond 6>                  ids of removed tasks that were in a bundle
-A <queue> 00 <name>                counts and run times of a task name (`live/names.py`)
-B                                  up to which id older tasks are in those counts
-e                                  who votes: written and read by the replication alone
+The first byte of a key is its *family*, and identifies the kind of record. Features declare further
+families in `Feature.families`. Integers are big-endian, so that they sort correctly. In the table,
+`<due 8>` is a field of 8 bytes, and `00` is a zero byte.
 
-The first byte of a key is its family. Features declare theirs in `Feature.families`.
+    Cluster
+    g                              the settings
+    n                              the counters
+    m                              the clocks
+    v                              the feature level and `State.age_offset`
+    h                              the last jump of the wall clock
+    e                              the voting members (used only by replication)
+    q <queue>                      a queue's settings and counts
+    k <worker>                     a worker
+    c <worker> <claim number 8>    the leases of one claim
+    8 ...                          the names of former workers (`former_workers.py`)
+
+    Tasks
+    t <id>                         a task's main record, called its head
+    b <millisecond 6>              a bundle of the heads of completed tasks (`bundles.py`)
+    p <id>                         a payload that is large, or is kept after the task has ended
+    o <id>                         a large result
+    a <id> <attempt 4>             an attempt that has ended
+
+    Waiting tasks
+    r <queue> 00 <rank 8> <seq 8>  the id of a ready task; the smallest key is claimed first
+    7 <queue> 00 <second 8>        the number of tasks ready since that second (`ready_times.py`)
+    s <due 8> <seq 8>              the id of a task that is due at a cluster time
+    w <due 8> <seq 8>              the id of a task that is due at a wall time
+    u <queue> 00 <id>              a scheduled or retrying task, for purging its queue
+    x <deadline 8> <id>            the end of a task's TTL
+
+    Retention (see `State.age_time`)
+    f <age time 8> <number 8>      the ids of tasks that ended at that time
+    d <age time 8> <id>            a task that died at that time
+    * ...                          large ended or dead tasks (`large_tasks.py`)
+    z <id>                         a removed task, or a submit that was merged into another task
+    Z <millisecond 6>              the ids of removed tasks that were in a bundle
+    y <due 8> <id>                 the time at which an id in `z` or `Z` is dropped
+
+    Indexes
+    i <set 9> <place>              task ids by state, queue and name (`id_sets.py`)
+    j <generation 8> <number 8>    the ids of changed tasks that `i` does not reflect yet
+    l                              the progress of adding older tasks to `i`
+    I <set 9> <place>              tasks whose ids do not sort by time (`position.py`)
+    L                              the progress of adding older tasks to `I` (`timeline.py`)
+    G <value> <queue> 00 <label> <position>    a task with a tag (`tag_index.py`)
+    9 ...                          suspended workflows by what they wait for (`wait_index.py`)
+    A <queue> 00 <name>            the counts and run times of a task name (`live/names.py`)
+    B                              the progress of adding older tasks to `A`
 """
 
 from __future__ import annotations
@@ -77,13 +93,13 @@ WAITS: Final = b"9"
 NAME: Final = b"A"
 NAMED_TO: Final = b"B"
 # The families of the core: all constants above.
-FAMILIES: Final = tuple(one for one in list(globals().values()) if isinstance(one, bytes))
+FAMILIES: Final = tuple(value for value in list(globals().values()) if isinstance(value, bytes))
 
-# Families of features, in which the core keeps their counts.
+# These families belong to features, but the core reads the counts stored in them.
 STEP_COUNTS: Final = b"X"
 OUTPUT_COUNTS: Final = b"E"
 
-FORMAT: Final = 3  # first element of every record
+FORMAT: Final = 3  # the format version, which is the first element of every record
 
 _u32 = Struct(">I").pack
 _u64 = Struct(">Q")
@@ -93,45 +109,49 @@ u64: Final = _u64.pack
 
 
 def from_u64(data: bytes) -> int:
-    """The integer of 8 big-endian bytes."""
+    """Decodes an integer from 8 big-endian bytes."""
     value: int = _u64.unpack(data)[0]
     return value
 
 
 def ready_prefix(queue: str, line: int = 0) -> bytes:
-    """Start of the keys of a queue's ready tasks, or of those in one of its lines (`flow/`)."""
-    return READY + (f"{queue}/{line}" if line else queue).encode() + b"\0"
+    """Returns the key prefix of a queue's ready tasks.
+
+    A nonzero `line` selects one of the sub-queues that flow control maintains.
+    """
+    name = f"{queue}/{line}" if line else queue
+    return READY + name.encode() + b"\0"
 
 
-# The part of a ready key that orders the queue, (rank, sequence), or of a key of tasks that ended,
-# (age time, number): 16 bytes, which compare as the numbers do.
+# A "place" packs two integers into 16 bytes that sort in the same order as the pair.
+# Ready tasks use (rank, sequence), and ended tasks use (age time, number).
 place: Final = _place.pack
 PLACE_SIZE: Final = _place.size
 FIRST_PLACE: Final = bytes(PLACE_SIZE)
 
 
 def from_place(data: bytes) -> tuple[int, int]:
-    """The two numbers of the 16 bytes made by `place`."""
+    """Decodes a place into its two integers."""
     rank, sequence = _place.unpack(data)
     return rank, sequence
 
 
 def before(data: bytes) -> bytes:
-    """The place just before another; of the first one, itself."""
+    """Returns the preceding place. `FIRST_PLACE` is returned unchanged."""
     number = int.from_bytes(data, "big")
     return max(number - 1, 0).to_bytes(PLACE_SIZE, "big")
 
 
 def waiting_prefix(queue: str) -> bytes:
-    """Start of the keys of a queue's scheduled and retrying tasks."""
+    """Returns the key prefix of a queue's scheduled and retrying tasks."""
     return WAITING + queue.encode() + b"\0"
 
 
 def attempt_key(task_id: bytes, number: int) -> bytes:
-    """Key of the record of one ended attempt."""
+    """Returns the key of one ended attempt of a task."""
     return ATTEMPT + task_id + _u32(number)
 
 
 def claim_key(worker_id: bytes, number: int) -> bytes:
-    """Key of what a claim returned."""
+    """Returns the key under which the leases of a claim are stored."""
     return CLAIM + worker_id + u64(number)

@@ -1,11 +1,15 @@
-"""The position of a task in the order of time: `<stamp 6> <id 16>`. It never changes.
+"""Computes a task's *position*, the fixed sort key by which searches order tasks in time.
 
-Most ids are *timely*: they begin with a millisecond close to that of their submit, as a UUIDv7
-does. Their stamp is made of that millisecond, so their positions are in the order of the ids and
-need no index of their own. The stamp of any other id is made of the time of its submit.
+A position is a 6-byte stamp followed by the task's id.
 
-A stamp is twice the milliseconds, plus 1 for a timely id: such an id was made before its submit, so
-within a millisecond it is the newer one.
+An id is *timely* if it begins with a time close to the task's submission, as a fresh UUIDv7 does.
+Timely ids already sort by time, so they need no separate index.
+
+    stamp of a timely id:   2 * (milliseconds in the id) + 1
+    stamp of any other id:  2 * (milliseconds of the submission)
+
+An id is created before its task is submitted. If the milliseconds are equal, the task with the
+timely id is therefore the newer task, and the added 1 sorts it last.
 """
 
 from __future__ import annotations
@@ -15,7 +19,7 @@ from typing import Final
 from taskq.machine.records.id_records import ID_SIZE, MOMENT_SIZE
 
 POSITION_SIZE: Final[int] = MOMENT_SIZE + ID_SIZE
-# How much earlier and later than its submit the time in a timely id may be.
+# The time in a timely id is at most EARLY_MS before the submission, and at most LATE_MS after it.
 EARLY_MS: Final = 2_000
 LATE_MS: Final = 500
 # The last millisecond that a stamp can hold, in the year 6429.
@@ -23,40 +27,48 @@ _MS_MAX: Final = (1 << 47) - 1
 
 
 def _ms_of(data: bytes) -> int:
-    """As `int.from_bytes` of the first six bytes, which compiled code would have to call."""
+    """Decodes the first six bytes as an integer. When compiled, `int.from_bytes` is slower."""
     return data[0] << 40 | data[1] << 32 | data[2] << 24 | data[3] << 16 | data[4] << 8 | data[5]
 
 
 def is_timely(task_id: bytes, submitted_wall: int) -> bool:
-    """Whether an id begins with a millisecond that is close to that of its submit."""
-    made = _ms_of(task_id)
-    return submitted_wall - EARLY_MS <= made <= submitted_wall + LATE_MS and made < _MS_MAX
+    """Returns whether an id begins with a time close to `submitted_wall`."""
+    id_ms = _ms_of(task_id)
+    return submitted_wall - EARLY_MS <= id_ms <= submitted_wall + LATE_MS and id_ms < _MS_MAX
 
 
 def position_of(task_id: bytes, submitted_wall: int) -> bytes:
-    """The position of a task."""
+    """Returns the position of a task."""
     if is_timely(task_id, submitted_wall):
         return timely_position(task_id)
     return start_of(submitted_wall) + task_id
 
 
 def timely_position(task_id: bytes) -> bytes:
-    """The position that an id has if it is timely."""
+    """Returns the position of an id, assuming that the id is timely."""
     return (2 * _ms_of(task_id) + 1).to_bytes(MOMENT_SIZE, "big") + task_id
 
 
 def start_of(wall: int) -> bytes:
-    """What is less than all positions of a millisecond, and greater than all earlier ones."""
-    return (2 * min(max(wall, 0), _MS_MAX)).to_bytes(MOMENT_SIZE, "big")
+    """Returns a bound that sorts just before all positions of the millisecond `wall`."""
+    clamped_ms = min(max(wall, 0), _MS_MAX)
+    return (2 * clamped_ms).to_bytes(MOMENT_SIZE, "big")
 
 
 def submitted_at(position: bytes) -> int | None:
-    """The time of the submit, if the position tells it."""
+    """Returns the submission time stored in a position, or None if the id is timely."""
     stamp = _ms_of(position)
-    return None if stamp & 1 else stamp >> 1
+    if stamp & 1:  # an odd stamp belongs to a timely id
+        return None
+    return stamp >> 1
 
 
 def timely_end(position: bytes) -> bytes:
-    """Timely ids are before a position, or a `start_of`, exactly if they are less than this."""
+    """Converts an exclusive upper bound on positions to the same bound on timely ids.
+
+    `position` may also be a result of `start_of`.
+    """
     wall = submitted_at(position)
-    return position[MOMENT_SIZE:] if wall is None else wall.to_bytes(MOMENT_SIZE, "big")
+    if wall is None:
+        return position[MOMENT_SIZE:]  # the timely id itself
+    return wall.to_bytes(MOMENT_SIZE, "big")

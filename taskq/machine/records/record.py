@@ -1,4 +1,4 @@
-"""Records: msgpack arrays that start with the format version."""
+"""Encodes the state's records as msgpack arrays that start with the format version."""
 
 from __future__ import annotations
 
@@ -9,24 +9,26 @@ import msgpack
 from taskq.machine.records.keys import FORMAT
 from taskq.primitives.packing import pack_array, unpack_array
 
-# Payloads and results are kept as they came, behind one byte that names the format.
+# Payloads and results are stored unchanged, after one byte with the format version.
 _RAW = bytes((FORMAT,))
 
 
 def pack(*fields: Any) -> bytes:
-    """The bytes of a record. Deterministic: the same fields give the same bytes on every node."""
+    """Encodes a record. The same fields produce the same bytes on every node."""
     return pack_array([FORMAT, *fields])
 
 
 def format_of(record: bytes) -> int:
-    """The format version of a record made by `pack`, of any version."""
+    """Returns the format version of a record, even if that version is not supported."""
     version: int = msgpack.unpackb(record, strict_map_key=False)[0]
     return version
 
 
 def unpack(record: bytes) -> list[Any]:
-    """The fields of a record, without the version. Another version is a bug: the node checks the
-    format of a state (`format_of` its clocks) before it loads it."""
+    """Returns the fields of a record, without the format version.
+
+    A node checks the format before it loads a state, so a different version here is a bug.
+    """
     fields: list[Any] = unpack_array(record)
     version = fields.pop(0)
     assert version == FORMAT, f"record of format {version}"
@@ -34,11 +36,11 @@ def unpack(record: bytes) -> list[Any]:
 
 
 def pack_raw(content: bytes) -> bytes:
-    """The record of a payload or result."""
+    """Encodes a payload or result as a record."""
     return _RAW + content
 
 
 def unpack_raw(record: bytes) -> bytes:
-    """The payload or result of a record."""
+    """Returns the payload or result stored in a record."""
     assert record[0] == FORMAT, f"record of format {record[0]}"
     return record[1:]

@@ -1,5 +1,7 @@
-"""The keys of dictionaries in order, for dictionaries that change far more often than they are read
-in order. It costs nothing until the first read. Later reads sort only the keys that are new."""
+"""Provides sorted iteration over dictionaries that change often, but are rarely read in order.
+
+There is no cost until the first read. Later reads sort only the new keys.
+"""
 
 from __future__ import annotations
 
@@ -7,15 +9,17 @@ from bisect import bisect_left, insort
 from collections.abc import Collection, Iterator
 from typing import Final
 
-# Keys that may be gone, or not sorted yet, beyond as many as there are.
+# Extra stale or unsorted keys to tolerate, so that small copies are not rebuilt all the time.
 _SPARE_COUNT: Final = 64
-# One key is inserted in the time in which so many sorted ones are merged.
+# Inserting one key takes as long as merging this many sorted keys.
 _INSERT_COST: Final = 100
 
 
 class SortedKeys:
-    """A sorted copy of the keys of some dictionaries, which is brought up to date only for a read.
-    While `is_kept`, the owner calls `add` for each key that may be new.
+    """A lazily updated, sorted copy of the keys of one or more dictionaries.
+
+    While `is_kept` is true, the owner must call `add` for each new key. Deletions are not tracked,
+    so iteration may yield keys that no longer exist.
     """
 
     __slots__ = ("_new", "_order", "is_kept")
@@ -23,23 +27,27 @@ class SortedKeys:
     def __init__(self) -> None:
         self.is_kept = False
         self._order: list[bytes] = []
-        self._new: list[bytes] = []
+        self._new: list[bytes] = []  # the keys added since the last `update`
 
     def add(self, key: bytes) -> None:
-        """A key may be new. If nobody reads for long, the order is dropped."""
+        """Records a key that may be new. Discards the copy if too many keys arrive unread."""
         self._new.append(key)
         if len(self._new) > len(self._order) + _SPARE_COUNT:
             self.drop()
 
     def drop(self) -> None:
-        """The next read sorts all keys."""
-        self.is_kept, self._order, self._new = False, [], []
+        """Discards the copy, so that the next `update` sorts all keys."""
+        self.is_kept = False
+        self._order = []
+        self._new = []
 
     def update(self, *parts: Collection[bytes]) -> None:
-        """Call it before reading, with the dictionaries."""
+        """Updates the copy from the dictionaries in `parts`. Call it before iterating."""
         count = sum(map(len, parts))
-        if not self.is_kept or len(self._order) + len(self._new) > 2 * count + _SPARE_COUNT:
-            self.is_kept, self._order = True, []
+        is_mostly_stale = len(self._order) + len(self._new) > 2 * count + _SPARE_COUNT
+        if not self.is_kept or is_mostly_stale:
+            self.is_kept = True
+            self._order = []
             for part in parts:
                 self._order += part
             self._order.sort()
@@ -52,16 +60,16 @@ class SortedKeys:
         self._new = []
 
     def ascending(self, start: bytes) -> Iterator[bytes]:
-        """The keys from `start` on. Some of them may be gone."""
+        """Yields the distinct keys from `start` on, in ascending order."""
         order = self._order
         for position in range(bisect_left(order, start), len(order)):
-            if not position or order[position] != order[position - 1]:
+            if position == 0 or order[position] != order[position - 1]:
                 yield order[position]
 
     def descending(self, stop: bytes | None) -> Iterator[bytes]:
-        """The keys that are less than `stop` (None: all), the greatest first. Some may be gone."""
+        """Yields the distinct keys below `stop` in descending order. None selects all keys."""
         order = self._order
         end = len(order) if stop is None else bisect_left(order, stop)
         for position in range(end - 1, -1, -1):
-            if not position or order[position] != order[position - 1]:
+            if position == 0 or order[position] != order[position - 1]:
                 yield order[position]

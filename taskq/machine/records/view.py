@@ -1,6 +1,6 @@
-"""The view: the ordered map of bytes that the machine works on, and the one kept in memory.
+"""Defines `View`, the ordered key-value store that holds the state machine's data.
 
-A node's view is an overlay over LevelDB (`cluster/storage`); tests and simulation use `MemoryView`.
+A node uses an overlay on LevelDB (`cluster/storage`). Tests and the simulator use `MemoryView`.
 """
 
 from __future__ import annotations
@@ -11,53 +11,66 @@ from typing import Protocol
 
 
 class View(Protocol):
-    """What the machine may do with the state."""
+    """The storage operations that the state machine may use.
+
+    Nodes compare a digest of their writes to detect divergence. The `_uncompared` methods bypass
+    the digest. They are for writes that other nodes may make at a different time, or skip.
+    """
 
     def get(self, key: bytes) -> bytes | None:
-        """The value, or None."""
+        """Returns the value of a key, or None if the key is absent."""
 
     def get_many(self, wanted: Sequence[bytes]) -> list[bytes | None]:
-        """As `get` of each, which together may cost less."""
+        """Returns the value of each key. This may be faster than separate calls of `get`."""
 
     def put(self, key: bytes, value: bytes) -> None:
         """Sets the value of a key, whether it exists or not."""
 
     def create(self, key: bytes, value: bytes) -> None:
-        """Sets the value of a key that is absent now: if deleted soon, it never reaches a disk."""
+        """Adds a key that must be absent. If it is deleted soon, it never reaches the disk."""
 
     def delete(self, key: bytes) -> None:
         """Removes a key, whether it exists or not."""
 
     def create_uncompared(self, key: bytes, value: bytes) -> None:
-        """As `create`, for a write that other nodes make at another entry, or never."""
+        """Works like `create`, but bypasses the digest."""
 
     def put_uncompared(self, key: bytes, value: bytes) -> None:
-        """As `put`, for such a write."""
+        """Works like `put`, but bypasses the digest."""
 
     def delete_uncompared(self, key: bytes) -> None:
-        """As `delete`, for such a write."""
+        """Works like `delete`, but bypasses the digest."""
 
     def compare(self, parts: list[bytes]) -> None:
-        """Adds bytes to the digest of the writes, in place of such writes."""
+        """Adds bytes to the digest without storing them."""
 
     def on_need(self, write_out: Callable[[bytes], None]) -> bool:
-        """Offers to hold records back (`store/late_writes.py`). A view that returns true calls
-        `write_out(family)` before it scans a family of keys or stores it."""
+        """Registers a callback that flushes deferred writes (see `store/late_writes.py`).
+
+        Returns whether the view supports deferred writes. If so, it calls `write_out(family)`
+        before it scans or persists the keys whose first byte is `family`.
+        """
 
     def scan(self, prefix: bytes, after: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
-        """At most `limit` pairs whose keys start with `prefix` and are greater than `after`."""
+        """Returns up to `limit` (key, value) pairs with a key prefix, in ascending order.
+
+        If `after` is given, only greater keys are returned.
+        """
 
     def scan_back(
         self, prefix: bytes, before: bytes | None, limit: int
     ) -> list[tuple[bytes, bytes]]:
-        """At most `limit` pairs whose keys start with `prefix` and are less than `before` (None:
-        all), the greatest first. For questions alone."""
+        """Returns up to `limit` (key, value) pairs with a key prefix, in descending order.
+
+        If `before` is given, only smaller keys are returned. Only read-only queries may use this
+        method.
+        """
 
 
 def pairs_of(
     view: View, prefix: bytes, after: bytes | None, count: int
 ) -> Iterator[tuple[bytes, bytes]]:
-    """As `View.scan` without a limit. It reads `count` pairs at a time."""
+    """Yields the pairs of `View.scan` without a limit, reading `count` pairs at a time."""
     while True:
         found = view.scan(prefix, after, count)
         yield from found
@@ -124,6 +137,7 @@ class MemoryView:
     ) -> list[tuple[bytes, bytes]]:
         order = self._order
         size = len(prefix)
+        # Start just after the last key that has the prefix.
         position = bisect_right(order, prefix, key=lambda key: key[:size])
         if before is not None:
             position = min(position, bisect_left(order, before))
