@@ -1,1 +1,1 @@
-"""How tasks and their counts are stored."""
+"""Stores tasks, together with their leases, indexes and counts."""

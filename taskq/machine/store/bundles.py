@@ -1,14 +1,14 @@
-"""Where the heads of completed tasks go: into bundles, or into records of their own.
+"""Stores completed tasks compactly, by packing many of them into one record, a *bundle*.
 
-    the tasks that an entry completes, by millisecond --several--> b <millisecond>
-                                                      --alone----> t <id>
+A task normally has a record of its own, called its *head*. A separate record costs several times as
+much as a row in a bundle to create, store and delete.
 
-A record costs every node several times as much as a row of a bundle: to make, to keep in memory
-until the state is written, in LevelDB, and again when retention removes it. Ids begin with their
-millisecond (UUIDv7), so the id of a task names the one bundle that may have it.
+Task ids are usually UUIDv7, which begin with a millisecond (the id's *moment*). There is one bundle
+per moment, so an id identifies the only bundle that can contain it. Tasks are bundled when one log
+entry completes several tasks of the same moment.
 
-There are bundles only if the index is complete (`task_index.py`). Until then, building it and
-listing tasks scan the records of heads.
+Bundles are used only once the task index is complete (`task_index.py`). Until then, listings and
+the index build find tasks by scanning their heads.
 """
 
 from __future__ import annotations
@@ -23,56 +23,70 @@ from taskq.machine.store.task import Task, read_heads
 from taskq.machine.store.young import YoungTasks
 from taskq.primitives.packing import pack_array, unpack_array
 
-# A question about one task reads its whole bundle. This is room for over a thousand small tasks.
+# The maximum size of a bundle. It fits over a thousand small tasks, and is always read whole.
 SIZE_MAX: Final = 32_768
-# A bundle is written anew whenever it grows. A task that is added causes at most so many bytes.
+# Adding tasks rewrites a bundle. That is done only if it has at most this many bytes per new task.
 REWRITE_SIZE_MAX: Final = 512
 
-# Token and time of the submit, both less those of the head; payload size, result size, result.
-_ROW_COUNT: Final = 5
+# The indexes of the fields in a task's row. The deltas are relative to the head of its group.
+_TOKEN_DELTA: Final = 0
+_SUBMITTED_DELTA: Final = 1
+_PAYLOAD_SIZE: Final = 2
+_RESULT_SIZE: Final = 3
+_CONTENT: Final = 4
+_ROW_LENGTH: Final = 5
 
 
 class Bundles:
-    """Finds completed tasks in their bundles, and writes the bundles at the end of an entry.
-    `completed`: tasks of the present entry whose heads are not written yet.
-    """
+    """Finds tasks in their bundles, and writes changed bundles at the end of a log entry."""
 
     __slots__ = ("_changed", "_last", "_moment", "_view", "_young", "completed")
 
     def __init__(self, view: View, young: YoungTasks) -> None:
         self._view = view
         self._young = young
-        self.completed: dict[bytes, Task] = {}
-        self._changed: dict[bytes, Bundle] = {}  # by millisecond, until `save`
-        # The bundle that was looked at last: mostly the next id is of the same millisecond.
+        self.completed: dict[bytes, Task] = {}  # newly completed tasks that `save` must write
+        self._changed: dict[bytes, Bundle] = {}  # the bundles that `save` must write, by moment
+        # A cache of the last bundle used. Consecutive ids usually have the same moment.
         self._moment = b""
         self._last = Bundle(None)
 
     def _bundle_of(self, task_id: bytes) -> Bundle:
+        """Returns the bundle for the moment of an id. The bundle may be empty."""
         if not self._moment or not task_id.startswith(self._moment):
             moment = task_id[:MOMENT_SIZE]
             bundle = self._changed.get(moment)
-            self._last = Bundle(self._view.get(keys.BUNDLE + moment)) if bundle is None else bundle
+            if bundle is None:
+                bundle = Bundle(self._view.get(keys.BUNDLE + moment))
+            self._last = bundle
+            # A truncated id must not be cached, because it would match other moments as a prefix.
             self._moment = moment if len(moment) == MOMENT_SIZE else b""
         return self._last
 
     def has(self, task_id: bytes) -> bool:
-        """Whether the task is in a bundle."""
+        """Returns whether the task is in a bundle."""
         return self._bundle_of(task_id).has(task_id)
 
     def find(self, task_id: bytes) -> Task | None:
-        """The task if it is in a bundle. It must not be changed."""
+        """Returns a bundled task, or None. Callers must not modify the task."""
         return self._bundle_of(task_id).find(task_id)
 
     def read(self, ids: list[bytes]) -> dict[bytes, Task]:
-        """The tasks of those ids that have a head, in a bundle or not. At most `HEADS_AT_ONCE`."""
-        found = {one: task for one in ids if (task := self.find(one)) is not None}
-        found.update(read_heads(self._view, [one for one in ids if one not in found]))
+        """Reads the existing tasks among up to `HEADS_AT_ONCE` ids, bundled or not."""
+        found: dict[bytes, Task] = {}
+        for task_id in ids:
+            task = self.find(task_id)
+            if task is not None:
+                found[task_id] = task
+        unbundled = [task_id for task_id in ids if task_id not in found]
+        found.update(read_heads(self._view, unbundled))
         return found
 
     def first(self, task_id: bytes) -> Task | None:
-        """For retention: the task that ended first of all, if it is in a bundle. It is valid until
-        the next call."""
+        """Returns the task if it is the oldest in its bundle, and otherwise None.
+
+        This is a fast path for retention. The next call may overwrite the returned object.
+        """
         return self._bundle_of(task_id).first(task_id)
 
     def drop_first(self) -> None:
@@ -81,7 +95,7 @@ class Bundles:
         self._changed[self._moment] = self._last
 
     def remove(self, task_id: bytes) -> bool:
-        """Removes any task from its bundle. Returns false if it has a head of its own."""
+        """Removes a task from its bundle. Returns False if the task is not bundled."""
         if task_id in self.completed:
             self.save()
         bundle = self._bundle_of(task_id)
@@ -91,7 +105,7 @@ class Bundles:
         return True
 
     def save(self) -> None:
-        """Writes what an entry has completed or removed."""
+        """Writes the newly completed tasks and the changed bundles."""
         if not self.completed and not self._changed:
             return
         for ids in by_moment(list(self.completed)).values():
@@ -108,6 +122,7 @@ class Bundles:
         self._changed.clear()
 
     def _add(self, tasks: list[Task]) -> bool:
+        """Adds tasks of one moment to their bundle. Returns False if the bundle is too large."""
         bundle = self._bundle_of(tasks[0].id)
         if bundle.size > REWRITE_SIZE_MAX * len(tasks) or not bundle.add(tasks, SIZE_MAX):
             return False
@@ -126,52 +141,52 @@ class Bundles:
 
 
 class Bundle:
-    """The heads of completed tasks whose ids are of the same millisecond, in one record.
+    """One record with completed tasks whose ids have the same moment.
 
-        record = [ids, how many tasks each group has, groups]
-        group  = [the head of its first task, a row for each task]
+        record = [concatenated ids, number of tasks in each group, groups]
+        group  = [head of its first task, flat list with a row of fields for each task]
 
-    Tasks that were submitted and run together differ in little more than their ids. So a group has
-    one head, and a row has what differs from it. Tasks are in the order in which they ended.
-    Retention removes them in that order, which is cheap. To remove any other task, its group is
-    written anew.
+    Tasks that were submitted and run together are nearly identical. They form a *group* that shares
+    one head, and each row stores only the fields that differ. Groups are decoded on demand.
 
-    The record is decoded only as far as needed. `size`: its bytes; 0 if there is no record.
+    Tasks are stored in the order of their completion. Removing the oldest task, as retention does,
+    is cheap. Removing any other task encodes its group again.
     """
 
     __slots__ = ("_counts", "_groups", "_ids", "_last", "_start", "size")
 
     def __init__(self, record: bytes | None) -> None:
         self._ids = b""
-        self._start = 0  # bytes of `_ids` that have left
+        self._start = 0  # the ids before this byte offset have been removed
         self._counts: list[int] = []
         self._groups: list[bytes] = []
         self._last: _Group | None = None  # the group that was read last
-        self.size = 0
+        self.size = 0  # the size of the stored record, or 0 if there is none
         if record is not None:
             self._ids, self._counts, self._groups = unpack(record)
             self.size = len(record)
 
     def encode(self) -> bytes | None:
-        """The record; None if no task is left."""
-        self._ids, self._start = self._ids[self._start :], 0
+        """Returns the record to store, or None if the bundle is empty."""
+        self._ids = self._ids[self._start :]
+        self._start = 0
         return pack(self._ids, self._counts, self._groups) if self._counts else None
 
     def has(self, task_id: bytes) -> bool:
-        """Whether the task is here."""
+        """Returns whether the bundle contains the task."""
         return position_of(self._ids, task_id, self._start) >= 0
 
     def find(self, task_id: bytes) -> Task | None:
-        """The task, or None."""
-        at = position_of(self._ids, task_id, self._start)
-        if at < 0:
+        """Returns the task with this id, or None."""
+        offset = position_of(self._ids, task_id, self._start)
+        if offset < 0:
             return None
-        number, row = self._row_at(at)
+        number, row = self._row_at(offset)
         return self._group(number).task(task_id, row)
 
-    def _row_at(self, at: int) -> tuple[int, int]:
-        """The number of the group, and the row in it, of the id at a byte."""
-        position = (at - self._start) // ID_SIZE
+    def _row_at(self, offset: int) -> tuple[int, int]:
+        """Converts an offset in `_ids` to (group number, row). Rows are negative; see `_Group`."""
+        position = (offset - self._start) // ID_SIZE
         number = 0
         while position >= self._counts[number]:
             position -= self._counts[number]
@@ -179,15 +194,15 @@ class Bundle:
         return number, position - self._counts[number]
 
     def remove(self, task_id: bytes) -> bool:
-        """Removes a task wherever it is, and all that the record has of it. Returns whether it was
-        here."""
-        at = position_of(self._ids, task_id, self._start)
-        if at < 0:
+        """Removes a task and erases its data. Returns whether the task was found."""
+        offset = position_of(self._ids, task_id, self._start)
+        if offset < 0:
             return False
-        number, row = self._row_at(at)
-        self._ids = self._ids[:at] + self._ids[at + ID_SIZE :]
+        number, row = self._row_at(offset)
+        self._ids = self._ids[:offset] + self._ids[offset + ID_SIZE :]
         if self._counts[number] == 1:
-            del self._counts[number], self._groups[number]
+            del self._counts[number]
+            del self._groups[number]
         else:
             group = self._group(number)
             group.remove(row, self._counts[number])
@@ -196,17 +211,18 @@ class Bundle:
         return True
 
     def tasks(self) -> list[Task]:
-        """All tasks, in the order in which they ended."""
+        """Returns all tasks in the order of their completion."""
         ids = split_ids(self._ids[self._start :])
         assert len(ids) == sum(self._counts), "a bundle with more or fewer ids than rows"
         found: list[Task] = []
         for number, count in enumerate(self._counts):
             for row in range(-count, 0):
-                found.append(self._group(number).task(ids[len(found)], row))
+                task_id = ids[len(found)]
+                found.append(self._group(number).task(task_id, row))
         return found
 
     def first(self, task_id: bytes) -> Task | None:
-        """The task that ended first, if it has this id. The next call may change the object."""
+        """Returns the oldest task if it has this id. The next call may overwrite the object."""
         if self._ids[self._start : self._start + ID_SIZE] != task_id:
             return None
         group = self._group(0)
@@ -215,19 +231,21 @@ class Bundle:
     def drop_first(self) -> None:
         """Removes the task that ended first."""
         self._start += ID_SIZE
-        left = self._counts[0] = self._counts[0] - 1
-        if not left:
-            del self._counts[0], self._groups[0]
+        remaining = self._counts[0] - 1
+        self._counts[0] = remaining
+        if not remaining:
+            del self._counts[0]
+            del self._groups[0]
 
     def _group(self, number: int) -> _Group:
         group = self._last
         if group is None or group.encoded is not self._groups[number]:
-            group = self._last = _Group(self._groups[number])
+            group = _Group(self._groups[number])
+            self._last = group
         return group
 
     def add(self, tasks: list[Task], size_max: int) -> bool:
-        """Adds tasks that have just been completed, unless the record would get larger than
-        `size_max`. Returns whether it did."""
+        """Appends newly completed tasks. Returns False if the record would exceed `size_max`."""
         counts, groups = _grouped(tasks)
         size = self.size + ID_SIZE * len(tasks) + sum([len(group) for group in groups])
         if size > size_max:
@@ -239,8 +257,11 @@ class Bundle:
 
 
 class _Group:
-    """A group, decoded. Rows are counted from the end, so the last is -1: the first group of a
-    bundle keeps the rows of tasks that have left."""
+    """A decoded group of similar tasks.
+
+    Rows are numbered from the end, so the last row is -1. The reason is that `Bundle.drop_first`
+    leaves obsolete rows at the front.
+    """
 
     __slots__ = ("_head", "_rows", "_submitted_wall", "_token", "encoded", "shared")
 
@@ -249,39 +270,48 @@ class _Group:
         parts: list[Any] = unpack_array(encoded)
         self._head: bytes = parts[0]
         self._rows: list[Any] = parts[1]
-        self.shared = Task.decode(b"", self._head)  # for callers that need one task at a time
-        self._token, self._submitted_wall = self.shared.token, self.shared.submitted_wall
+        self.shared = Task.decode(b"", self._head)  # the object that `Bundle.first` reuses
+        self._token = self.shared.token
+        self._submitted_wall = self.shared.submitted_wall
 
     def task(self, task_id: bytes, row: int) -> Task:
         return self.fill(Task.decode(task_id, self._head), task_id, row)
 
     def remove(self, row: int, count: int) -> None:
-        """Removes a row, and those of tasks that have left; `count` rows were in use."""
-        rows = self._rows = self._rows[-count * _ROW_COUNT :]
-        at = (count + row) * _ROW_COUNT
-        del rows[at : at + _ROW_COUNT]
+        """Removes one row and all obsolete rows. `count` is the number of rows in use."""
+        rows = self._rows[-count * _ROW_LENGTH :]
+        self._rows = rows
+        offset = (count + row) * _ROW_LENGTH
+        del rows[offset : offset + _ROW_LENGTH]
         head = Task.decode(b"", self._head)
-        head.content = b""  # it may be the result of that task
+        head.content = b""  # the shared head may contain the removed task's result
         self._head = head.encode()
         self.encoded = pack_array((self._head, rows))
 
     def fill(self, task: Task, task_id: bytes, row: int) -> Task:
-        """Turns any task of this group into that of a row."""
-        rows, at = self._rows, row * _ROW_COUNT
-        token: int = rows[at]
-        submitted_wall: int = rows[at + 1]
-        task.token, task.submitted_wall = self._token + token, self._submitted_wall + submitted_wall
-        task.payload_size, task.result_size, task.content = rows[at + 2], rows[at + 3], rows[at + 4]
-        task.id, task.place = task_id, b""
+        """Overwrites `task`, which is a copy of the group's head, with the fields of a row."""
+        rows = self._rows
+        offset = row * _ROW_LENGTH
+        token_delta: int = rows[offset + _TOKEN_DELTA]
+        submitted_delta: int = rows[offset + _SUBMITTED_DELTA]
+        task.token = self._token + token_delta
+        task.submitted_wall = self._submitted_wall + submitted_delta
+        task.payload_size = rows[offset + _PAYLOAD_SIZE]
+        task.result_size = rows[offset + _RESULT_SIZE]
+        task.content = rows[offset + _CONTENT]
+        task.id = task_id
+        task.place = b""
         return task
 
 
 def _grouped(tasks: list[Task]) -> tuple[list[int], list[bytes]]:
+    """Encodes consecutive similar tasks as groups. Returns (task counts, encoded groups)."""
     counts: list[int] = []
     groups: list[bytes] = []
     start = 0
     while start < len(tasks):
-        first, end = tasks[start], start
+        first = tasks[start]
+        end = start
         rows: list[object] = []
         while end < len(tasks) and _are_alike(first, tasks[end]):
             task = tasks[end]
@@ -298,25 +328,48 @@ def _grouped(tasks: list[Task]) -> tuple[list[int], list[bytes]]:
 
 
 def _are_alike(a: Task, b: Task) -> bool:
-    """Whether the heads differ only in the fields of a row, and in their places. A completed task
-    needs no place."""
-    # fmt: off
+    """Returns whether two tasks can share a head.
+
+    They may differ only in their ids, in the fields of a row, and in `place`, which a completed
+    task no longer needs.
+    """
     return (
-        a.started_ms == b.started_ms and a.started_wall == b.started_wall and a.worker == b.worker
-        and a.ended_ms == b.ended_ms and a.ended_wall == b.ended_wall and a.reason == b.reason
-        and a.name == b.name and a.queue == b.queue and a.priority == b.priority
-        and a.head_size == b.head_size and a.history_size == b.history_size
-        and a.due_clock == b.due_clock and a.due_ms == b.due_ms and a.due_sequence == b.due_sequence
-        and a.ttl_left == b.ttl_left and a.ttl_deadline == b.ttl_deadline
-        and a.timeout_ms == b.timeout_ms and a.keep_result == b.keep_result
-        and a.max_retries == b.max_retries and a.retries == b.retries and a.expiries == b.expiries
-        and a.backoff_ms == b.backoff_ms and a.backoff_max_ms == b.backoff_max_ms
-        and a.attempt == b.attempt and a.unknown_releases == b.unknown_releases
-        and a.state == b.state and a.outcome == b.outcome and a.outcome_state == b.outcome_state
-        and a.cancel_requested == b.cancel_requested and a.line == b.line
-        and a.delayed_size == b.delayed_size and a.renewed_wall == b.renewed_wall
-        and a.steps == b.steps and a.parent == b.parent and a.has_output == b.has_output
-        and a.moved_wall == b.moved_wall and (a.terms is b.terms or a.terms == b.terms)
+        a.started_ms == b.started_ms
+        and a.started_wall == b.started_wall
+        and a.worker == b.worker
+        and a.ended_ms == b.ended_ms
+        and a.ended_wall == b.ended_wall
+        and a.reason == b.reason
+        and a.name == b.name
+        and a.queue == b.queue
+        and a.priority == b.priority
+        and a.head_size == b.head_size
+        and a.history_size == b.history_size
+        and a.due_clock == b.due_clock
+        and a.due_ms == b.due_ms
+        and a.due_sequence == b.due_sequence
+        and a.ttl_left == b.ttl_left
+        and a.ttl_deadline == b.ttl_deadline
+        and a.timeout_ms == b.timeout_ms
+        and a.keep_result == b.keep_result
+        and a.max_retries == b.max_retries
+        and a.retries == b.retries
+        and a.expiries == b.expiries
+        and a.backoff_ms == b.backoff_ms
+        and a.backoff_max_ms == b.backoff_max_ms
+        and a.attempt == b.attempt
+        and a.unknown_releases == b.unknown_releases
+        and a.state == b.state
+        and a.outcome == b.outcome
+        and a.outcome_state == b.outcome_state
+        and a.cancel_requested == b.cancel_requested
+        and a.line == b.line
+        and a.delayed_size == b.delayed_size
+        and a.renewed_wall == b.renewed_wall
+        and a.steps == b.steps
+        and a.parent == b.parent
+        and a.has_output == b.has_output
+        and a.moved_wall == b.moved_wall
+        and (a.terms is b.terms or a.terms == b.terms)
         and (a.headers is b.headers or list(a.headers.items()) == list(b.headers.items()))
     )
-    # fmt: on

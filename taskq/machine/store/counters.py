@@ -1,7 +1,7 @@
-"""Counts over the whole cluster: of tasks, of workflows and of output.
+"""Keeps the cluster-wide counts of tasks, workflows and task output.
 
-Part of the replicated state, so that they survive restarts and failover; written once per entry.
-`submitted` = sum of `states` + `removed`, always (`check`).
+The counts are replicated, so they survive restarts and failovers. They are written at most once per
+log entry. All sizes are in bytes.
 """
 
 from __future__ import annotations
@@ -28,33 +28,56 @@ from taskq.machine.store.task import (
     SCHEDULED,
 )
 
-# Cumulative counts, in the order of the record; append only.
+# The names of the cumulative counts, in their stored order. Only append to this.
 TOTALS = (
-    *("submitted", "completed", "failed", "retried", "dead", "cancelled", "expired", "released"),
-    *("lease_expiries", "worker_deaths", "timeouts", "redriven", "removed", "claimed"),
+    "submitted",
+    "completed",
+    "failed",
+    "retried",
+    "dead",
+    "cancelled",
+    "expired",
+    "released",
+    "lease_expiries",
+    "worker_deaths",
+    "timeouts",
+    "redriven",
+    "removed",
+    "claimed",
 )
 
 
 class Counters:
-    """Tasks by state, their sizes and run times, and an attribute for each of `TOTALS`."""
+    """The cluster's task counts, task sizes and run times."""
 
     __slots__ = (
-        *("by_state", "durations", "duration_sum_ms", "waiting_size", "finished_size"),
-        *("dead_size", "waiting_size_max", "delayed", "delayed_size", "_bucket", "_last_ms"),
+        "by_state",
+        "durations",
+        "duration_sum_ms",
+        "waiting_size",
+        "finished_size",
+        "dead_size",
+        "waiting_size_max",
+        "delayed",
+        "delayed_size",
+        "_bucket",
+        "_last_ms",
         *TOTALS,
     )
 
     by_state: StateCounts
-    durations: list[int]
+    durations: list[int]  # a histogram of completed runs, over `DURATION_BUCKETS_MS`
     duration_sum_ms: int
-    waiting_size: int
-    # Waiting tasks that count as delayed (`rules/schedule.py`), and their part of `waiting_size`.
-    delayed: int
-    delayed_size: int
-    # No waiting task is larger. Not part of the state: `apply` never depends on it.
+    waiting_size: int  # the size of all scheduled, ready and retrying tasks
+    delayed: int  # the number of tasks that are scheduled far ahead (`rules/schedule.py`)
+    delayed_size: int  # their share of `waiting_size`
+    # An upper bound on the size of one waiting task. It is not replicated, so command handlers
+    # must never depend on it.
     waiting_size_max: int
-    finished_size: int
-    dead_size: int
+    finished_size: int  # the size of all completed, cancelled and expired tasks
+    dead_size: int  # the size of all dead tasks
+
+    # The cumulative counts that `TOTALS` lists.
     submitted: int
     completed: int
     failed: int
@@ -72,10 +95,16 @@ class Counters:
 
     def __init__(self, record: bytes | None) -> None:
         self.by_state = StateCounts()
-        self._last_ms = self._bucket = self.delayed = self.delayed_size = 0
+        self._last_ms = 0  # the last duration passed to `observe`
+        self._bucket = 0  # the histogram bucket of that duration
+        self.delayed = 0
+        self.delayed_size = 0
         if record is None:
             self.durations = [0] * (len(DURATION_BUCKETS_MS) + 1)
-            self.duration_sum_ms = self.waiting_size = self.finished_size = self.dead_size = 0
+            self.duration_sum_ms = 0
+            self.waiting_size = 0
+            self.finished_size = 0
+            self.dead_size = 0
             totals: list[int] = []
         else:
             fields = unpack(record)
@@ -83,14 +112,16 @@ class Counters:
             for state, count in enumerate(states):
                 self.by_state.add(state, count)
             self.waiting_size, self.finished_size, self.dead_size, totals = fields[3:7]
-            self.delayed, self.delayed_size = fields[7:] or [0, 0]
-        self.waiting_size_max = self.waiting_size  # their heads are not read
+            if len(fields) > 7:  # stored only while there are delayed tasks
+                self.delayed, self.delayed_size = fields[7:]
+        self.waiting_size_max = self.waiting_size  # a safe bound that needs no reads of tasks
+        # An older record may lack the newest totals.
         for position, name in enumerate(TOTALS):
             setattr(self, name, totals[position] if position < len(totals) else 0)
 
     @property
     def states(self) -> list[int]:
-        """How many tasks are in each state, at its number."""
+        """The task counts, indexed by state."""
         return self.by_state.as_list()
 
     def save(self, view: View) -> None:
@@ -102,47 +133,63 @@ class Counters:
         view.put(keys.COUNTERS, record)
 
     def add_waiting(self, growth: int, size: int) -> None:
-        """A task of `size` bytes waits, of which `growth` were not counted before."""
+        """Adds `growth` to `waiting_size`, for a waiting task whose total size is now `size`."""
         self.waiting_size += growth
+        # The bound must cover this task, but no task can be larger than the total.
         self.waiting_size_max = min(max(self.waiting_size_max, size), self.waiting_size)
 
     def observe(self, duration_ms: int) -> int:
-        """Counts the run time of a completed task. Returns the number of its bucket."""
+        """Records the duration of a completed run. Returns the index of its histogram bucket."""
         if duration_ms != self._last_ms:  # tasks of one claim mostly end together
-            self._last_ms, self._bucket = duration_ms, bisect_left(DURATION_BUCKETS_MS, duration_ms)
+            self._last_ms = duration_ms
+            self._bucket = bisect_left(DURATION_BUCKETS_MS, duration_ms)
         self.durations[self._bucket] += 1
         self.duration_sum_ms += duration_ms
         return self._bucket
 
     def totals(self) -> dict[str, int]:
-        """Name -> cumulative count."""
+        """Returns the cumulative counts by name."""
         return {name: getattr(self, name) for name in TOTALS}
 
     def check(self) -> None:
-        """The account of P2. A failure is a bug."""
+        """Asserts that every submitted task is stored or removed (P2 in `docs/promises.md`)."""
         assert self.submitted == sum(self.states) + self.removed
         assert min(self.states) >= 0, self.states
         assert min(self.waiting_size, self.finished_size, self.dead_size) >= 0
 
 
 class StateCounts:
-    """How many tasks are in each state: of one queue, or of the whole cluster.
+    """The number of tasks in each state, for one queue or for the whole cluster.
 
-    Each state is an attribute, because in a list compiled code would make an object of each count.
-    `new` counts down by one for each task that was submitted.
+    The counts are attributes because compiled code would allocate an object for each list item.
+    `new` is negative, because each submitted task decrements it.
     """
 
     __slots__ = (
-        *("new", "scheduled", "ready", "leased", "retrying", "completed", "dead", "cancelled"),
+        "cancelled",
+        "completed",
+        "dead",
         "expired",
+        "leased",
+        "new",
+        "ready",
+        "retrying",
+        "scheduled",
     )
 
     def __init__(self) -> None:
-        self.new = self.scheduled = self.ready = self.leased = self.retrying = 0
-        self.completed = self.dead = self.cancelled = self.expired = 0
+        self.new = 0
+        self.scheduled = 0
+        self.ready = 0
+        self.leased = 0
+        self.retrying = 0
+        self.completed = 0
+        self.dead = 0
+        self.cancelled = 0
+        self.expired = 0
 
     def add(self, state: int, count: int) -> None:
-        """`count` may be negative."""
+        """Adds `count`, which may be negative, to the count of a state."""
         if state == READY:
             self.ready += count
         elif state == LEASED:
@@ -163,7 +210,7 @@ class StateCounts:
             self.expired += count
 
     def shift(self, origin: int, to: int) -> None:
-        """Counts a task out of a state and into another. The moves of every task come first."""
+        """Counts one task's move from `origin` to `to`. The most common moves have fast paths."""
         if to == READY and origin == NEW:
             self.new -= 1
             self.ready += 1
@@ -179,74 +226,89 @@ class StateCounts:
 
     @property
     def waiting(self) -> int:
-        """Tasks that wait for a worker or for their time."""
+        """The number of tasks that wait for a worker or for their due time."""
         return self.scheduled + self.ready + self.retrying
 
     def as_list(self) -> list[int]:
-        """The counts at the numbers of their states; 0 for NEW."""
-        open_ones = [0, self.scheduled, self.ready, self.leased, self.retrying]
-        return [*open_ones, self.completed, self.dead, self.cancelled, self.expired]
+        """Returns the counts indexed by state, with 0 for NEW."""
+        unfinished = [0, self.scheduled, self.ready, self.leased, self.retrying]
+        return [*unfinished, self.completed, self.dead, self.cancelled, self.expired]
 
 
 def workflow_key(queue: str, name: str) -> bytes:
-    """The key that says that tasks of this name have had steps in this queue."""
+    """Returns the key that marks a task name in a queue as the name of a workflow."""
     return keys.STEP_COUNTS + queue.encode() + b"\0" + name.encode()
 
 
 def name_size(view: View, queue: str, name: str) -> int:
-    """The bytes of the open workflows of a name, each as of its last step or wait at feature
-    level 4."""
+    """Returns the total size of the unfinished workflows with this name in a queue.
+
+    From feature level 4 on, a workflow's size is updated whenever it stores a step or waits.
+    """
     record = view.get(workflow_key(queue, name))
     return 0 if record is None else sum(unpack(record))
 
 
 class StepCounts:
-    """Counts of workflows. `steps/` keeps and saves them; limits and retention read them.
-
-    `begun`: waiting tasks that have put a step or waited, `suspended` ones among them. The last
-    three sizes are bytes of steps, by the state of their task. `names`: names of workflows.
-    `early_size`: the part of `open_size` that is `EARLY`.
-    """
+    """The counts of workflows. `steps/` updates them, and limits and retention read them."""
 
     __slots__ = (
-        *("begun", "begun_size", "suspended", "names", "open_size", "finished_size", "dead_size"),
-        *("steps", "suspensions", "signals", "lows", "early_size", "is_used", "is_changed"),
+        "begun",
+        "begun_size",
+        "dead_size",
+        "early_size",
+        "finished_size",
+        "is_changed",
+        "is_used",
+        "lows",
+        "names",
+        "open_size",
+        "signals",
+        "steps",
+        "suspended",
+        "suspensions",
         "unread_signals",
     )
 
     def __init__(self, record: bytes | None) -> None:
         fields: list[list[int]] = [[0] * 7, [0] * 3, [0] * 4] if record is None else unpack(record)
         present, totals, lows = fields
-        self.begun: int = present[0]
-        self.begun_size: int = present[1]
-        self.suspended: int = present[2]
-        self.names: int = present[3]
+        self.begun: int = present[0]  # waiting workflows that have already stored a step or waited
+        self.begun_size: int = present[1]  # the size of these tasks
+        self.suspended: int = present[2]  # how many of these tasks are suspended
+        self.names: int = present[3]  # the number of known workflow names
+        # The sizes of the steps of unfinished, finished and dead tasks.
         self.open_size: int = present[4]
         self.finished_size: int = present[5]
         self.dead_size: int = present[6]
+        # The share of `open_size` in the phase `EARLY`. It is stored only if it is not 0.
         self.early_size: int = present[7] if len(present) > 7 else 0
+
+        # Cumulative counts. The last is stored only if it is not 0.
         self.steps: int = totals[0]
         self.suspensions: int = totals[1]
         self.signals: int = totals[2]
         self.unread_signals: int = totals[3] if len(totals) > 3 else 0
-        self.lows: list[int] = lows  # of the feature's deadlines
-        self.is_used = record is not None
-        self.is_changed = False  # whether the present entry concerns steps
+
+        self.lows: list[int] = lows  # `DueIndex.low` for each deadline index of `steps/`
+        self.is_used = record is not None  # whether the cluster has ever used workflows
+        self.is_changed = False  # whether the current log entry involves workflows
 
     @property
     def present(self) -> list[int]:
-        """The counts of what the state has now."""
+        """The counts that are not cumulative, in their stored order."""
         sizes = [self.open_size, self.finished_size, self.dead_size]
-        sizes += [self.early_size] if self.early_size else []
+        if self.early_size:
+            sizes.append(self.early_size)
         return [self.begun, self.begun_size, self.suspended, self.names, *sizes]
 
     @property
     def live_size(self) -> int:
-        """Bytes of the steps of tasks that have not ended, and of the `begun` tasks themselves."""
+        """The size of the steps of unfinished tasks, plus the size of the `begun` tasks."""
         return self.open_size + self.begun_size
 
     def add_size(self, phase: int, size: int) -> None:
-        """Counts bytes of steps. Those of a task that was deleted count nowhere."""
+        """Adds `size` to the total of a phase (see `phase_of`). Deleted tasks have no total."""
         if phase == EARLY:
             self.early_size += size
         if phase in (OPEN, EARLY):
@@ -257,34 +319,34 @@ class StepCounts:
             self.dead_size += size
 
     def totals(self) -> dict[str, int]:
-        """Name -> cumulative count."""
+        """Returns the cumulative counts by name."""
         totals = {"steps": self.steps, "suspensions": self.suspensions, "signals": self.signals}
-        return totals | {"unread_signals": self.unread_signals} if self.unread_signals else totals
+        if self.unread_signals:
+            totals["unread_signals"] = self.unread_signals
+        return totals
 
     def save(self, view: View) -> None:
         """Writes the record."""
         totals = [self.steps, self.suspensions, self.signals]
-        totals += [self.unread_signals] if self.unread_signals else []
+        if self.unread_signals:
+            totals.append(self.unread_signals)
         view.put(keys.STEP_COUNTS, pack(self.present, totals, self.lows))
-        self.is_used, self.is_changed = True, False
+        self.is_used = True
+        self.is_changed = False
 
 
 class OutputCounts:
-    """Counts of output. `output/` keeps and saves them; retention and metrics read them.
-
-    `sizes`: bytes of output and logs, by the phase of their task. The totals are of `pieces` and
-    `lines` that were written, and of `losses`: places at which pieces could not be stored.
-    """
+    """The counts of task output. `output/` updates them, and retention and metrics read them."""
 
     __slots__ = ("is_changed", "lines", "losses", "low", "pieces", "sizes")
 
     def __init__(self, record: bytes | None) -> None:
         fields: list[Any] = [[0, 0, 0], 0, 0, 0, 0] if record is None else unpack(record)
-        self.sizes: list[int] = fields[0]
-        self.pieces: int = fields[1]
-        self.lines: int = fields[2]
-        self.losses: int = fields[3]
-        self.low: int = fields[4]  # of the feature's deadlines
+        self.sizes: list[int] = fields[0]  # the size of output and logs, indexed by `phase_of`
+        self.pieces: int = fields[1]  # the cumulative number of writes to output
+        self.lines: int = fields[2]  # the cumulative number of log lines
+        self.losses: int = fields[3]  # the cumulative number of gaps where output was not stored
+        self.low: int = fields[4]  # `DueIndex.low` for the deadline index of `output/`
         self.is_changed = False
 
     def save(self, view: View) -> None:

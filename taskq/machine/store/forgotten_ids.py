@@ -1,8 +1,11 @@
-"""Ids without a task that stay known for the repeat window, so that a repeated submit makes none.
+"""Remembers the ids of deleted tasks for a while, so that a retried submit creates no duplicate.
 
-An id has the record `z <id>`, or shares `Z <millisecond>` if its task shared a bundle. A record
-`y <due> <id>` says when it goes. From feature level 2 on its value may hold further ids that go at
-the same time: a busy cluster removes a task for each new one.
+    z <id>             one remembered id, with an optional note as its value
+    Z <millisecond>    the ids of tasks that were stored together in a bundle (`bundles.py`)
+    y <time> <id>      an expiry record, which says when to drop the id
+
+A busy cluster deletes a task for each new task. To save writes, the value of an expiry record may
+list more ids that expire at the same time. This applies from feature level 2 on.
 """
 
 from __future__ import annotations
@@ -16,55 +19,57 @@ from taskq.machine.records.due import NEVER, DueIndex
 from taskq.machine.records.id_records import MOMENT_SIZE, by_moment, position_of, split_ids
 from taskq.machine.records.view import View
 
-# Ids of one record `y`. Some thousand records may be in memory.
+# The maximum number of ids in one expiry record. A few thousand records may be in memory.
 TOGETHER_COUNT: Final = 32
 
 
 class ForgottenIds:
-    """Keeps ids without a task until they are `due`, each with a note if it needs one."""
+    """A persistent set of ids that have no task, each with an expiry time."""
 
     def __init__(self, view: View, due: DueIndex) -> None:
         self._view = view
-        self.due = due
-        self._may_share = False
-        # The shared record that was looked at last; no millisecond if it may have changed.
-        self._moment = self._ids = b""
-        # Of the present command: ids without their `y`, when these go, and ids without their `Z`.
-        self._removed: list[bytes] = []
-        self._until = 0
-        self._bundled: list[bytes] = []
+        self.due = due  # the expiry records
+        self._may_share = False  # whether the feature level lets ids share a record
+        # A cache of the last `Z` record read. An empty `_moment` marks the cache as invalid.
+        self._moment = b""
+        self._ids = b""
+        # The writes that `add_removed` has buffered.
+        self._removed: list[bytes] = []  # ids that still need an expiry record
+        self._until = 0  # the expiry time of these ids
+        self._bundled: list[bytes] = []  # ids that still need a `Z` record
 
     def follow_level(self, level: int) -> None:
-        """The cluster is at this feature level."""
+        """Selects the storage format for the cluster's feature level."""
         self._may_share = level >= levels.IDS_FORGOTTEN_TOGETHER
 
     def has(self, task_id: bytes) -> bool:
-        """Whether the id has a record."""
+        """Returns whether the id is remembered."""
         if self.due.next() == NEVER:
             return False
         if not self._moment or not task_id.startswith(self._moment):
             moment = task_id[:MOMENT_SIZE]
             self._ids = self._view.get(keys.FORGOTTEN_TOGETHER + moment) or b""
+            # A truncated id must not be cached, because it would match other ids as a prefix.
             self._moment = moment if len(moment) == MOMENT_SIZE else b""
         if position_of(self._ids, task_id, 0) >= 0:
             return True
         return self._view.get(keys.FORGOTTEN + task_id) is not None
 
     def note_of(self, task_id: bytes) -> bytes:
-        """What `add` has noted with an id; empty for any other."""
+        """Returns the note stored with an id, or empty bytes if there is none."""
         return self._view.get(keys.FORGOTTEN + task_id) or b""
 
     def add(self, task_id: bytes, until: int, note: bytes) -> None:
-        """Keeps an id that never had a task, with a note."""
+        """Remembers an id until the time `until`, together with a note, which may be empty."""
         self._view.create(keys.FORGOTTEN + task_id, note)
         self.due.add(until, task_id)
 
     def change_note(self, task_id: bytes, note: bytes) -> None:
-        """Replaces that note."""
+        """Replaces the note stored with an id."""
         self._view.put(keys.FORGOTTEN + task_id, note)
 
     def add_removed(self, task_id: bytes, until: int, was_bundled: bool) -> None:
-        """Keeps the id of a deleted task. `save` must follow the last call."""
+        """Remembers the id of a deleted task. Call `save` after the last such call."""
         if until != self._until:
             self._save_due()
             self._until = until
@@ -77,36 +82,48 @@ class ForgottenIds:
             self._save_due()
 
     def save(self) -> None:
-        """Writes what `add_removed` has left."""
+        """Writes the records that `add_removed` has buffered."""
         self._save_due()
         self._moment = b""
-        for moment, some in by_moment(self._bundled).items():
-            left = id_records.append(self._view, keys.FORGOTTEN_TOGETHER + moment, b"".join(some))
-            for task_id in split_ids(left):
+        for moment, group in by_moment(self._bundled).items():
+            overflow = id_records.append(
+                self._view, keys.FORGOTTEN_TOGETHER + moment, b"".join(group)
+            )
+            for task_id in split_ids(overflow):
                 self._view.create(keys.FORGOTTEN + task_id, b"")
         self._bundled = []
 
     def _save_due(self) -> None:
         if self._removed:
+            # The first id goes into the key of the expiry record, and the others into its value.
             self.due.add(self._until, self._removed[0], b"".join(self._removed[1:]))
             self._removed = []
 
     def forget_due(self, now: int, limit: int, is_kept: Callable[[bytes], object]) -> None:
-        """Forgets ids whose time is over: at most `limit`, and the rest of the last record.
-        `is_kept` is asked for each id that could have a note, and may add it to `due` again."""
+        """Drops about `limit` expired ids. An expiry record is always processed whole.
+
+        `is_kept` is called for each id that could have a note. To keep the id, it adds a new
+        deadline to `due` and returns true.
+        """
         ids: list[bytes] = []
-        while len(ids) < limit and (due := self.due.take(now, 1)):
-            if not due[0].value and is_kept(due[0].rest):
+        while len(ids) < limit:
+            expired = self.due.take(now, limit=1)
+            if not expired:
+                break
+            first_id = expired[0].rest
+            other_ids = expired[0].value
+            if not other_ids and is_kept(first_id):
                 limit -= 1
             else:
-                ids += split_ids(due[0].rest + due[0].value)
+                ids += split_ids(first_id + other_ids)
         self._moment = b""
-        if not self._may_share:  # at feature level 1 the order of the deletions is in the digest
+        if not self._may_share:  # at feature level 1, nodes must delete the ids in this exact order
             self._remove_own(ids)
             return
-        for moment, some in by_moment(ids).items():
-            self._remove_own(id_records.take(self._view, keys.FORGOTTEN_TOGETHER + moment, some))
+        for moment, group in by_moment(ids).items():
+            self._remove_own(id_records.take(self._view, keys.FORGOTTEN_TOGETHER + moment, group))
 
     def _remove_own(self, ids: Sequence[bytes]) -> None:
+        """Deletes the `z` records of the ids."""
         for task_id in ids:
             self._view.delete(keys.FORGOTTEN + task_id)

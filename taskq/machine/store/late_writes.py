@@ -1,13 +1,16 @@
-"""Writes of records that a node may hold back until its view needs them: for a scan, or the disk.
+"""Supports deferred writes of short-lived records, such as those of new tasks and leases.
 
-Most of them are outdated by then, and are never made. The state on disk is the same as if they had
-been written at once. Each node writes its state at other moments, so the digest by which nodes
-compare their writes cannot have these records:
+A node may defer such a write until its key-value store (the *view*) is scanned or flushed to disk.
+By then, most of the records are obsolete and need not be written at all. The resulting state on
+disk is the same.
 
-    feature level 1   nothing is held back, and the digest has the records
-    level 2           it leaves them out
-    from level 3 on   it has payloads, deadlines of leases and requests to cancel, as they are set;
-                      the other fields are compared with the next head of the task
+Nodes compare a digest of their writes to detect divergence. They flush at different times, so
+deferred writes must stay out of the digest. The details depend on the cluster's feature level:
+
+- Level 1: no write is deferred, and the digest includes the records.
+- Level 2: writes may be deferred, and the digest excludes the records.
+- Level 3 and later: as level 2, but payloads, lease deadlines and cancellation requests enter the
+  digest when they are set. The other fields are compared when the task is next saved.
 """
 
 from __future__ import annotations
@@ -19,53 +22,52 @@ from taskq.machine.records.view import View
 
 
 class LateWrites:
-    """Writes records that may be held back, and gives the digest what the feature level wants of
-    them. `may_wait`: whether records may be held back now.
-    """
+    """Writes deferrable records, and updates the digest as the feature level requires."""
 
     __slots__ = ("_compares_parts", "_parts", "_view_asks", "are_compared", "may_wait", "view")
 
     def __init__(self, view: View, write_out: Callable[[bytes], None]) -> None:
-        """`write_out(family)` is called when the view needs the records of a family of keys."""
+        """Registers `write_out`, which must flush the deferred records with a given key prefix."""
         self.view = view
-        self._view_asks = view.on_need(write_out)
-        self.are_compared = True
-        self.may_wait = self._compares_parts = False
-        self._parts: list[bytes] = []  # of the present entry
+        self._view_asks = view.on_need(write_out)  # whether the view supports deferred writes
+        self.are_compared = True  # whether the digest includes the whole records
+        self.may_wait = False  # whether callers may defer their writes
+        self._compares_parts = False  # whether `compare` has any effect
+        self._parts: list[bytes] = []  # the values passed to `compare` in the current log entry
 
     def follow_level(self, level: int) -> None:
-        """The cluster is at this feature level."""
+        """Selects the behaviour for the cluster's feature level."""
         self.are_compared = level < levels.LATE_WRITES
         self.may_wait = self._view_asks and not self.are_compared
         self._compares_parts = level >= levels.PARTS_IN_DIGEST
 
     def compare(self, part: bytes) -> None:
-        """Adds a part of a record to the digest, whether the record is held back or not."""
+        """Adds a part of a record to the digest, even if writing the record is deferred."""
         if self._compares_parts:
             self._parts.append(part)
 
     def end_entry(self) -> None:
-        """Hands the parts to the view."""
+        """Passes the parts collected during a log entry to the view's digest."""
         if self._parts:
             self.view.compare(self._parts)
             self._parts = []
 
     def create(self, key: bytes, value: bytes) -> None:
-        """See `View`."""
+        """Adds a key that must be absent."""
         if self.are_compared:
             self.view.create(key, value)
         else:
             self.view.create_uncompared(key, value)
 
     def put(self, key: bytes, value: bytes) -> None:
-        """See `View`."""
+        """Sets the value of a key."""
         if self.are_compared:
             self.view.put(key, value)
         else:
             self.view.put_uncompared(key, value)
 
     def delete(self, key: bytes) -> None:
-        """See `View`."""
+        """Removes a key."""
         if self.are_compared:
             self.view.delete(key)
         else:

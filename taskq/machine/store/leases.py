@@ -1,14 +1,12 @@
-"""Leases: which worker runs a task until when, under which token.
+"""Stores leases, which record the worker that runs a task and the deadline of the run.
 
-    claim --> lease --heartbeat, extend--> longer --complete, fail, release, expiry, death--> gone
+A *claim* is one numbered request of a worker for tasks. It creates a lease with a unique token for
+each task. Heartbeats extend a lease. A lease ends only through a log entry, never just because time
+has passed.
 
-A lease ends only by an entry. The leases of one claim stand in one record, `c <worker> <number>`,
-which stays while one of them is left, or while the claim may be repeated. All leases are in memory:
-by token, by task and by claim. Claims are in a heap by deadline, whose entries may be too early (a
-heartbeat does not touch it).
-
-Most claims are over before the state is written next. So their records are held back, until the
-view needs them (`late_writes.py`).
+The leases of a claim share one record. The record is kept while the claim has leases, or while the
+worker may still resend the claim. Most claims end before the next flush to disk, so writing the
+record is deferred (see `late_writes.py`). All leases are also in memory.
 """
 
 from __future__ import annotations
@@ -27,55 +25,67 @@ from taskq.machine.records.view import pairs_of
 from taskq.machine.store.late_writes import LateWrites
 from taskq.machine.store.task import LEASED, RUNNING, Task
 
-# Records of claims read at once; one of a thousand leases has 20 KiB.
+# The number of claim records that one scan reads. A record with a thousand leases has 20 KiB.
 _SCAN_COUNT = 500
-# If more claims than these have changed, their records are written: it takes a few milliseconds.
+# Deferred records are written once there are more than this many. That takes a few milliseconds.
 HELD_BACK_COUNT_MAX = 2_048
 
 
 class Worker:
-    """A worker, with the claims that it holds. `live/worker.py` has the rules of its life."""
+    """A worker and its claims. `live/worker.py` manages its life cycle."""
 
     __slots__ = (
-        *("id", "name", "concurrency", "interval_ms", "seen_ms", "claim_floor"),
-        *("cpu_permille", "memory_size", "registered_wall", "leaving", "stopping"),
-        *("claims", "holding", "leased", "is_script", "release"),
+        "claim_floor",
+        "claims",
+        "concurrency",
+        "cpu_permille",
+        "holding",
+        "id",
+        "interval_ms",
+        "is_script",
+        "leased",
+        "leaving",
+        "memory_size",
+        "name",
+        "registered_wall",
+        "release",
+        "seen_ms",
+        "stopping",
     )
 
     def __init__(self, worker_id: bytes, elapsed: int, wall: int) -> None:
         self.id = worker_id
         self.name = ""
-        self.release = ""  # of its app, from feature level 4 on
+        self.release = ""  # the release of its app, from feature level 4 on
         self.concurrency = 1
         self.interval_ms = HEARTBEAT_INTERVAL_MS_DEFAULT
-        self.seen_ms = elapsed
-        self.claim_floor = 1  # claims with a lower number are forgotten
+        self.seen_ms = elapsed  # the cluster time of its last contact
+        self.claim_floor = 1  # it has received the replies to all claims with a lower number
         self.cpu_permille = 0
         self.memory_size = 0
         self.registered_wall = wall
-        # It deregistered while it held more than one entry may release; `Advance` does the rest.
-        self.leaving = False
-        self.stopping = False
-        self.is_script = False
-        self.claims: dict[int, Claim] = {}  # by number, those that may be repeated
-        self.holding: dict[int, Claim] = {}  # by number, those of which leases are left
-        self.leased = 0  # the leases of all of them
+        self.leaving = False  # it has deregistered, and `Advance` is releasing its remaining tasks
+        self.stopping = False  # an operator has asked it to finish
+        self.is_script = False  # it claims through REST, and sends no heartbeats
+        self.claims: dict[int, Claim] = {}  # the claims that it may resend, by number
+        self.holding: dict[int, Claim] = {}  # the claims that still have leases, by number
+        self.leased = 0  # the total number of its leases
 
     @property
     def registered(self) -> bool:
-        """Whether it said anything of itself that a claim or heartbeat does not say."""
-        unsaid = ("", 1, HEARTBEAT_INTERVAL_MS_DEFAULT)
-        return (self.name, self.concurrency, self.interval_ms) != unsaid
+        """Whether the worker has registered with any value that differs from the defaults."""
+        defaults = ("", 1, HEARTBEAT_INTERVAL_MS_DEFAULT)
+        return (self.name, self.concurrency, self.interval_ms) != defaults
 
     @property
     def deadline(self) -> int:
-        """When the worker counts as dead, in cluster time; a leaving one is due at once."""
+        """The cluster time at which the worker is declared dead, or 0 if it is leaving."""
         if self.leaving:
             return 0
         return self.seen_ms + DEAD_WORKER_INTERVALS * self.interval_ms
 
     def hold(self, claim: Claim) -> None:
-        """Takes in what a claim gave out."""
+        """Adds a claim and its leases to the worker."""
         if claim.number >= self.claim_floor:
             self.claims[claim.number] = claim
         if claim.leases:
@@ -83,32 +93,45 @@ class Worker:
             self.leased += len(claim.leases)
 
     def encode(self) -> bytes:
-        """The worker's record."""
+        """Returns the worker's stored record."""
         fields = self.name, self.concurrency, self.interval_ms, self.seen_ms, self.claim_floor
         usage = self.cpu_permille, self.memory_size
-        # From feature level 3 on.
-        newer: list[object] = [self.stopping, self.is_script, self.release]
-        del newer[3 if self.release else 2 if self.stopping or self.is_script else 0 :]
+        # Newer fields are stored only when set, so that lower feature levels keep their format.
+        newer: list[object]
+        if self.release:
+            newer = [self.stopping, self.is_script, self.release]
+        elif self.stopping or self.is_script:
+            newer = [self.stopping, self.is_script]
+        else:
+            newer = []
         return pack(*fields, *usage, self.registered_wall, self.leaving, *newer)
 
     def decode(self, record: bytes) -> Worker:
-        """Fills in the fields of a record."""
+        """Sets the worker's attributes from a record, and returns the worker."""
         fields = unpack(record)
         self.name, self.concurrency, self.interval_ms, self.seen_ms = fields[:4]
         self.claim_floor, self.cpu_permille, self.memory_size = fields[4:7]
         self.registered_wall, self.leaving = fields[7:9]
+        # The remaining fields are optional.
         self.stopping, self.is_script = fields[9:11] or (False, False)
         self.release = fields[11] if len(fields) > 11 else ""
         return self
 
 
 class Claim:
-    """What one claim gave out. `leases`: by token, as far as they are left; `stored`: the record is
-    there; `plain`: all leases are as long as the first, without a timeout, and as they were."""
+    """The leases that one request of a worker has obtained."""
 
     __slots__ = (
-        *("leases", "number", "plain", "started_ms", "started_wall", "stored", "worker"),
-        *("first_token", "is_changed", "_earliest"),
+        "_earliest",
+        "first_token",
+        "is_changed",
+        "leases",
+        "number",
+        "plain",
+        "started_ms",
+        "started_wall",
+        "stored",
+        "worker",
     )
 
     def __init__(self, worker: Worker, number: int, started_wall: int, started_ms: int) -> None:
@@ -116,25 +139,26 @@ class Claim:
         self.number = number
         self.started_wall = started_wall
         self.started_ms = started_ms
-        self.leases: dict[int, Lease] = {}
+        self.leases: dict[int, Lease] = {}  # the leases that have not ended, by token
+        # Whether all leases have the same duration, have no timeout, and are unchanged.
         self.plain = True
-        self.stored = False
-        self.first_token = 0  # no other claim has a token between this and its last one
-        self.is_changed = False  # since its record was written
-        self._earliest = 0  # no lease ends before
+        self.stored = False  # whether the claim's record exists
+        self.first_token = 0  # identifies the claim; the token ranges of claims never overlap
+        self.is_changed = False  # whether the record needs to be written
+        self._earliest = 0  # a lower bound on the deadlines of the leases
 
     @property
     def deadline(self) -> int:
-        """When its first lease ends."""
+        """The earliest deadline of the claim's leases."""
         return self.first_due().deadline
 
     @property
     def is_over(self) -> bool:
-        """Whether it needs no record: no lease is left, and it will not be repeated."""
+        """Whether the claim has no leases and will not be resent, and so needs no record."""
         return not self.leases and self.number < self.worker.claim_floor
 
     def first_due(self) -> Lease:
-        """The lease that ends first; of several, the one with the lowest token."""
+        """Returns the lease with the earliest deadline. The lowest token wins a tie."""
         first: Lease | None = None
         for lease in self.leases.values():
             if self.plain or lease.deadline == self._earliest:
@@ -147,41 +171,57 @@ class Claim:
 
     @property
     def key(self) -> bytes:
-        """Key of the record."""
+        """The key of the claim's record."""
         return keys.claim_key(self.worker.id, self.number)
 
     def encode(self) -> bytes:
-        """The record: what leases have in common, tokens, ids, and leases that differ from that."""
+        """Returns the claim's stored record.
+
+        By default, a lease has the first lease's duration, no extension, no timeout and no
+        cancellation request. The record stores `Lease.terms` only for the exceptions.
+        """
         leases = self.leases
         lease_ms = next(iter(leases.values())).lease_ms if leases else 0
         ids = b"".join([lease.task_id for lease in leases.values()])
-        others = []
+        exceptions = []
         if not self.plain:
-            usual = (lease_ms, self.started_ms + lease_ms, 0, False)
-            terms = [(token, lease.terms) for token, lease in leases.items()]
-            others = [(token, *own) for token, own in terms if own != usual]
-        return pack(self.started_wall, self.started_ms, lease_ms, list(leases), ids, others)
+            default_terms = (lease_ms, self.started_ms + lease_ms, 0, False)
+            for token, lease in leases.items():
+                terms = lease.terms
+                if terms != default_terms:
+                    exceptions.append((token, *terms))
+        return pack(self.started_wall, self.started_ms, lease_ms, list(leases), ids, exceptions)
 
     @classmethod
     def decode(cls, worker: Worker, number: int, record: bytes) -> Claim:
-        """The claim of a record, with its leases."""
-        started_wall, started_ms, lease_ms, tokens, ids, others = unpack(record)
+        """Decodes a claim and its leases from a record."""
+        started_wall, started_ms, lease_ms, tokens, ids, exceptions = unpack(record)
         claim = cls(worker, number, started_wall, started_ms)
-        claim.stored, claim.plain = True, not others
-        own = {token: terms for token, *terms in others}
-        usual = (lease_ms, started_ms + lease_ms, 0, False)
+        claim.stored = True
+        claim.plain = not exceptions
+        terms_by_token = {token: terms for token, *terms in exceptions}
+        default_terms = (lease_ms, started_ms + lease_ms, 0, False)
         for position, token in enumerate(tokens):
             task_id = ids[position * ID_SIZE : (position + 1) * ID_SIZE]
-            claim.leases[token] = Lease(claim, token, task_id, *own.get(token, usual))
+            claim.leases[token] = Lease(
+                claim, token, task_id, *terms_by_token.get(token, default_terms)
+            )
         return claim
 
 
 class Lease:
-    """One lease. Times in cluster time; `run_deadline` 0 means no timeout."""
+    """A worker's right to run one task until a deadline. All times are in cluster time."""
 
     __slots__ = (
-        *("claim", "token", "task_id", "lease_ms", "deadline", "run_deadline"),
-        *("cancel_requested", "task", "key"),
+        "cancel_requested",
+        "claim",
+        "deadline",
+        "key",
+        "lease_ms",
+        "run_deadline",
+        "task",
+        "task_id",
+        "token",
     )
 
     def __init__(
@@ -196,39 +236,43 @@ class Lease:
     ) -> None:
         self.claim = claim
         self.token = token
-        self.key: Any = token  # for dictionaries: compiled code would make an object at each use
+        # The token as a Python object. Compiled code would box an `int` for each dictionary access.
+        self.key: Any = token
         self.task_id = task_id
-        self.lease_ms = lease_ms
+        self.lease_ms = lease_ms  # the duration for which a heartbeat renews the lease
         self.deadline = deadline
-        self.run_deadline = run_deadline
+        self.run_deadline = run_deadline  # when the run times out, or 0 if it has no timeout
         self.cancel_requested = cancel_requested
-        # The task, once somebody has read it: the one that everybody changes (`task_of`).
+        # The task object that all callers share. After a restart, `Leases.task_of` loads it lazily.
         self.task: Task | None = None
 
     @property
     def worker_id(self) -> bytes:
-        """The worker that holds it."""
+        """The id of the worker that holds the lease."""
         return self.claim.worker.id
 
     @property
     def terms(self) -> tuple[int, int, int, bool]:
-        """What the record says of it."""
+        """The stored fields that can differ between the leases of a claim."""
         return self.lease_ms, self.deadline, self.run_deadline, self.cancel_requested
 
 
 def _begin_run(task: Task, lease: Lease) -> None:
-    """What a lease changes in its task: when it is claimed, and after a restart."""
+    """Copies a lease's data into its task, when the task is claimed or loaded after a restart."""
     claim = lease.claim
     task.hold_ttl(claim.started_ms)
-    task.token, task.worker, task.outcome = lease.token, claim.worker.id, RUNNING
+    task.token = lease.token
+    task.worker = claim.worker.id
+    task.outcome = RUNNING
     task.attempt += 1
-    task.started_wall, task.started_ms = claim.started_wall, claim.started_ms
+    task.started_wall = claim.started_wall
+    task.started_ms = claim.started_ms
     task.cancel_requested = lease.cancel_requested
     lease.task = task
 
 
 class Leases:
-    """All leases."""
+    """Holds all leases, indexed by token, by task id and by deadline."""
 
     __slots__ = ("_changed", "_deadlines", "_holding", "_order", "_writes", "by_task", "by_token")
 
@@ -236,19 +280,22 @@ class Leases:
         self._writes = writes
         self.by_token: dict[int, Lease] = {}
         self.by_task: dict[bytes, Lease] = {}
-        self._order = SortedKeys()  # of `by_task`
-        self._changed: dict[Claim, None] = {}  # in the order of the changes
+        self._order = SortedKeys()  # the sorted keys of `by_task`
+        self._changed: dict[Claim, None] = {}  # an ordered set of the claims to write
         self._holding: dict[int, Claim] = {}  # claims with leases, by their `first_token`
         for key, record in pairs_of(writes.view, keys.CLAIM, None, _SCAN_COUNT):
-            worker = workers.get(key[1:17])
+            worker = workers.get(key[1 : 1 + ID_SIZE])
             assert worker is not None, "a claim of an unknown worker"
-            claim = Claim.decode(worker, keys.from_u64(key[17:]), record)
+            number = keys.from_u64(key[1 + ID_SIZE :])
+            claim = Claim.decode(worker, number, record)
             for token, lease in claim.leases.items():
-                self.by_token[token] = self.by_task[lease.task_id] = lease
+                self.by_token[token] = lease
+                self.by_task[lease.task_id] = lease
             self._hold(claim)
         self._deadlines = DeadlineHeap(self._holding)
 
     def _hold(self, claim: Claim) -> None:
+        """Adds a claim to the in-memory indexes and to its worker."""
         if self._order.is_kept:
             for lease in claim.leases.values():
                 self._order.add(lease.task_id)
@@ -258,12 +305,14 @@ class Leases:
         claim.worker.hold(claim)
 
     def begin(self, lease: Lease, task: Task) -> None:
-        """A run starts. `add` must follow the last one of its claim."""
-        lease.claim.leases[lease.key] = self.by_token[lease.key] = self.by_task[task.id] = lease
+        """Starts a run under a new lease. Call `add` after the last lease of the claim."""
+        lease.claim.leases[lease.key] = lease
+        self.by_token[lease.key] = lease
+        self.by_task[task.id] = lease
         _begin_run(task, lease)
 
     def add(self, claim: Claim) -> None:
-        """A claim gave out tasks: it has leases."""
+        """Registers a new claim, which must have at least one lease."""
         self._hold(claim)
         self._touch(claim)
         deadline = claim.deadline
@@ -271,9 +320,11 @@ class Leases:
         self._writes.compare(keys.u64(deadline))
 
     def remove(self, lease: Lease) -> None:
-        """The run ended."""
+        """Removes a lease whose run has ended."""
         claim = lease.claim
-        del self.by_token[lease.key], self.by_task[lease.task_id], claim.leases[lease.key]
+        del self.by_token[lease.key]
+        del self.by_task[lease.task_id]
+        del claim.leases[lease.key]
         claim.worker.leased -= 1
         if not claim.leases:
             del claim.worker.holding[claim.number]
@@ -281,8 +332,10 @@ class Leases:
         self._touch(claim)
 
     def extend(self, lease: Lease, deadline: int) -> None:
-        """Moves the deadline, never past the end of the run's timeout, and never back: a heartbeat
-        does not take away what an extension gave."""
+        """Postpones a lease's deadline, at most until the run's timeout.
+
+        A lease is never shortened, so a heartbeat cannot undo a longer explicit extension.
+        """
         if lease.run_deadline:
             deadline = min(deadline, lease.run_deadline)
         if deadline > lease.deadline:
@@ -291,22 +344,24 @@ class Leases:
             self._writes.compare(keys.u64(deadline))
 
     def request_cancel(self, task: Task) -> None:
-        """Notes with the lease of a running task that its cancellation is requested."""
+        """Stores a running task's `cancel_requested` flag in its lease."""
         lease = self.by_token[task.token]
         lease.cancel_requested = task.cancel_requested
         self._change(lease.claim)
         self._writes.compare(task.id)
 
     def _change(self, claim: Claim) -> None:
+        """Records that one of a claim's leases was modified."""
         claim.plain = False
         self._touch(claim)
 
     def confirmed(self, claim: Claim) -> None:
-        """The claim will not be repeated."""
+        """Handles a claim that will not be resent. If it has no leases, its record is deleted."""
         if not claim.leases:
             self._touch(claim)
 
     def _touch(self, claim: Claim) -> None:
+        """Marks a claim for `write_out`, unless the claim ended before it was ever stored."""
         if not claim.stored and claim.is_over and not self._writes.are_compared:
             self._changed.pop(claim, None)
         elif not claim.is_changed:
@@ -314,13 +369,13 @@ class Leases:
             self._changed[claim] = None
 
     def drop(self, claim: Claim) -> None:
-        """Its worker is forgotten; no lease is left."""
+        """Deletes a claim without leases, because its worker is being removed."""
         self._changed.pop(claim, None)
         if claim.stored:
             self._writes.delete(claim.key)
 
     def save(self) -> None:
-        """An entry ends."""
+        """Writes the changed claims at the end of a log entry, unless that can be deferred."""
         if not self._writes.may_wait or len(self._changed) > HELD_BACK_COUNT_MAX:
             self.write_out()
 
@@ -339,12 +394,14 @@ class Leases:
         self._changed.clear()
 
     def valid(self, task_id: bytes, token: int) -> Lease | None:
-        """The lease of the task, if the token is valid."""
+        """Returns the task's lease if it has this token, and otherwise None."""
         lease = self.by_token.get(token)
-        return lease if lease is not None and lease.task_id == task_id else None
+        if lease is None or lease.task_id != task_id:
+            return None
+        return lease
 
     def task_of(self, lease: Lease) -> Task:
-        """The task under a lease: the same object each time."""
+        """Returns the task of a lease. Every call returns the same object."""
         task = lease.task
         if task is None:
             head = self._writes.view.get(keys.TASK + lease.task_id)
@@ -355,20 +412,20 @@ class Leases:
         return task
 
     def task_ids(self) -> SortedKeys:
-        """The ids of running tasks, and of some that ran lately. For questions."""
+        """Returns the sorted ids of running tasks, possibly with some that have just ended."""
         self._order.update(self.by_task)
         return self._order
 
     def oldest(self, worker: Worker, count: int) -> list[Lease]:
-        """At most `count` leases of a worker, by token."""
+        """Returns up to `count` leases of a worker, oldest first."""
         tokens = [token for claim in worker.holding.values() for token in claim.leases]
         return [self.by_token[token] for token in nsmallest(count, tokens)]
 
     def next_deadline(self) -> int:
-        """The earliest deadline, or NEVER."""
+        """Returns the earliest deadline of any lease, or `NEVER`."""
         return self._deadlines.next()
 
     def take_due(self, until: int) -> Lease | None:
-        """The lease that ends first, if it ends not later than `until`. It stays held."""
+        """Returns the most overdue lease at the time `until`, if any, without removing it."""
         claim = self._deadlines.first(until)
         return None if claim is None else claim.first_due()

@@ -1,8 +1,12 @@
-"""Tasks by their tags: `G <value> <queue> <label> <position>`, from the submit to the removal.
+"""Indexes tasks by their tags, from their submission until their removal.
 
-A tag of a task has two keys. One names the task's queue, so that a search in some queues never
-meets the tasks of others. The other names none, and has the queue as its value. Both are written
-and deleted without a read. The value comes first, so that it can be found without its label.
+`split_tag` divides a tag into a label and a value. Each tag of a task has two records:
+
+    G <value> <queue> 00 <label> <position>  ->  empty    for searches in one queue
+    G <value> 00 <label> <position>          ->  queue    for searches in all queues
+
+The value comes first, so that it can be searched without its label. The *position* is the task's
+sort key in time, and ends in its id (`records/position.py`). Updating the index needs no reads.
 """
 
 from __future__ import annotations
@@ -17,15 +21,17 @@ from taskq.machine.store.task import Task
 from taskq.messages.terms import read_tags
 from taskq.text.tag import short_value, split_tag
 
-# Keys read at once: few at first, because most tags have few tasks.
+# The first and the largest scan size. Scans start small, because most tags have few tasks.
 _FIRST_COUNT: Final = 8
 _COUNT_MAX: Final = 512
+# The size of the length prefix that `_sized` writes.
+_LENGTH_SIZE: Final = 2
 
 
 def _sized(text: str) -> bytes:
-    """A tag may contain any byte, so each part has its length before it."""
+    """Encodes a text with a length prefix. A tag may contain any byte, so no separator is safe."""
     data = text.encode()
-    return len(data).to_bytes(2, "big") + data
+    return len(data).to_bytes(_LENGTH_SIZE, "big") + data
 
 
 def _value_prefix(value: str, queue: str) -> bytes:
@@ -38,10 +44,11 @@ def _prefix(tag: str, queue: str) -> bytes:
 
 
 def tag_records(task: Task) -> list[tuple[bytes, bytes]]:
-    """The keys and values that a task has in the index."""
+    """Returns the index records of a task as (key, value) pairs."""
     if task.terms is None or not task.terms.tags:
         return []
-    position, queue = position_of(task.id, task.submitted_wall), task.queue
+    position = position_of(task.id, task.submitted_wall)
+    queue = task.queue
     records: list[tuple[bytes, bytes]] = []
     for tag in read_tags(task.terms.tags):
         records.append((_prefix(tag, "") + position, queue.encode()))
@@ -50,37 +57,48 @@ def tag_records(task: Task) -> list[tuple[bytes, bytes]]:
 
 
 def add_tags(view: View, task: Task) -> None:
-    """Enters a task under its tags."""
+    """Adds a task to the index."""
     for key, value in tag_records(task):
         view.create(key, value)
 
 
 def remove_tags(view: View, task: Task) -> None:
-    """Deletes what `add_tags` has written."""
+    """Removes a task from the index."""
     for key, _ in tag_records(task):
         view.delete(key)
 
 
 def tags_with(view: View, value: str, queue: str | None, count: int) -> list[str]:
-    """At most `count` tags with this value, in one queue or in all. One key is read for each."""
-    prefix, after = _value_prefix(value, queue or ""), b""
+    """Returns up to `count` distinct tags with this value. If `queue` is None, searches all."""
+    prefix = _value_prefix(value, queue or "")
+    after = b""
     tags: list[str] = []
-    while len(tags) < count and (found := view.scan(prefix, after or None, 1)):
-        start = found[0][0][:-POSITION_SIZE]
-        tags.append(start[len(prefix) + 2 :].decode() + value)
-        after = start + b"\xff" * POSITION_SIZE
+    while len(tags) < count:
+        found = view.scan(prefix, after or None, 1)
+        if not found:
+            break
+        key, _ = found[0]
+        tag_prefix = key[:-POSITION_SIZE]
+        label = tag_prefix[len(prefix) + _LENGTH_SIZE :].decode()
+        tags.append(label + value)
+        after = tag_prefix + b"\xff" * POSITION_SIZE  # skip the other tasks with this tag
     return tags
 
 
 def tagged(view: View, tag: str, queue: str | None, before: bytes) -> Iterator[tuple[bytes, str]]:
-    """Position and queue of the tasks with a tag, in one queue or in all. The newest is first, and
-    all are before a position, unless that is empty."""
+    """Yields (position, queue) of the tasks with a tag, newest first.
+
+    If `queue` is None, all queues are searched. `before` is the last position of the previous page,
+    or empty for the first page.
+    """
     prefix = _prefix(tag, queue or "")
-    edge, count = prefix + before if before else None, _FIRST_COUNT
+    cursor = prefix + before if before else None
+    count = _FIRST_COUNT
     while True:
-        found = view.scan_back(prefix, edge, count)
+        found = view.scan_back(prefix, cursor, count)
         for key, value in found:
             yield key[-POSITION_SIZE:], queue or value.decode()
         if len(found) < count:
             return
-        edge, count = found[-1][0], min(2 * count, _COUNT_MAX)
+        cursor = found[-1][0]
+        count = min(2 * count, _COUNT_MAX)

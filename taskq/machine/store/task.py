@@ -1,10 +1,11 @@
-"""A task, and its head: the record that has all of it but large content and attempts.
+"""Defines `Task`, and the format of its stored record, which is called its *head*.
 
-A head is written when a task is submitted, waits again, or ends; never when it is claimed. While a
-task is leased its head stays as it was, READY, and what has changed is in its lease
-(`leases.py`). `tasks.py` gives the task as it is.
+The head contains everything except a large payload, a large result and the history of attempts. It
+is written when the task is submitted, waits again or ends. Claiming a task does not write it. The
+head of a running task therefore still says READY, and the changes are stored in the lease.
+`TaskStore` in `tasks.py` combines the two.
 
-A `Draft` is the task that a submit asks for, before anything is decided.
+A `Draft` is a submitted task that has not been accepted yet.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from taskq.primitives.hints import mypyc_attr
 from taskq.primitives.packing import pack_array, unpack_array
 from taskq.results import TaskState
 
+# The values of `TaskState` as plain integers. States from COMPLETED on are final.
 SCHEDULED: Final = 1
 READY: Final = 2
 LEASED: Final = 3
@@ -38,80 +40,114 @@ COMPLETED: Final = 5
 DEAD: Final = 6
 CANCELLED: Final = 7
 EXPIRED: Final = 8
-assert [s.value for s in TaskState] == list(range(SCHEDULED, EXPIRED + 1))
-NEW: Final = 0
+assert [state.value for state in TaskState] == list(range(SCHEDULED, EXPIRED + 1))
+NEW: Final = 0  # the state of a task while it is being submitted
 
 WAITING_STATES: Final = frozenset({SCHEDULED, READY, RETRYING})
 ENDED_STATES: Final = frozenset({COMPLETED, CANCELLED, EXPIRED})
 
-# What a task costs beside its payload, result and texts: head, keys, indices. For limits in bytes.
+# The fixed overhead in bytes that size limits charge for a task's head, keys and index entries.
 RECORD_SIZE: Final = 300
 
-# Heads read together: with their headers some MiB at most.
+# The number of heads to read in one batch. With their headers, they take a few MiB at most.
 HEADS_AT_ONCE: Final = 128
 
-# How the run under `token` ended; what makes a repeated outcome recognisable.
+# The values of `Task.outcome`, which is used to recognize a worker's duplicate report.
 RUNNING: Final = 0
 DID_COMPLETE: Final = 1
 DID_FAIL: Final = 2
 DID_RELEASE: Final = 3
-WAS_TAKEN: Final = 4
-DID_WAIT: Final = 5
+WAS_TAKEN: Final = 4  # the cluster revoked the lease
+DID_WAIT: Final = 5  # the workflow ended its run in order to wait
 
-# The bits of `Task.steps`. A task that has only got signals has just the first.
-HAS_STEPS: Final = 1
-BEGUN: Final = 2  # it has put a step or waited
-SUSPENDED: Final = 4
-CANCEL_STORED: Final = 8
-ENDED_WITH_SIGNALS: Final = 16  # only then may its status have unread ones
+# The flags in `Task.steps`, which describe a workflow. An "undo" is a compensation task.
+HAS_STEPS: Final = 1  # it has workflow records, possibly only received signals
+BEGUN: Final = 2  # it has stored a step or waited
+SUSPENDED: Final = 4  # it waits for a step, without a lease
+CANCEL_STORED: Final = 8  # a cancellation request is stored with its steps
+ENDED_WITH_SIGNALS: Final = 16  # it may have ended with unread signals
 OWES_UNDOS: Final = 32  # it has declared undos that have neither run nor been dropped
 NEEDS_NEW_WORKER: Final = 64  # workers before version 0.5.0 would misread its steps
 REPEATS_NAMES: Final = 128  # it has begun at feature level 5 or later
 ROLLS_BACK: Final = 256  # its function has ended without success, and its undos run or have run
 
-# Towards which limit the bytes of a task's steps and output count (`phase_of`).
-OPEN: Final = 0
-FINISHED: Final = 1
+# A task's "phase" selects the size limit that its steps and output count against.
+OPEN: Final = 0  # the task has not ended
+FINISHED: Final = 1  # the task is completed, cancelled or expired
 DEAD_LETTER: Final = 2
-EARLY: Final = 4  # as OPEN, for the signals of a workflow that may yet be held (feature level 4)
+# Like OPEN, for the signals of a workflow whose start may still be held back (feature level 4).
+EARLY: Final = 4
 
-# Which clock `due_ms` belongs to.
-NO_DUE: Final = 0
-BY_ELAPSED: Final = 1
-BY_WALL: Final = 2
+# The values of `Task.due_clock`.
+NO_DUE: Final = 0  # the task has no due time
+BY_ELAPSED: Final = 1  # `due_ms` is a cluster time
+BY_WALL: Final = 2  # `due_ms` is a wall time
 
 NO_TTL: Final = -1
 # Headers are never changed, so tasks may share them.
 _NO_HEADERS: Final[dict[str, str]] = {}
 
-# A head with any field from `terms` on has one field more; others are as at feature level 1.
+# The number of fields in a head at feature level 1. If a task uses any newer attribute, its head
+# has one more field, the "extension", which is a list of the newer attributes.
 _FIELD_COUNT: Final = 37
+# The msgpack array header of a head that has an extension.
 _LONG_HEAD: bytes = msgpack.Packer().pack_array_header(_FIELD_COUNT + 1)
 
 
 @mypyc_attr(acyclic=True)
 class Task:
-    """A task's head, decoded. `_ms` in cluster time unless the name says wall."""
+    """One task, as a plain record.
+
+    Times are in milliseconds. Names that end in `_wall` are wall times. Other times are on the
+    cluster's monotonic clock (cluster time).
+    """
 
     __slots__ = (
-        *("id", "state", "queue", "name", "priority", "headers", "payload_size", "result_size"),
-        *("content", "keep_result", "submitted_wall", "due_clock", "due_ms", "due_sequence"),
-        *(
-            "place",
-            "terms",
-            "line",
-            "moved_wall",
-            "renewed_wall",
-            "ttl_left",
-            "ttl_deadline",
-            "timeout_ms",
-            "max_retries",
-            "retries",
-        ),
-        *("backoff_ms", "backoff_max_ms", "expiries", "attempt", "token", "worker"),
-        *("outcome", "outcome_state", "cancel_requested", "started_wall", "started_ms"),
-        *("ended_wall", "ended_ms", "reason", "head_size", "history_size", "unknown_releases"),
-        *("steps", "parent", "has_output", "delayed_size"),
+        "attempt",
+        "backoff_max_ms",
+        "backoff_ms",
+        "cancel_requested",
+        "content",
+        "delayed_size",
+        "due_clock",
+        "due_ms",
+        "due_sequence",
+        "ended_ms",
+        "ended_wall",
+        "expiries",
+        "has_output",
+        "head_size",
+        "headers",
+        "history_size",
+        "id",
+        "keep_result",
+        "line",
+        "max_retries",
+        "moved_wall",
+        "name",
+        "outcome",
+        "outcome_state",
+        "parent",
+        "payload_size",
+        "place",
+        "priority",
+        "queue",
+        "reason",
+        "renewed_wall",
+        "result_size",
+        "retries",
+        "started_ms",
+        "started_wall",
+        "state",
+        "steps",
+        "submitted_wall",
+        "terms",
+        "timeout_ms",
+        "token",
+        "ttl_deadline",
+        "ttl_left",
+        "unknown_releases",
+        "worker",
     )
 
     state: int
@@ -121,97 +157,149 @@ class Task:
     headers: dict[str, str]
     payload_size: int
     result_size: int  # -1 if the task has no result
-    content: bytes  # the payload until the task ends, then the result; large ones stand elsewhere
+    content: bytes  # the payload, or the result once the task has ended; empty if that is large
     keep_result: bool
     submitted_wall: int
-    due_clock: int
-    due_ms: int
-    due_sequence: int  # first in, first out among tasks due at the same moment
-    place: bytes  # in the queue, see `live/ready.py`; empty: gets a new one when it becomes ready
-    ttl_left: int  # NO_TTL, or what was left when its clock last stopped
-    ttl_deadline: int  # 0: the TTL's clock stands
-    timeout_ms: int  # 0: none
+
+    # Waiting.
+    due_clock: int  # NO_DUE, BY_ELAPSED or BY_WALL
+    due_ms: int  # when the task becomes ready, on that clock
+    due_sequence: int  # orders the tasks that are due at the same time
+    place: bytes  # the sort key in the queue (`live/ready.py`), or empty if none is assigned
+    ttl_left: int  # the remaining TTL when its countdown was last paused, or NO_TTL
+    ttl_deadline: int  # when the TTL runs out, or 0 while the countdown is paused
+
+    # Timeouts and retries.
+    timeout_ms: int  # 0 means no timeout
     max_retries: int
-    retries: int
+    retries: int  # the number of retries used
     backoff_ms: int
     backoff_max_ms: int
-    expiries: int
-    attempt: int
-    token: int
+    expiries: int  # the number of leases that ended without an outcome
+
+    # The current or latest run.
+    attempt: int  # the run's number, counted from 1
+    token: int  # the token of the run's lease
     worker: bytes
-    outcome: int
-    outcome_state: int
+    outcome: int  # RUNNING, or how the run ended
+    outcome_state: int  # the task's state just after the run ended
     cancel_requested: bool
     started_wall: int
     started_ms: int
+
+    # The end of the task.
     ended_wall: int
     ended_ms: int
-    reason: str
-    head_size: int  # bytes beside payload, result and attempts; for limits in bytes
-    history_size: int  # bytes of the attempts kept
-    unknown_releases: int  # by workers that do not know the name, see `release.py`
-    terms: Terms | None
-    line: int  # number of the line in which it waits when it is ready (`flow/`); 0: in its queue
-    moved_wall: int  # when it entered its waiting state; 0: at its submit, or before level 3
-    renewed_wall: int  # when a debounce last changed it while it was ready; 0: never
-    steps: int  # bits, see `HAS_STEPS`; 0: `steps/` has no records of it
-    parent: bytes  # empty unless it is a child
-    has_output: bool  # whether `output/` has records of it
-    delayed_size: int  # its size if it counts as delayed (`rules/schedule.py`), else 0
+    reason: str  # why the task ended without success
+
+    # Accounting.
+    head_size: int  # the task's size without its payload, result and attempts
+    history_size: int  # the size of the stored attempts
+    unknown_releases: int  # how often a worker returned the task because it did not know its name
+
+    # The attributes that are stored in the extension.
+    terms: Terms | None  # further options, such as a unique key, a lane or limits
+    line: int  # the number of its flow control sub-queue, or 0 if it waits in the queue itself
+    moved_wall: int  # when it entered its waiting state; 0 if at submission or below level 3
+    renewed_wall: int  # when a debounce last changed it while it was ready, or 0
+    steps: int  # workflow flags such as HAS_STEPS, or 0 if it has no workflow records
+    parent: bytes  # the id of the workflow that submitted it, or empty
+    has_output: bool  # whether it has records in `output/`
+    delayed_size: int  # its size if it is scheduled far ahead (`rules/schedule.py`), or 0
 
     def __init__(self, task_id: bytes) -> None:
-        """In no state, with default options. Compiled code need not test attributes set here."""
+        """Creates a task in the state NEW, with default options.
+
+        Every attribute is set here, so that compiled code can omit its checks for unset attributes.
+        """
         self.id = task_id
-        self.state, self.terms, self.line, self.headers = NEW, None, 0, _NO_HEADERS
-        self.queue = self.name = self.reason = ""
-        self.content = self.place = self.worker = self.parent = b""
-        self.keep_result, self.cancel_requested, self.has_output = True, False, False
-        self.result_size, self.ttl_left, self.due_clock, self.outcome = -1, NO_TTL, NO_DUE, RUNNING
-        self.priority, self.max_retries = PRIORITY_DEFAULT, MAX_RETRIES_DEFAULT
-        self.backoff_ms, self.backoff_max_ms = BACKOFF_MS_DEFAULT, BACKOFF_MAX_MS_DEFAULT
-        self.timeout_ms = self.payload_size = self.head_size = self.history_size = 0
-        self.due_ms = self.due_sequence = self.ttl_deadline = self.retries = self.expiries = 0
-        self.attempt = self.token = self.outcome_state = self.unknown_releases = 0
-        self.submitted_wall = self.started_wall = self.started_ms = self.renewed_wall = 0
-        self.ended_wall = self.ended_ms = self.moved_wall = self.steps = self.delayed_size = 0
+        self.state = NEW
+        self.terms = None
+        self.line = 0
+        self.headers = _NO_HEADERS
+        self.queue = ""
+        self.name = ""
+        self.reason = ""
+        self.content = b""
+        self.place = b""
+        self.worker = b""
+        self.parent = b""
+        self.keep_result = True
+        self.cancel_requested = False
+        self.has_output = False
+        self.result_size = -1
+        self.ttl_left = NO_TTL
+        self.due_clock = NO_DUE
+        self.outcome = RUNNING
+        self.priority = PRIORITY_DEFAULT
+        self.max_retries = MAX_RETRIES_DEFAULT
+        self.backoff_ms = BACKOFF_MS_DEFAULT
+        self.backoff_max_ms = BACKOFF_MAX_MS_DEFAULT
+        self.timeout_ms = 0
+        self.payload_size = 0
+        self.head_size = 0
+        self.history_size = 0
+        self.due_ms = 0
+        self.due_sequence = 0
+        self.ttl_deadline = 0
+        self.retries = 0
+        self.expiries = 0
+        self.attempt = 0
+        self.token = 0
+        self.outcome_state = 0
+        self.unknown_releases = 0
+        self.submitted_wall = 0
+        self.started_wall = 0
+        self.started_ms = 0
+        self.renewed_wall = 0
+        self.ended_wall = 0
+        self.ended_ms = 0
+        self.moved_wall = 0
+        self.steps = 0
+        self.delayed_size = 0
 
     @property
     def size(self) -> int:
-        """Bytes that a waiting or dead task is counted with."""
+        """The size in bytes that limits charge for the task while it is waiting or dead."""
         return self.payload_size + self.head_size + self.history_size
 
     @property
     def is_dead_with_undos(self) -> bool:
-        """Whether it has died with undos pending. It has not ended then, and waits for a person."""
+        """Whether the task died with pending undos. Such a task waits for an operator."""
         return self.state == DEAD and bool(self.steps & OWES_UNDOS)
 
     @property
     def keeps_payload(self) -> bool:
-        """Whether the payload stays after the end. A hidden one does not: nobody could read it."""
+        """Whether the payload is kept after the task ends. A hidden payload is never kept."""
         terms = self.terms
         return terms is not None and terms.keep_args and HIDE_ARGS_HEADER not in self.headers
 
     @property
     def size_ended(self) -> int:
-        """Bytes that an ended task is counted with."""
-        kept = self.payload_size if self.terms is not None and self.keeps_payload else 0
-        return kept + max(self.result_size, 0) + self.head_size + self.history_size
+        """The size in bytes that limits charge for a completed, cancelled or expired task."""
+        size = max(self.result_size, 0) + self.head_size + self.history_size
+        if self.terms is not None and self.keeps_payload:
+            size += self.payload_size
+        return size
 
     def hold_ttl(self, elapsed: int) -> None:
-        """Stops the clock of its TTL at `elapsed`."""
+        """Pauses the TTL countdown at the cluster time `elapsed`."""
         if self.ttl_deadline:
             self.ttl_left = max(self.ttl_deadline - elapsed, 0)
             self.ttl_deadline = 0
 
     def give_up_place(self) -> None:
-        """It goes to the end of its priority when it is ready again. In an ordered lane it keeps
-        its place, so that tasks run in their order however they are redriven."""
+        """Clears `place`, so that the task rejoins its queue behind the tasks of its priority.
+
+        A task in a strictly ordered lane keeps its place, so that retries and redrives preserve the
+        order.
+        """
         terms = self.terms
         if terms is None or not terms.until_end or terms.lane_concurrency != 1:
             self.place = b""
 
     def encode(self) -> bytes:
-        """The head record; must list the fields in the order of `decode`."""
+        """Returns the task's head. The order of the fields must match `decode`."""
         # fmt: off
         record = pack_array((
             keys.FORMAT, self.state, self.queue, self.name, self.priority, self.headers,
@@ -225,30 +313,56 @@ class Task:
             self.unknown_releases,
         ))
         # fmt: on
-        count = 5 if self.steps or self.parent else 3 if self.moved_wall else 2
-        if self.has_output or self.delayed_size or self.renewed_wall:
-            count = 8 if self.renewed_wall else 7 if self.delayed_size else 6
-        if count > 2 or self.terms is not None or self.line:
-            terms = stored_terms(self.terms)
-            more = [self.line, terms, self.moved_wall, self.steps, self.parent, self.has_output]
-            more += [self.delayed_size, self.renewed_wall]
-            record = _LONG_HEAD + record[len(_LONG_HEAD) :] + pack_array(more[:count])
-        return record
+        # The extension omits unused trailing fields. These lengths are part of the disk format.
+        if self.renewed_wall:
+            length = 8
+        elif self.delayed_size:
+            length = 7
+        elif self.has_output:
+            length = 6
+        elif self.steps or self.parent:
+            length = 5
+        elif self.moved_wall:
+            length = 3
+        elif self.terms is not None or self.line:
+            length = 2
+        else:
+            return record
+        extension = [
+            self.line,
+            stored_terms(self.terms),
+            self.moved_wall,
+            self.steps,
+            self.parent,
+            self.has_output,
+            self.delayed_size,
+            self.renewed_wall,
+        ]
+        # Replace the array header by one that counts the extra field, and append that field.
+        return _LONG_HEAD + record[len(_LONG_HEAD) :] + pack_array(extension[:length])
 
     @staticmethod
     def decode(task_id: bytes, record: bytes) -> Task:
-        """The task of a head record."""
+        """Decodes a task from its head."""
         task = Task(task_id)
         fields: list[Any] = unpack_array(record)
         if len(fields) > _FIELD_COUNT:
-            task.line, terms, *later = fields.pop()
-            task.terms = None if terms is None else Terms(*terms)
-            task.moved_wall = later[0] if later else 0
-            if len(later) > 1:
-                task.steps, task.parent = later[1], later[2]
-                task.has_output = len(later) > 3 and later[3]
-                task.delayed_size = later[4] if len(later) > 4 else 0
-                task.renewed_wall = later[5] if len(later) > 5 else 0
+            extension = fields.pop()
+            length = len(extension)
+            task.line = extension[0]
+            if extension[1] is not None:
+                task.terms = Terms(*extension[1])
+            if length > 2:
+                task.moved_wall = extension[2]
+            if length > 3:
+                task.steps = extension[3]
+                task.parent = extension[4]
+            if length > 5:
+                task.has_output = extension[5]
+            if length > 6:
+                task.delayed_size = extension[6]
+            if length > 7:
+                task.renewed_wall = extension[7]
         # fmt: off
         (
             version, task.state, task.queue, task.name, task.priority, task.headers,
@@ -267,30 +381,34 @@ class Task:
 
 
 def phase_of(task_state: int) -> int:
-    """The phase of a task in this state."""
-    return OPEN if task_state < COMPLETED else DEAD_LETTER if task_state == DEAD else FINISHED
+    """Returns the phase that corresponds to a task state."""
+    if task_state < COMPLETED:
+        return OPEN
+    if task_state == DEAD:
+        return DEAD_LETTER
+    return FINISHED
 
 
 def steps_phase_of(task: Task, task_state: int) -> int:
-    """The phase of a task's steps in this state."""
+    """Returns the phase of a task's steps. They stay OPEN while a dead task has pending undos."""
     if task_state == DEAD and task.steps & OWES_UNDOS:
         return OPEN
     return phase_of(task_state)
 
 
 def shown(task_id: bytes) -> str:
-    """An id as people see it everywhere: a UUID."""
+    """Formats an id as a UUID string."""
     text = task_id.hex()
     return "-".join((text[:8], text[8:12], text[12:16], text[16:20], text[20:]))
 
 
 def no_task(task_id: bytes) -> Refusal:
-    """The answer for an id without a task."""
+    """Returns the refusal for an unknown task."""
     return refuse(ErrorCode.NOT_FOUND, f"there is no task {shown(task_id)}")
 
 
 def read_heads(view: View, ids: list[bytes]) -> dict[bytes, Task]:
-    """The tasks of those ids that have a head of their own, as the head says."""
+    """Reads the heads of tasks, without applying their leases. Ids without a head are omitted."""
     records = view.get_many([keys.TASK + task_id for task_id in ids])
     return {
         ids[position]: Task.decode(ids[position], record)
@@ -300,53 +418,64 @@ def read_heads(view: View, ids: list[bytes]) -> dict[bytes, Task]:
 
 
 _DEFAULTS: Final[list[Any]] = list(SubmitTask(None, ""))
-# The members of a batch are lists, and making a `SubmitTask` of each would slow every submit.
-_at = SubmitTask._fields.index
-_ID: Final[int] = _at("id")
-_QUEUE: Final[int] = _at("queue")
-_NAME: Final[int] = _at("name")
-_PAYLOAD: Final[int] = _at("payload")
-_PRIORITY: Final[int] = _at("priority")
-_DELAY: Final[int] = _at("delay_ms")
-_RUN_AT: Final[int] = _at("run_at_wall_ms")
-_TTL: Final[int] = _at("ttl_ms")
-_TIMEOUT: Final[int] = _at("timeout_ms")
-_RETRIES: Final[int] = _at("max_retries")
-_BACKOFF: Final[int] = _at("backoff_ms")
-_BACKOFF_MAX: Final[int] = _at("backoff_max_ms")
-_HEADERS: Final[int] = _at("headers")
-_KEEP_RESULT: Final[int] = _at("keep_result")
-_SHORT_COUNT: Final[int] = SHORT_COUNT  # compiled code looks other modules' names up each time
+# The indexes of the fields of `SubmitTask`. The items of a batch arrive as plain lists, and
+# converting each to a `SubmitTask` would be slow.
+_index_of = SubmitTask._fields.index
+_ID: Final[int] = _index_of("id")
+_QUEUE: Final[int] = _index_of("queue")
+_NAME: Final[int] = _index_of("name")
+_PAYLOAD: Final[int] = _index_of("payload")
+_PRIORITY: Final[int] = _index_of("priority")
+_DELAY: Final[int] = _index_of("delay_ms")
+_RUN_AT: Final[int] = _index_of("run_at_wall_ms")
+_TTL: Final[int] = _index_of("ttl_ms")
+_TIMEOUT: Final[int] = _index_of("timeout_ms")
+_RETRIES: Final[int] = _index_of("max_retries")
+_BACKOFF: Final[int] = _index_of("backoff_ms")
+_BACKOFF_MAX: Final[int] = _index_of("backoff_max_ms")
+_HEADERS: Final[int] = _index_of("headers")
+_KEEP_RESULT: Final[int] = _index_of("keep_result")
+# The number of fields in a submit without options. Compiled code reads a local constant faster.
+_SHORT_COUNT: Final[int] = SHORT_COUNT
 
 
 @mypyc_attr(acyclic=True)
 class Draft:
-    """A submit: its task, which is in no state yet, and what the head does not keep."""
+    """A task in the state NEW, with the parts of its submit that `Task` does not hold."""
 
     __slots__ = ("delay_ms", "is_past_caps", "payload", "run_at_wall_ms", "task")
 
     def __init__(self, fields: list[Any]) -> None:
-        """`fields`: those of a `SubmitTask`; the last may be missing, and more may follow."""
+        """Builds a draft from the fields of a `SubmitTask`.
+
+        Missing trailing fields get their defaults, and extra fields are ignored.
+        """
+        # A submit without options needs no padding, because `Task` has the same defaults.
         if len(fields) != _SHORT_COUNT and len(fields) < len(_DEFAULTS):
             fields = fields + _DEFAULTS[len(fields) :]
         task_id: bytes | None = fields[_ID]
-        task = self.task = Task(b"" if task_id is None else task_id)
-        task.queue, task.name = fields[_QUEUE], fields[_NAME]
+        task = Task(b"" if task_id is None else task_id)
+        self.task = task
+        task.queue = fields[_QUEUE]
+        task.name = fields[_NAME]
         self.payload: bytes = fields[_PAYLOAD]
         self.delay_ms = 0
-        self.is_past_caps = False
+        self.is_past_caps = False  # whether the task is exempt from the caps on waiting tasks
         self.run_at_wall_ms: int | None = None
         task.payload_size = len(self.payload)
-        # Texts can be large, and stay as long as the record.
+        # Names count against size limits, because they can be large and are kept with the task.
         task.head_size = RECORD_SIZE + len(task.queue) + len(task.name.encode())
         if len(fields) > _SHORT_COUNT:
             self._take_options(fields)
 
     def _take_options(self, fields: list[Any]) -> None:
         task = self.task
-        self.delay_ms, self.run_at_wall_ms = fields[_DELAY], fields[_RUN_AT]
-        task.priority, task.max_retries = fields[_PRIORITY], fields[_RETRIES]
-        task.backoff_ms, task.backoff_max_ms = fields[_BACKOFF], fields[_BACKOFF_MAX]
+        self.delay_ms = fields[_DELAY]
+        self.run_at_wall_ms = fields[_RUN_AT]
+        task.priority = fields[_PRIORITY]
+        task.max_retries = fields[_RETRIES]
+        task.backoff_ms = fields[_BACKOFF]
+        task.backoff_max_ms = fields[_BACKOFF_MAX]
         task.keep_result = fields[_KEEP_RESULT]
         task.ttl_left = NO_TTL if fields[_TTL] is None else fields[_TTL]
         task.timeout_ms = 0 if fields[_TIMEOUT] is None else fields[_TIMEOUT]

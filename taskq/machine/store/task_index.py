@@ -1,21 +1,26 @@
-"""Which tasks there are by state, queue and name, so that a listing costs what it finds.
+"""Indexes tasks by state, queue and name, so that a listing reads only matching tasks.
 
-    a task changes its state --> noted: in memory and, once per entry, in a record of `j`
-    8,192 are noted          --> the 8,192 before them go to their sets (`id_sets.py`)
+The index consists of stored *sets* of ids (`id_sets.py`). Updating them at every state change would
+be slow, so changes are applied in two stages:
 
-A task that ends before its turn comes is moved once, whatever happened to it, and many tasks of
-one moment cost few records. Until then the sets say what was: a noted task's `origin` is the state
-under which they have it, NEW for none.
+- A changed task is first *noted*, in memory and in one journal record per log entry. About 8,192
+  notes form a *generation*.
+- When a generation is full, the previous generation is *filed*, which moves its tasks to the right
+  sets.
 
-From feature level 5 on, several entries share that move. They take the tasks in the order of queue
-and id, so that each record is still written about once, and store how far they have come.
+A short-lived task is therefore filed only once, in its final state. Until a task is filed, the sets
+list it under an old state, its *origin*. The origin NEW means that it is in no set. Queries merge
+the sets with the notes.
 
-A running task counts as ready, as in its head: its lease tells the difference.
+From feature level 5 on, filing is spread over several log entries. They proceed in the order of
+queue and id, so that each record is still written about once.
 
-The index came with feature level 2. Older tasks are added step by step (`build`), in the order
-of their ids; those behind `built_to` are in no set, and nothing is noted of them.
+Running tasks are indexed as READY, and only their leases distinguish them.
 
-From level 3 on, tasks can also be found in the order of time (`timeline.py`).
+The index exists from feature level 2 on, and `build` gradually adds older tasks. From level 3 on, a
+*timeline* also orders tasks by time (`timeline.py`). It stores a sort key, the *position*, for each
+task whose id does not begin with its submission time. Ids that do begin with it are called
+*timely*.
 """
 
 from __future__ import annotations
@@ -50,30 +55,33 @@ from taskq.machine.store.task import (
 )
 from taskq.machine.store.timeline import Timeline
 
-# Tasks that are moved to their sets together. Twice as many are in memory, 100 bytes for each.
+# The number of notes in a generation. Two generations are in memory, at 100 bytes per task.
 GENERATION_COUNT = 8_192
-# An entry moves so many tasks of a generation, or twice as many as it has noted. So the next
-# generation grows by at most half meanwhile.
+# A log entry files this many tasks, or twice as many as it has noted if that is more.
+# The current generation thus grows by at most half while the previous generation is filed.
 FILED_COUNT = 1_024
-# Greater than every id: all tasks are in the index.
+# A value greater than every id. As `built_to`, it means that the index is complete.
 _ALL = b"\xff" * (ID_SIZE + 1)
-# Heads read at once while the index is built. A step stops behind so many bytes of them: 32 headers
-# make one 256 KiB.
+# The number of task records that `build` reads in one scan.
 _BUILD_COUNT = 500
+# A build step stops after reading this many bytes. With 32 headers, one task can have 256 KiB.
 _BUILD_SIZE_MAX = 1 << 22
-# Tasks that one step adds to the timeline. Each may cost a random read.
+# The maximum number of tasks that one step adds to the timeline. Each may cost a random read.
 _TIMELINE_COUNT_MAX = 256
 
-# State -> what it is called in the index.
+# Maps each task state to the state under which it is indexed.
 _INDEXED_AS = (NEW, SCHEDULED, READY, READY, RETRYING, COMPLETED, DEAD, CANCELLED, EXPIRED)
 _STATES = tuple(sorted({*_INDEXED_AS} - {NEW}))
 
-# A note on a task that is in the sets: its id and its origin.
+# The size of a journal note for a task that is already in the sets: its id and its origin.
 _NOTE_SIZE = ID_SIZE + 1
 
 
 class TaskKind(NamedTuple):
-    """What a task is listed by. Compiled code would copy a plain tuple for each task."""
+    """The attributes by which a task is indexed.
+
+    Many tasks can share one instance. Compiled code would copy a plain tuple for each task.
+    """
 
     state: int
     queue: str
@@ -81,14 +89,14 @@ class TaskKind(NamedTuple):
 
 
 class Wanted(NamedTuple):
-    """What a listing asks for; None: whatever it is."""
+    """The filter of a listing. A field that is None matches every task."""
 
     state: int | None
     queue: str | None
     name: str | None
 
     def fits(self, kind: TaskKind) -> bool:
-        """Whether a task of this kind is asked for."""
+        """Returns whether tasks of this kind match the filter."""
         return (
             (self.state is None or self.state == kind.state)
             and (self.queue is None or self.queue == kind.queue)
@@ -97,24 +105,30 @@ class Wanted(NamedTuple):
 
 
 EVERYTHING = Wanted(None, None, None)
+# Creates a `TaskKind`, reusing an equal instance where possible.
 _shared_kind = lru_cache(maxsize=4_096)(TaskKind)
 
 
 @lru_cache(maxsize=1_024)
 def _set_name(state: int, queue: str | None, name: str | None) -> bytes:
-    """The set of the tasks in a state, of a queue and of a name where these are given. Two that
-    share a name by chance share their ids: the reader looks at each task."""
-    words = [b"-" if word is None else b"=" + word.encode() for word in (queue, name)]
-    return bytes((state,)) + blake2b(b"\0".join(words), digest_size=SET_SIZE - 1).digest()
+    """Returns the name of the set that answers a filter.
+
+    A hash collision merges two sets. That is harmless, because readers check each task.
+    """
+    parts = [b"-" if value is None else b"=" + value.encode() for value in (queue, name)]
+    return bytes((state,)) + blake2b(b"\0".join(parts), digest_size=SET_SIZE - 1).digest()
 
 
 @lru_cache(maxsize=4_096)
 def sets_of(kind: TaskKind) -> tuple[bytes, ...]:
-    """All sets that have a task of this kind: one for each question that could ask for it."""
-    return tuple([_set_name(kind[0], one.queue, one.name) for one in _questions_for(kind)])
+    """Returns the names of the four sets that contain a task of this kind."""
+    state = kind[0]
+    filters = _filters_for(kind)
+    return tuple([_set_name(state, wanted.queue, wanted.name) for wanted in filters])
 
 
-def _questions_for(kind: TaskKind) -> list[Wanted]:
+def _filters_for(kind: TaskKind) -> list[Wanted]:
+    """Returns all filters that name a state and match a task of this kind."""
     state, queue, name = kind
     return [
         Wanted(state, None, None),
@@ -125,18 +139,16 @@ def _questions_for(kind: TaskKind) -> list[Wanted]:
 
 
 class IndexProgress(NamedTuple):
-    """The record `l`. It has the last two fields only while a generation is partly filed."""
+    """The stored progress of building and filing the index."""
 
     built_to: bytes  # tasks up to this id are in the index
-    # The notes of the older generation are void up to this queue, and in it up to this id.
+    # The last task filed so far. These fields are stored only while a generation is partly filed.
     filed_queue: str = ""
     filed_id: bytes = b""
 
 
 class Generation:
-    """Tasks that were noted one after another. `kinds`: what they are now; `origins`: of those that
-    are in the sets; `positions`: of those whose ids are not timely; `noted`: how many notes the
-    records have, also of tasks that are gone."""
+    """A batch of changed tasks that the sets do not reflect yet."""
 
     __slots__ = (
         "_unfiled",
@@ -151,20 +163,20 @@ class Generation:
 
     def __init__(self, number: int) -> None:
         self.number = number
-        self.kinds: dict[bytes, TaskKind] = {}
-        self.origins: dict[bytes, int] = {}
-        self.positions: dict[bytes, bytes] = {}
-        self.records = 0
-        self.noted = 0
+        self.kinds: dict[bytes, TaskKind] = {}  # the current kind of each task, by id
+        self.origins: dict[bytes, int] = {}  # only for tasks that are already in the sets
+        self.positions: dict[bytes, bytes] = {}  # only for tasks whose ids are not timely
+        self.records = 0  # the number of journal records
+        self.noted = 0  # the number of notes in the journal, including those of deleted tasks
         self.filed_to: tuple[str, bytes] | None = None  # queue and id of the last task taken
-        self._unfiled: list[bytes] = []  # ids in the order of `take`; some may be gone
+        self._unfiled: list[bytes] = []  # ids in the order of `take`, including deleted tasks
 
     def key(self, record: int) -> bytes:
-        """Where one of its records stands; they count from 1."""
+        """Returns the key of a journal record. The records are numbered from 1."""
         return keys.NOTED + keys.place(self.number, record)
 
     def place(self, task: Task) -> None:
-        """Keeps the position of a task that is noted, unless its id tells it."""
+        """Records the position of a noted task, unless its id is timely."""
         if not is_timely(task.id, task.submitted_wall):
             self.positions[task.id] = position_of(task.id, task.submitted_wall)
 
@@ -172,27 +184,27 @@ class Generation:
         """Removes the first `count` tasks by queue and id, and returns them."""
         if not self._unfiled:
             self._unfiled = self._by_queue_and_id()
-        part = Generation(self.number)
+        batch = Generation(self.number)
         last_id = b""
-        passed = 0
+        examined_count = 0
         for task_id in self._unfiled:
-            if len(part.kinds) == count:
+            if len(batch.kinds) == count:
                 break
-            passed += 1
+            examined_count += 1
             kind = self.kinds.get(task_id)
             if kind is None:
                 continue
             last_id = task_id
-            part.kinds[task_id] = kind
+            batch.kinds[task_id] = kind
             del self.kinds[task_id]
             if task_id in self.origins:
-                part.origins[task_id] = self.origins.pop(task_id)
+                batch.origins[task_id] = self.origins.pop(task_id)
             if task_id in self.positions:
-                part.positions[task_id] = self.positions.pop(task_id)
-        del self._unfiled[:passed]
+                batch.positions[task_id] = self.positions.pop(task_id)
+        del self._unfiled[:examined_count]
         if last_id:
-            self.filed_to = (part.kinds[last_id].queue, last_id)
-        return part
+            self.filed_to = (batch.kinds[last_id].queue, last_id)
+        return batch
 
     def _by_queue_and_id(self) -> list[bytes]:
         by_queue: dict[str, list[bytes]] = {}
@@ -210,80 +222,97 @@ class Generation:
 
 
 class TaskIndex:
-    """Notes the moves of tasks, files them in their sets later, and answers from both.
+    """Maintains the index as tasks change state, and finds tasks in it.
 
-    `built_to`: tasks up to this id are in the index. `timeline`: None below feature level 3.
-
-    `submitted` and `completed` are called once for every task there is: each line of theirs counts.
+    `submitted` and `completed` run for every task, so they must stay fast.
     """
 
     __slots__ = (
-        *("_changed", "_done", "_fresh", "_gone", "_kinds", "_last", "_now", "_usual", "_view"),
-        *("_gone_positions", "_level", "built_to", "complete", "timeline"),
+        "_changed",
+        "_completed_kind",
+        "_current",
+        "_fresh",
+        "_gone",
+        "_gone_positions",
+        "_kinds",
+        "_level",
+        "_previous",
+        "_submitted_kind",
+        "_view",
+        "built_to",
+        "complete",
+        "timeline",
     )
 
     def __init__(self, view: View, bundles: Bundles) -> None:
-        """Reads what is noted, or begins the index of a state that has none."""
+        """Loads the notes from the journal, or starts a new index if the state has none."""
         self._view = view
         self._level: int = levels.TASK_INDEX
-        self._now = Generation(1)
-        self._last = Generation(0)
-        self._kinds = self._now.kinds
-        # What the last new and the last completed task were: mostly the next is the same.
-        self._usual = TaskKind(NEW, "", "")
-        self._done = TaskKind(COMPLETED, "", "")
-        self._fresh: list[bytes] = []  # notes of this entry on new tasks
-        self._changed: list[bytes] = []  # notes of this entry on tasks that are in the sets
-        self._gone: dict[TaskKind, list[bytes]] = {}  # removed in this entry, as the sets have them
-        self._gone_positions: dict[TaskKind, list[bytes]] = {}  # the same for the timeline
-        self.timeline: Timeline | None = None
-        self.built_to = b""
-        self.complete = False  # whether all tasks are in the index: until then it answers nothing
+        self._current = Generation(1)
+        self._previous = Generation(0)
+        self._kinds = self._current.kinds  # a shortcut for the hot paths
+        # The kinds of the last submitted and completed tasks. The next task usually has the same.
+        self._submitted_kind = TaskKind(NEW, "", "")
+        self._completed_kind = TaskKind(COMPLETED, "", "")
+
+        # The changes of the current log entry, which `save` writes.
+        self._fresh: list[bytes] = []  # the ids of new tasks
+        self._changed: list[bytes] = []  # the notes for tasks that are already in the sets
+        self._gone: dict[TaskKind, list[bytes]] = {}  # ids to remove from the sets
+        self._gone_positions: dict[TaskKind, list[bytes]] = {}  # likewise, for the timeline
+
+        self.timeline: Timeline | None = None  # None below feature level 3
+        self.built_to = b""  # tasks with a greater id are neither in the sets nor noted
+        self.complete = False  # whether all tasks are indexed, which queries require
         record = view.get(keys.INDEXED_TO)
         if record is None:
-            self.build(0)
+            self.build(limit=0)
         else:
             progress = IndexProgress(*unpack(record))
             self.built_to = progress.built_to
             self.complete = self.built_to == _ALL
             self._load(bundles, progress)
-            self._kinds = self._now.kinds
+            self._kinds = self._current.kinds
 
     def follow_level(self, level: int) -> None:
         """Tells the index the cluster's feature level."""
         self._level = level
 
     def _load(self, bundles: Bundles, progress: IndexProgress) -> None:
+        """Rebuilds both generations from the journal."""
         for key, record in self._view.scan(keys.NOTED, None, 4 * GENERATION_COUNT):
             number, _ = keys.from_place(key[1:])
-            if number > self._now.number:
-                self._last, self._now = self._now, Generation(number)
-            elif number < self._now.number:
-                assert not self._now.records, "generations are out of order"
-                self._now = Generation(number)
+            if number > self._current.number:
+                self._previous = self._current
+                self._current = Generation(number)
+            elif number < self._current.number:
+                assert not self._current.records, "generations are out of order"
+                self._current = Generation(number)
             self._load_record(record, bundles)
         if progress.filed_id:
             filed_to = (progress.filed_queue, progress.filed_id)
-            self._last.filed_to = filed_to
-            for task_id, kind in list(self._last.kinds.items()):
+            self._previous.filed_to = filed_to
+            for task_id, kind in list(self._previous.kinds.items()):
                 if (kind.queue, task_id) <= filed_to:
                     self._forget(task_id)
-        elif self._now.is_full:
-            self._last, self._now = self._now, Generation(self._now.number + 1)
+        elif self._current.is_full:
+            self._previous = self._current
+            self._current = Generation(self._current.number + 1)
 
     def _load_record(self, record: bytes, bundles: Bundles) -> None:
-        generation = self._now
+        """Adds the tasks of one journal record to the current generation."""
+        generation = self._current
         fresh, changed = unpack(record)
         notes = [(task_id, NEW) for task_id in split_ids(fresh)]
-        for at in range(0, len(changed), _NOTE_SIZE):
-            notes.append((changed[at : at + ID_SIZE], changed[at + ID_SIZE]))
+        for offset in range(0, len(changed), _NOTE_SIZE):
+            notes.append((changed[offset : offset + ID_SIZE], changed[offset + ID_SIZE]))
         generation.records += 1
         generation.noted += len(notes)
         for first in range(0, len(notes), HEADS_AT_ONCE):
-            some = notes[first : first + HEADS_AT_ONCE]
-            tasks = bundles.read([task_id for task_id, _ in some])
-            for task_id, origin in some:
-                self._forget(task_id)  # it was removed and submitted again
+            batch = notes[first : first + HEADS_AT_ONCE]
+            tasks = bundles.read([task_id for task_id, _ in batch])
+            for task_id, origin in batch:
+                self._forget(task_id)  # an id has an earlier note if it was deleted and reused
                 if task_id in tasks:
                     generation.kinds[task_id] = kind_of(tasks[task_id])
                     generation.place(tasks[task_id])
@@ -293,62 +322,66 @@ class TaskIndex:
     # --- changes ----------------------------------------------------------------------------------
 
     def submitted(self, task: Task, to: int) -> None:
-        """A new task is in its first state."""
-        task_id, kind = task.id, self._usual
+        """Notes a new task, whose first state is `to`."""
+        task_id = task.id
+        kind = self._submitted_kind
         if task.name != kind.name or task.queue != kind.queue or to != kind.state:
-            kind = self._usual = _shared_kind(to, task.queue, task.name)
-        task.name = kind.name  # many tasks in memory share one text
+            kind = _shared_kind(to, task.queue, task.name)
+            self._submitted_kind = kind
+        task.name = kind.name  # share one string object to save memory
         if self.complete or task_id <= self.built_to:
             self._kinds[task_id] = kind
             self._fresh.append(task_id)
-            self._now.place(task)
+            self._current.place(task)
 
     def completed(self, task: Task) -> None:
-        """A running task is completed."""
-        kind = self._done
+        """Notes that a running task has completed."""
+        kind = self._completed_kind
         if task.name != kind.name or task.queue != kind.queue:
-            kind = self._done = _shared_kind(COMPLETED, task.queue, task.name)
+            kind = _shared_kind(COMPLETED, task.queue, task.name)
+            self._completed_kind = kind
         self._move(task, READY, kind)
 
     def moved(self, task: Task, origin: int, to: int) -> None:
-        """A task goes from one state to another in any other way. Claims need not be told."""
+        """Notes any other state change. Moves to LEASED need not be reported."""
         self._move(task, _INDEXED_AS[origin], TaskKind(_INDEXED_AS[to], task.queue, task.name))
 
     def _move(self, task: Task, origin: int, kind: TaskKind) -> None:
-        """Notes what a task is now; `origin`: what it was before."""
+        """Notes the new kind of a task whose previous state was `origin`."""
         task_id = task.id
         if task_id in self._kinds:
             self._kinds[task_id] = kind
-        elif task_id in self._last.kinds:
-            self._last.kinds[task_id] = kind
+        elif task_id in self._previous.kinds:
+            self._previous.kinds[task_id] = kind
         elif task_id <= self.built_to:
             self._kinds[task_id] = kind
-            self._now.origins[task_id] = origin
-            self._now.place(task)
+            self._current.origins[task_id] = origin
+            self._current.place(task)
             self._changed.append(task_id + bytes((origin,)))
 
     def removed(self, task: Task) -> None:
-        """An ended or dead task is deleted."""
+        """Removes an ended or dead task that is being deleted."""
         if task.id > self.built_to:
             return
         origin = self._forget(task.id)
         if origin is None:
             origin = task.state
         elif origin != NEW and self._changed:
-            # The same id may be submitted again in this entry: its last note counts.
+            # Drop the unsaved note, because the same id may be submitted again in this log entry.
             note = task.id + bytes((origin,))
-            self._changed = [one for one in self._changed if one != note]
+            self._changed = [other for other in self._changed if other != note]
         if origin == NEW:
             return
-        kind, timeline = _shared_kind(origin, task.queue, task.name), self.timeline
+        kind = _shared_kind(origin, task.queue, task.name)
+        timeline = self.timeline
         self._gone.setdefault(kind, []).append(task.id)
         if not is_timely(task.id, task.submitted_wall) and timeline and timeline.covers(task.id):
             position = position_of(task.id, task.submitted_wall)
             self._gone_positions.setdefault(kind, []).append(position)
 
     def _forget(self, task_id: bytes) -> int | None:
-        """Nothing is noted of a task any more; its origin, if anything was."""
-        generation = self._now if task_id in self._now.kinds else self._last
+        """Removes a task from its generation. Returns its origin, or None if it was not noted."""
+        generation = self._current if task_id in self._current.kinds else self._previous
         if task_id not in generation.kinds:
             return None
         del generation.kinds[task_id]
@@ -357,26 +390,30 @@ class TaskIndex:
         return generation.origins.pop(task_id, NEW)
 
     def save(self) -> None:
-        """Writes what this entry has changed."""
+        """Writes the changes of the current log entry, and files tasks if a generation is full."""
         if self._gone:
             self._remove(self._gone, IDS)
             self._remove(self._gone_positions, POSITIONS)
-            self._gone, self._gone_positions = {}, {}
+            self._gone = {}
+            self._gone_positions = {}
         if self._fresh or self._changed:
-            now = self._now
-            now.records += 1
+            current = self._current
+            current.records += 1
             count = len(self._fresh) + len(self._changed)
-            now.noted += count
+            current.noted += count
             record = pack(b"".join(self._fresh), b"".join(self._changed))
-            self._view.create(now.key(now.records), record)
-            self._fresh, self._changed = [], []
-            if now.is_full:
+            self._view.create(current.key(current.records), record)
+            self._fresh = []
+            self._changed = []
+            if current.is_full:
                 self._file_older(max(FILED_COUNT, 2 * count))
 
     def _file_older(self, count: int) -> None:
-        """Files `count` tasks of the older generation, or below feature level 5 all of them. After
-        its last task, a new generation begins."""
-        older = self._last
+        """Files `count` tasks of the previous generation, or all of them below feature level 5.
+
+        After the last task, a new generation begins.
+        """
+        older = self._previous
         if self._level >= levels.GRADUAL_FILING and len(older.kinds) > count:
             self._file(older.take(count))
             self._save_progress()
@@ -384,14 +421,14 @@ class TaskIndex:
         self._file(older)
         for record in range(1, older.records + 1):
             self._view.delete(older.key(record))
-        self._last = self._now
-        self._now = Generation(self._last.number + 1)
-        self._kinds = self._now.kinds
+        self._previous = self._current
+        self._current = Generation(self._previous.number + 1)
+        self._kinds = self._current.kinds
         if older.filed_to is not None:
             self._save_progress()
 
     def _save_progress(self) -> None:
-        filed_to = self._last.filed_to
+        filed_to = self._previous.filed_to
         if filed_to is None:
             self._view.put(keys.INDEXED_TO, pack(self.built_to))
         else:
@@ -400,11 +437,13 @@ class TaskIndex:
     def _file(self, generation: Generation) -> None:
         """Brings the sets up to date for the tasks of a generation."""
         gone: dict[TaskKind, list[bytes]] = {}
-        kinds, origins = generation.kinds, generation.origins
+        kinds = generation.kinds
+        origins = generation.origins
         moved: dict[int, dict[bytes, TaskKind]] = {}  # by origin
         for task_id, origin in origins.items():
             kind = kinds[task_id]
             if origin == kind.state:
+                # The task is back in its old state, so the sets are already correct.
                 del kinds[task_id]
             else:
                 moved.setdefault(origin, {})[task_id] = kind
@@ -419,7 +458,8 @@ class TaskIndex:
             positions = generation.positions
             self._remove(_positions_of(gone, positions, timeline), POSITIONS)
             self._add(_positions_of(added, positions, timeline), POSITIONS)
-            timeline.save(list(filterfalse(positions.__contains__, kinds)))
+            timely_ids = list(filterfalse(positions.__contains__, kinds))
+            timeline.save(timely_ids)
 
     def _add(self, kinds: dict[TaskKind, list[bytes]], layout: Layout) -> None:
         """Adds tasks to all sets of their kinds."""
@@ -439,32 +479,38 @@ class TaskIndex:
 
     def _change(
         self,
-        act: Callable[[View, bytes, Places, Layout], None],
+        operation: Callable[[View, bytes, Places, Layout], None],
         kinds: dict[TaskKind, list[bytes]],
         layout: Layout,
     ) -> None:
-        """Adds or removes tasks as feature levels 2 to 4 do; each record is written once.
-        Sorted, because after a restart memory has another order."""
+        """Adds or removes tasks in the format of feature levels 2 to 4, writing each record once.
+
+        The kinds are sorted to keep the writes deterministic. Their order in memory differs after a
+        restart.
+        """
         sets: dict[bytes, Places] = {}
         for kind, ids in sorted(kinds.items()):
             ids.sort()
             places = by_place(ids, layout)
             for name in sets_of(kind):
-                known = sets.setdefault(name, {})
-                for place, some in places.items():
-                    known[place] = known[place] + some if place in known else some
+                set_places = sets.setdefault(name, {})
+                for place, place_ids in places.items():
+                    if place in set_places:
+                        set_places[place] += place_ids
+                    else:
+                        set_places[place] = place_ids
         for name, places in sets.items():
-            act(self._view, name, places, layout)
+            operation(self._view, name, places, layout)
 
     def build(self, limit: int) -> None:
-        """Adds at most `limit` tasks that were there before the index."""
+        """Adds up to `limit` tasks from before the index existed, in the order of their ids."""
         if self.complete:
             return
         added: dict[TaskKind, list[bytes]] = {}
         size = 0
         while size < _BUILD_SIZE_MAX:
             count = min(limit, _BUILD_COUNT)
-            # One more than is taken tells whether there are others.
+            # Read one extra record to find out whether more tasks follow.
             found = self._view.scan(keys.TASK, keys.TASK + self.built_to, count + 1)
             for key, head in found[:count]:
                 self.built_to = key[1:]
@@ -473,7 +519,8 @@ class TaskIndex:
                 size += len(head)
             limit -= count
             if len(found) <= count:
-                self.built_to, self.complete = _ALL, True
+                self.built_to = _ALL
+                self.complete = True
                 break
             if not limit:
                 break
@@ -481,23 +528,29 @@ class TaskIndex:
         self._save_progress()
 
     def build_timeline(self, limit: int, load: Callable[[bytes], Task | None]) -> None:
-        """Adds at most `limit` tasks that the sets had before there was a timeline."""
+        """Extends the timeline by up to `limit` tasks that were filed before it existed."""
         timeline = self.timeline
         if timeline is None or timeline.built_to is None or not self.complete:
             return
         count = min(limit, _TIMELINE_COUNT_MAX)
         sets = [
-            id_sets.ids_after(self._view, one, timeline.built_to) for one in _sets_for(EVERYTHING)
+            id_sets.ids_after(self._view, name, timeline.built_to) for name in _sets_for(EVERYTHING)
         ]
         ids = list(islice(merge(*sets), count + 1))
         added: dict[TaskKind, list[bytes]] = {}
         timely: list[bytes] = []
-        size = done = 0
+        size = 0
+        done = 0
         while done < min(count, len(ids)) and size < _BUILD_SIZE_MAX:
-            timeline.built_to = task_id = ids[done]
-            task, done = load(task_id), done + 1
-            if task is None or (origin := self._filed_as(task)) == NEW:
-                continue  # this entry has removed it
+            task_id = ids[done]
+            timeline.built_to = task_id
+            task = load(task_id)
+            done += 1
+            if task is None:
+                continue  # the current log entry has deleted the task
+            origin = self._filed_as(task)
+            if origin == NEW:
+                continue  # the current log entry has deleted the task, and reused its id
             size += task.head_size
             if is_timely(task_id, task.submitted_wall):
                 timely.append(task_id)
@@ -510,23 +563,26 @@ class TaskIndex:
         timeline.save(timely)
 
     def _filed_as(self, task: Task) -> int:
-        """The state under which the sets have a task; NEW if they do not have it."""
-        for generation in (self._now, self._last):
+        """Returns the state under which the sets list a task, or NEW if they do not list it."""
+        for generation in (self._current, self._previous):
             if task.id in generation.kinds:
                 return generation.origins.get(task.id, NEW)
         return _INDEXED_AS[task.state]
 
-    # --- questions --------------------------------------------------------------------------------
+    # --- queries ----------------------------------------------------------------------------------
 
     def find(self, wanted: Wanted, after: bytes) -> Iterator[bytes]:
-        """Ids greater than `after`, in order, of all tasks that are wanted, and maybe of a few
-        others. Running tasks are among the ready ones. Between entries, once it is `complete`."""
+        """Iterates over the ids of matching tasks that are greater than `after`, in order.
+
+        The result may include a few tasks that do not match. Call this only between log entries,
+        and only if the index is `complete`.
+        """
         noted = self._noted(wanted.fits)
         sets = [id_sets.ids_after(self._view, name, after) for name in _sets_for(wanted)]
         return merge(noted[bisect_right(noted, after) :], self._not_noted(merge(*sets)))
 
     def find_back(self, wanted: Wanted, before: bytes) -> Iterator[bytes]:
-        """As `find`: ids less than `before` (empty: all), the greatest first."""
+        """Works like `find`, but descends from `before`. An empty `before` selects all ids."""
         noted = self._noted(wanted.fits)
         if before:
             del noted[bisect_left(noted, before) :]
@@ -534,41 +590,52 @@ class TaskIndex:
         return merge(reversed(noted), self._not_noted(merge(*sets, reverse=True)), reverse=True)
 
     def find_newest(self, wanted: list[Wanted], before: bytes) -> Iterator[bytes]:
-        """As `find_back` for several sets, each of one state, with positions in place of ids. The
-        timeline must be built. An id that is not timely may also come up at the position that it
-        would have if it were."""
+        """Iterates over the positions of the tasks that match any filter, newest first.
+
+        Each filter must name a state, and the timeline must be complete. `before` is an exclusive
+        upper bound, or empty.
+
+        An id that is not timely may appear a second time, at its `timely_position`.
+        """
         timeline = self.timeline
         assert timeline is not None, "no timeline"
-        names = [name for one in wanted for name in _sets_for(one)]
-        asked = set(wanted)
-        noted = self._noted(lambda kind: not asked.isdisjoint(_questions_for(kind)))
-        placed = self._last.positions | self._now.positions
-        timely = list(filterfalse(placed.__contains__, noted))
-        others = sorted(filter(None, map(placed.get, noted)))
+        names = [name for task_filter in wanted for name in _sets_for(task_filter)]
+        filters = set(wanted)
+
+        # Collect the matching tasks that have not been filed yet.
+        noted = self._noted(lambda kind: not filters.isdisjoint(_filters_for(kind)))
+        noted_positions = self._previous.positions | self._current.positions
+        noted_timely = list(filterfalse(noted_positions.__contains__, noted))
+        noted_untimely = sorted(filter(None, map(noted_positions.get, noted)))
         if before:
-            del timely[bisect_left(timely, timely_end(before)) :]
-            del others[bisect_left(others, before) :]
+            del noted_timely[bisect_left(noted_timely, timely_end(before)) :]
+            del noted_untimely[bisect_left(noted_untimely, before) :]
+
+        # Merge them with the sets, skipping the stale entries of noted tasks.
         ids = merge(*[timeline.ids_before(name, before) for name in names], reverse=True)
-        ids = merge(reversed(timely), self._not_noted(ids), reverse=True)
+        ids = merge(reversed(noted_timely), self._not_noted(ids), reverse=True)
         filed = merge(*[timeline.positions_before(name, before) for name in names], reverse=True)
-        rest = filter(lambda one: one[-ID_SIZE:] not in placed, filed)
-        return merge(map(timely_position, ids), reversed(others), rest, reverse=True)
+        filed_untimely = filter(lambda position: position[-ID_SIZE:] not in noted_positions, filed)
+        return merge(
+            map(timely_position, ids), reversed(noted_untimely), filed_untimely, reverse=True
+        )
 
     def _noted(self, fits: Callable[[TaskKind], bool]) -> list[bytes]:
-        """The ids of the noted tasks that are wanted, sorted. It reads two generations, however
-        many tasks there are."""
+        """Returns the sorted ids of the noted tasks whose kind satisfies `fits`."""
         found: list[bytes] = []
-        for kinds in (self._last.kinds, self._now.kinds):
-            # There are few kinds: each is looked at once.
+        for kinds in (self._previous.kinds, self._current.kinds):
+            # There are few distinct kinds, so test each kind only once.
             fitting = set(filter(fits, set(kinds.values())))
             if fitting:
+                # Select the ids whose kind fits, without a loop in Python.
                 found += compress(kinds, map(fitting.__contains__, kinds.values()))
         found.sort()
         return found
 
     def _not_noted(self, ids: Iterator[bytes]) -> Iterator[bytes]:
-        rest = filterfalse(self._last.kinds.__contains__, ids)
-        return filterfalse(self._now.kinds.__contains__, rest)
+        """Filters out the ids of noted tasks."""
+        rest = filterfalse(self._previous.kinds.__contains__, ids)
+        return filterfalse(self._current.kinds.__contains__, rest)
 
 
 def _by_kind(kinds: dict[bytes, TaskKind]) -> dict[TaskKind, list[bytes]]:
@@ -585,8 +652,10 @@ def _by_kind(kinds: dict[bytes, TaskKind]) -> dict[TaskKind, list[bytes]]:
 
 
 def _by_set(kinds: dict[TaskKind, list[bytes]]) -> dict[bytes, list[bytes]]:
-    """Returns the sorted ids of each set. The order of the sets does not depend on that of `kinds`,
-    which is different after a restart."""
+    """Returns the sorted ids of each set.
+
+    The order of the result is deterministic, although the order of `kinds` differs after a restart.
+    """
     sets: dict[bytes, list[bytes]] = {}
     mixed: set[bytes] = set()  # the sets that have several kinds
     for kind, ids in sorted(kinds.items()):
@@ -605,20 +674,25 @@ def _by_set(kinds: dict[TaskKind, list[bytes]]) -> dict[bytes, list[bytes]]:
 def _positions_of(
     kinds: dict[TaskKind, list[bytes]], positions: dict[bytes, bytes], timeline: Timeline
 ) -> dict[TaskKind, list[bytes]]:
-    """Of ids by their kind, the positions that belong into the timeline."""
+    """Replaces each id by its position, and drops the ids that the timeline does not store."""
     if not positions:
         return {}
     return {
-        kind: [positions[one] for one in ids if one in positions and timeline.covers(one)]
+        kind: [
+            positions[task_id]
+            for task_id in ids
+            if task_id in positions and timeline.covers(task_id)
+        ]
         for kind, ids in kinds.items()
     }
 
 
 def _sets_for(wanted: Wanted) -> list[bytes]:
+    """Returns the names of the sets that together answer a filter."""
     states = _STATES if wanted.state is None else (wanted.state,)
     return [_set_name(state, wanted.queue, wanted.name) for state in states]
 
 
 def kind_of(task: Task) -> TaskKind:
-    """What a task is listed by."""
+    """Returns the kind under which a task is indexed."""
     return _shared_kind(_INDEXED_AS[task.state], task.queue, task.name)

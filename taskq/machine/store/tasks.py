@@ -1,10 +1,13 @@
-"""The store of tasks: load, save and delete. Only this folder knows where a task is.
+"""Loads, saves and deletes tasks, and hides from the command handlers where a task is stored.
 
-    in memory   young (`young.py`), running (`leases.py`), or completed by the present entry
-    on disk     in a head of its own (`task.py`), or in a bundle (`bundles.py`)
+A task is in memory if it was submitted recently (`young.py`), is running (`leases.py`), or was
+completed by the current log entry. On disk, a task either has its own record, called its *head*
+(`task.py`), or shares a *bundle* with other completed tasks (`bundles.py`).
 
-A large payload or result has a record of its own, and so has a payload that is kept after the end
-of its task. A caller that changes a task must save it.
+A large payload or result has a separate record. So does a payload that is kept after its task has
+ended.
+
+A caller that changes a task must save it.
 """
 
 from __future__ import annotations
@@ -29,18 +32,19 @@ from taskq.machine.store.task_index import TaskIndex, TaskKind, Wanted
 from taskq.machine.store.young import YoungTasks
 from taskq.messages.terms import NO_TERMS, Terms
 
-# A payload or result up to here stands in the head, so that most tasks have one record.
+# A payload or result up to this size is stored in the head, so that most tasks have one record.
 CONTENT_SIZE_IN_HEAD: Final[int] = KIB
-# Payloads up to here are read with `get_many`, which on a busy node causes no merges of tables but
-# also loads neighbouring records. A `get` of a larger one is too rare to cause many.
+# Payloads up to this size are read with `get_many`. Unlike `get`, it triggers no compactions in
+# LevelDB, but it also loads neighbouring records. Reads of larger payloads are too infrequent to
+# trigger many compactions.
 _ITERATED_SIZE_MAX: Final[int] = 16 * KIB
 
-# Returns the ids that a caller will load next, at most so many.
+# A callback for prefetching. It returns up to the given number of ids that will be loaded next.
 Upcoming = Callable[[int], list[bytes]]
 
 
 def has_payload_record(task: Task) -> bool:
-    """Whether the payload of a task is in a record of its own."""
+    """Returns whether the payload of a task is stored in a separate record."""
     if task.state >= COMPLETED and task.state != DEAD:
         return task.payload_size > 0 and task.keeps_payload
     return task.payload_size > CONTENT_SIZE_IN_HEAD
@@ -52,21 +56,21 @@ def _content_of(record: bytes | None) -> bytes:
 
 
 class TaskStore:
-    """The one way to a task, wherever it is kept. `index`: None at feature level 1."""
+    """Provides access to all tasks, wherever they are stored."""
 
     def __init__(self, view: View, workers: Mapping[bytes, Worker], forget_due: DueIndex) -> None:
         self._view = view
         self._late = LateWrites(view, self._write_out)
         self._young = YoungTasks(self._late)
         self._bundles = Bundles(view, self._young)
-        self._ahead: dict[bytes, Task] = {}  # heads that the present entry has read ahead
+        self._prefetched: dict[bytes, Task] = {}  # cleared after each log entry
         self.leases = Leases(self._late, workers)
         self.forgotten_ids = ForgottenIds(view, forget_due)
-        self.index: TaskIndex | None = None
-        self._is_loaded = False
+        self.index: TaskIndex | None = None  # None at feature level 1
+        self._is_loaded = False  # whether `follow_level` has been called before
 
     def follow_level(self, level: int) -> None:
-        """Begins what a feature level brings. The first call loads it."""
+        """Activates the components of a feature level. Called at startup and at each upgrade."""
         self._late.follow_level(level)
         self.forgotten_ids.follow_level(level)
         if self.index is None and level >= levels.TASK_INDEX:
@@ -74,6 +78,7 @@ class TaskStore:
         if self.index is not None and self.index.timeline is None and level >= levels.TIMELINE:
             self.index.timeline = timeline.Timeline(self._view)
             if self._is_loaded:
+                # This is an upgrade. Store the new timeline's record, but add no tasks yet.
                 self.index.build_timeline(0, self.load)
         if self.index is not None:
             self.index.follow_level(level)
@@ -89,7 +94,7 @@ class TaskStore:
 
     @property
     def knows_order(self) -> bool:
-        """Whether `find_newest` can answer."""
+        """Whether the index by time is complete, which `find_newest` requires."""
         index = self.index
         return index is not None and index.timeline is not None and index.timeline.built_to is None
 
@@ -100,48 +105,61 @@ class TaskStore:
             self.index.build_timeline(limit, self.load)
 
     def load(self, task_id: bytes) -> Task | None:
-        """The task as it is now, or None."""
+        """Returns the current version of a task, or None if the task does not exist."""
         task = self._in_memory(task_id)
         if task is not None:
             return task
         head = self._view.get(keys.TASK + task_id)
-        return self._bundles.find(task_id) if head is None else Task.decode(task_id, head)
+        if head is None:
+            return self._bundles.find(task_id)
+        return Task.decode(task_id, head)
 
     def load_next(self, task_id: bytes, upcoming: Upcoming, count: int) -> Task | None:
-        """As `load`, for the first of about `count` waiting tasks: they are read together."""
-        task = self._in_memory(task_id) or self._ahead.get(task_id)
+        """Loads a waiting task. If that needs a read, it prefetches up to `count` tasks in all."""
+        task = self._in_memory(task_id) or self._prefetched.get(task_id)
         if task is None:
-            self._ahead = self._read([task_id, *upcoming(min(count, HEADS_AT_ONCE) - 1)])
-            task = self._ahead.get(task_id) or self._bundles.find(task_id)
+            next_ids = upcoming(min(count, HEADS_AT_ONCE) - 1)
+            self._prefetched = self._read([task_id, *next_ids])
+            task = self._prefetched.get(task_id) or self._bundles.find(task_id)
         return task
 
     def load_oldest(self, task_id: bytes, upcoming: Upcoming, count: int) -> Task:
-        """As `load_next`, for retention. The task must be deleted before any other is loaded."""
-        task = self._ahead.get(task_id) or self._bundles.first(task_id)
+        """Loads the next task that retention will delete, prefetching like `load_next`.
+
+        The caller must delete the task before it loads another task.
+        """
+        task = self._prefetched.get(task_id) or self._bundles.first(task_id)
         if task is None:
             ids = [task_id, *upcoming(min(count, HEADS_AT_ONCE) - 1)]
-            # The disk would be searched in vain for each head that is in a bundle.
-            self._ahead = self._read([one for one in ids if not self._bundles.has(one)])
-            task = self._ahead[task_id]
+            # Skip bundled tasks, to avoid searching the disk for heads that do not exist.
+            self._prefetched = self._read(
+                [next_id for next_id in ids if not self._bundles.has(next_id)]
+            )
+            task = self._prefetched[task_id]
         return task
 
     def load_many(self, ids: list[bytes]) -> list[Task | None]:
-        """As `load` for each of at most `HEADS_AT_ONCE` ids."""
+        """Loads up to `HEADS_AT_ONCE` tasks in one batch. A missing task gives None."""
         heads = self._read(ids)
-        return [heads.get(one) or self.load(one) for one in ids]
+        return [heads.get(task_id) or self.load(task_id) for task_id in ids]
 
     def _read(self, ids: list[bytes]) -> dict[bytes, Task]:
-        return read_heads(self._view, [one for one in ids if self._in_memory(one) is None])
+        """Reads the heads of the tasks that are not in memory."""
+        return read_heads(
+            self._view, [task_id for task_id in ids if self._in_memory(task_id) is None]
+        )
 
     def _in_memory(self, task_id: bytes) -> Task | None:
         task = self._young.held.get(task_id) or self._young.written.get(task_id)
         if task is not None:
             return task
         lease = self.leases.by_task.get(task_id)
-        return self._bundles.completed.get(task_id) if lease is None else self.leases.task_of(lease)
+        if lease is None:
+            return self._bundles.completed.get(task_id)
+        return self.leases.task_of(lease)
 
     def knows(self, task_id: bytes) -> bool:
-        """Whether the id belongs to a task, or is kept for the repeat window."""
+        """Returns whether the id belongs to a task, or is still remembered for deduplication."""
         return (
             task_id in self._young.held
             or self._view.get(keys.TASK + task_id) is not None
@@ -150,7 +168,10 @@ class TaskStore:
         )
 
     def find(self, wanted: Wanted, after: bytes, count: int) -> Iterator[bytes]:
-        """As `TaskIndex.find`. Until all tasks are indexed, it reads all, `count` at a time."""
+        """Yields the ids of tasks that may match a filter, in ascending order after `after`.
+
+        While the index is incomplete, it yields all tasks, and reads `count` of them at a time.
+        """
         if self.index is not None and self.index.complete:
             yield from self.index.find(wanted, after)
             return
@@ -158,37 +179,42 @@ class TaskStore:
             yield key[1:]
 
     def find_back(self, wanted: list[Wanted], before: bytes) -> Iterator[bytes]:
-        """As `TaskIndex.find_back` for several sets. Until all tasks are indexed, it reads all."""
+        """Works like `find` for several filters, but descends from `before` if that is given."""
         index = self.index
         if index is not None and index.complete:
-            yield from merge(*[index.find_back(one, before) for one in wanted], reverse=True)
+            yield from merge(
+                *[index.find_back(task_filter, before) for task_filter in wanted], reverse=True
+            )
             return
-        edge = keys.TASK + before if before else None
-        while found := self._view.scan_back(keys.TASK, edge, HEADS_AT_ONCE):
+        cursor = keys.TASK + before if before else None
+        while found := self._view.scan_back(keys.TASK, cursor, HEADS_AT_ONCE):
             yield from [key[1:] for key, _ in found]
-            edge = found[-1][0]
+            cursor = found[-1][0]
 
     def find_newest(self, wanted: list[Wanted], before: bytes) -> Iterator[bytes]:
-        """See `TaskIndex`. Only if the store `knows_order`."""
+        """Finds tasks by time, as `TaskIndex.find_newest` does. Requires `knows_order`."""
         assert self.index is not None, "no index"
         return self.index.find_newest(wanted, before)
 
     def tags_with(self, value: str, queue: str | None, count: int) -> list[str]:
-        """See `tag_index.py`."""
+        """Returns up to `count` distinct tags with this value. See `tag_index.tags_with`."""
         return tag_index.tags_with(self._view, value, queue, count)
 
     def tagged(self, tag: str, queue: str | None, before: bytes) -> Iterator[tuple[bytes, str]]:
-        """See `tag_index.py`."""
+        """Iterates over the tasks with a tag, newest first. See `tag_index.tagged`."""
         return tag_index.tagged(self._view, tag, queue, before)
 
     def scan(self, after: bytes | None, count: int, *, back: bool) -> Iterator[tuple[Task, int]]:
-        """Until all tasks are indexed: at most `count` of them, each with the bytes read for it."""
+        """Yields up to `count` pairs (task, bytes read), for use while the index is incomplete."""
         scan = self._view.scan_back if back else self._view.scan
-        for key, head in scan(keys.TASK, None if after is None else keys.TASK + after, count):
-            yield self._in_memory(key[1:]) or Task.decode(key[1:], head), len(head)
+        cursor = None if after is None else keys.TASK + after
+        for key, head in scan(keys.TASK, cursor, count):
+            task_id = key[1:]
+            task = self._in_memory(task_id) or Task.decode(task_id, head)
+            yield task, len(head)
 
     def rules_out(self, wanted: Wanted, task_id: bytes) -> bool:
-        """Whether it is known without a read that a listing does not want a task."""
+        """Returns true if the leases alone show that a task does not match, which saves a read."""
         lease = self.leases.by_task.get(task_id)
         if lease is None:
             return wanted.state == LEASED
@@ -197,7 +223,7 @@ class TaskStore:
         return not wanted.fits(TaskKind(LEASED, lease.task.queue, lease.task.name))
 
     def payload_of(self, task: Task) -> bytes:
-        """The payload of a task that has not ended, is dead, or `keeps_payload`."""
+        """Returns a task's payload. The task must be unfinished, dead, or have `keeps_payload`."""
         if task.payload_size > CONTENT_SIZE_IN_HEAD or (task.terms and has_payload_record(task)):
             key = keys.PAYLOAD + task.id
             if task.payload_size <= _ITERATED_SIZE_MAX:
@@ -206,12 +232,13 @@ class TaskStore:
         return task.content if task.payload_size else b""
 
     def result_of(self, task: Task) -> bytes:
-        """The result of a task that has one."""
-        is_large = task.result_size > CONTENT_SIZE_IN_HEAD
-        return _content_of(self._view.get(keys.RESULT + task.id)) if is_large else task.content
+        """Returns a task's result, which must exist."""
+        if task.result_size > CONTENT_SIZE_IN_HEAD:
+            return _content_of(self._view.get(keys.RESULT + task.id))
+        return task.content
 
     def add(self, task: Task, payload: bytes) -> None:
-        """Saves a new task, which is in its first state."""
+        """Saves a new task, which must already have been moved to its first state."""
         is_large = task.payload_size > CONTENT_SIZE_IN_HEAD
         if not is_large:
             task.content = payload
@@ -223,9 +250,9 @@ class TaskStore:
             tag_index.add_tags(self._view, task)
 
     def save(self, task: Task) -> None:
-        """Saves a task that has changed. Of a running one only `cancel_requested` may change."""
-        if self._ahead:
-            self._ahead.pop(task.id, None)
+        """Saves a changed task. For a running task, only `cancel_requested` is saved."""
+        if self._prefetched:
+            self._prefetched.pop(task.id, None)
         if task.state == COMPLETED and self.index is not None and self.index.complete:
             self._bundles.completed[task.id] = task
         elif task.state == LEASED:
@@ -234,19 +261,19 @@ class TaskStore:
             self._young.change_head(task)
 
     def save_progress(self, task: Task) -> None:
-        """Saves of a running task: `steps`, `has_output`, its counts of failures, its TTL."""
+        """Saves a running task's `steps`, `has_output`, failure counts and TTL."""
         self._young.change_running_head(task)
 
     def add_place(self, task: Task, prefix: bytes, ready_count: int) -> None:
-        """Gives a ready task its key among so many that begin with `prefix`."""
+        """Inserts a task among the `ready_count` ready tasks whose keys start with `prefix`."""
         self._young.create_place(task, prefix, ready_count)
 
     def delete_place(self, task: Task, prefix: bytes) -> None:
-        """Deletes that key."""
+        """Deletes the key that `add_place` created."""
         self._young.delete_place(task, prefix)
 
     def replace_payload(self, task: Task, payload: bytes) -> None:
-        """Gives a waiting task another payload. The caller saves the task."""
+        """Replaces the payload of a waiting task. The caller must save the task."""
         if len(payload) > CONTENT_SIZE_IN_HEAD:
             self._view.put(keys.PAYLOAD + task.id, pack_raw(payload))
             task.content = b""
@@ -256,7 +283,7 @@ class TaskStore:
         task.payload_size = len(payload)
 
     def replace_terms(self, task: Task, terms: Terms) -> None:
-        """Gives a waiting task other terms. The caller saves the task."""
+        """Replaces a waiting task's `terms`, and reindexes its tags. The caller must save it."""
         has_other_tags = terms.tags != (task.terms or NO_TERMS).tags
         if has_other_tags:
             tag_index.remove_tags(self._view, task)
@@ -265,8 +292,11 @@ class TaskStore:
             tag_index.add_tags(self._view, task)
 
     def release_payload(self, task: Task) -> None:
-        """A task has ended, and is not dead: its payload is deleted, or moved out of the way of the
-        result if it is kept. `payload_size` stays. The caller saves the task."""
+        """Deletes the payload of a task that is completed, cancelled or expired.
+
+        A payload that must be kept moves to a separate record instead, which frees `content` for
+        the result. `payload_size` is unchanged. The caller must save the task.
+        """
         if task.terms is None or not task.keeps_payload:
             self._delete_payload(task)
         elif task.content:
@@ -274,8 +304,10 @@ class TaskStore:
             task.content = b""
 
     def restore_payload(self, task: Task) -> None:
-        """Undoes `release_payload` for a task that has kept its payload and has no result. The
-        caller moves the task to a waiting state, and saves it."""
+        """Reverses `release_payload` for a task that has kept its payload and has no result.
+
+        The caller must move the task to a waiting state, and save it.
+        """
         if 0 < task.payload_size <= CONTENT_SIZE_IN_HEAD:
             task.content = self.payload_of(task)
             self._view.delete(keys.PAYLOAD + task.id)
@@ -286,34 +318,40 @@ class TaskStore:
         task.content = b""
 
     def add_result(self, task: Task, result: bytes) -> None:
-        """Gives a task whose payload is released its result. The caller saves the task."""
+        """Stores a task's result, after `release_payload`. The caller must save the task."""
         if len(result) > CONTENT_SIZE_IN_HEAD:
             self._view.create(keys.RESULT + task.id, pack_raw(result))
         else:
             task.content = result
 
     def begin_retention(self) -> None:
-        """Precedes `load_oldest`: tasks that the present entry has completed may be due."""
+        """Writes newly completed tasks so that `load_oldest` can find them. Call this first."""
         self._bundles.save()
 
     def delete(self, task: Task, known_until: int) -> None:
-        """Deletes a dead task, or one from `load_oldest`, with all its records. Its id stays known
-        until `known_until`, unless that is 0. `forgotten_ids.save` must end the command."""
-        is_bundled = task.state == COMPLETED and task.id not in self._ahead
+        """Deletes all records of a task that is dead, or that `load_oldest` returned.
+
+        The id is remembered for deduplication until `known_until`, unless that is 0. The caller
+        must call `forgotten_ids.save` before its command ends.
+        """
+        # `load_oldest` takes a task either from `_prefetched` or from the front of its bundle.
+        is_bundled = task.state == COMPLETED and task.id not in self._prefetched
         if is_bundled:
             self._bundles.drop_first()
         self._delete(task, known_until, is_bundled)
 
     def delete_ended(self, task: Task, known_until: int) -> None:
-        """As `delete`, for any task from `load` that has ended, before its turn in retention."""
-        self._delete(task, known_until, task.state == COMPLETED and self._bundles.remove(task.id))
+        """Works like `delete`, but accepts any ended task that `load` returned."""
+        is_bundled = task.state == COMPLETED and self._bundles.remove(task.id)
+        self._delete(task, known_until, is_bundled)
 
     def _delete(self, task: Task, known_until: int, is_bundled: bool) -> None:
-        view, task_id = self._view, task.id
+        view = self._view
+        task_id = task.id
         if self.index is not None:
             self.index.removed(task)
         if not is_bundled:
-            self._ahead.pop(task_id, None)
+            self._prefetched.pop(task_id, None)
             view.delete(keys.TASK + task_id)
         if has_payload_record(task):
             view.delete(keys.PAYLOAD + task_id)
@@ -322,15 +360,15 @@ class TaskStore:
         if task.result_size > CONTENT_SIZE_IN_HEAD:
             view.delete(keys.RESULT + task_id)
         if task.attempt > 1 or task.state != COMPLETED:
-            # A completed run has no record, so that of the attempt before the last 20 is there too.
+            # A successful attempt has no record, so the history may start one attempt earlier.
             for number in range(max(1, task.attempt - ATTEMPT_HISTORY_MAX), task.attempt + 1):
                 view.delete(keys.attempt_key(task_id, number))
         if known_until:
             self.forgotten_ids.add_removed(task_id, known_until, is_bundled)
 
     def end_entry(self) -> None:
-        """Writes what was collected during an entry."""
-        self._ahead.clear()
+        """Writes the changes that were buffered during a log entry."""
+        self._prefetched.clear()
         self.leases.save()
         self._bundles.save()
         if self.index is not None:
@@ -339,12 +377,13 @@ class TaskStore:
 
     @property
     def held_back_count(self) -> int:
-        """Tasks whose heads the view does not have yet. For the node, which writes the state."""
+        """The number of new tasks whose heads have not been written yet."""
         return len(self._young.held)
 
     def _write_out(self, family: bytes) -> None:
+        """Flushes the deferred writes of the keys whose first byte is `family`."""
         if not self._late.may_wait:
-            return  # nothing is held back, also while the state is loaded
+            return  # no writes are deferred; this is also the case while the state is loading
         if family == keys.CLAIM:
             self.leases.write_out()
         else:

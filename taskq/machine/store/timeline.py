@@ -1,10 +1,13 @@
-"""The part of the index that puts tasks in the order of time, from feature level 3 on.
+"""Extends the task index so that tasks can be listed by time, from feature level 3 on.
 
-The sets of `task_index.py` are in the order of the ids. For timely ids that is the order of time
-(`position.py`). Each other task of a set also stands in a twin of that set, by its position. Tasks
-of about the same time share a record there, so the twins cause no random reads.
+The sets in `task_index.py` are sorted by id. Most ids are *timely*, which means that they begin
+with their submission time and so already sort by time.
 
-Tasks from before level 3 are added step by step, in the order of their ids.
+Each set has a companion set for its other tasks. The companion stores their *positions*, which are
+ids prefixed with the submission time (`position.py`). Tasks with similar times share a record
+there, so updates cause no random reads.
+
+Tasks from before level 3 are added gradually, in the order of their ids.
 """
 
 from __future__ import annotations
@@ -21,11 +24,7 @@ from taskq.machine.records.view import View
 
 
 class Timeline:
-    """Reads the twins of the sets, and knows how far they are built.
-
-    `built_to`: tasks up to this id are in the twins; None: all are.
-    All timely ids of the sets are between `_least` and `_greatest`. So a walk need not pass random
-    or counted ids."""
+    """Reads the index by time, and tracks the progress of building the companion sets."""
 
     __slots__ = ("_greatest", "_least", "_view", "built_to")
 
@@ -33,33 +32,39 @@ class Timeline:
         self._view = view
         record = view.get(keys.TIMELINE)
         fields: list[Any] = [b"", b"", b""] if record is None else unpack(record)
+        # The build has processed the tasks up to this id. None means that it is complete.
         self.built_to: bytes | None = fields[0]
+        # The range of all timely ids in the sets. Scans use it to skip random or sequential ids.
         self._least: bytes = fields[1]
         self._greatest: bytes = fields[2]
 
     def covers(self, task_id: bytes) -> bool:
-        """Whether the twins have a task, if the sets have it and its id is not timely."""
+        """Returns whether the build has reached this id."""
         return self.built_to is None or task_id <= self.built_to
 
     def save(self, timely: list[bytes]) -> None:
-        """Writes the record. `timely`: ids that were added to the sets."""
+        """Stores the progress, after widening the id range to include the new ids in `timely`."""
         if timely:
-            least, greatest = min(timely), max(timely)
-            self._least = min(self._least or least, least)
+            least = min(timely)
+            greatest = max(timely)
+            if not self._least or least < self._least:
+                self._least = least
             self._greatest = max(self._greatest, greatest)
         self._view.put(keys.TIMELINE, pack(self.built_to, self._least, self._greatest))
 
     def ids_before(self, name: bytes, before: bytes) -> Iterator[bytes]:
-        """The timely ids of a set, and maybe some others, the greatest first. They are before a
-        position, unless that is empty."""
+        """Iterates over the timely ids of a set, newest first. Some other ids may be included.
+
+        `before` is a position that serves as an exclusive upper bound, or is empty.
+        """
         if not self._greatest:
             return iter(())
-        end = self._greatest + b"\0"
-        found = id_sets.ids_before(
-            self._view, name, min(end, timely_end(before)) if before else end
-        )
-        return takewhile(self._least.__le__, found)
+        end = self._greatest + b"\0"  # an exclusive bound just above the greatest id
+        if before:
+            end = min(end, timely_end(before))
+        found = id_sets.ids_before(self._view, name, end)
+        return takewhile(self._least.__le__, found)  # stops at the first id below `_least`
 
     def positions_before(self, name: bytes, before: bytes) -> Iterator[bytes]:
-        """The same for the positions of the other tasks of the set."""
+        """Iterates over the positions in a companion set that precede `before`, newest first."""
         return id_sets.ids_before(self._view, name, before, POSITIONS)

@@ -1,10 +1,10 @@
-"""Young tasks: submitted lately, and unchanged since but for a first run. They are in memory.
+"""Keeps recently submitted ("young") tasks in memory, and defers writing their records.
 
-    submit --> young, its head held back --the view needs it--> young, its head written
-                 \\__________________ its head changes: no longer young ______/
+A ready task has two records. Its *head* holds its attributes, and its *place* is its entry in the
+queue. Most tasks end before the next flush to disk, so these records are written only when the
+store needs them (see `late_writes.py`).
 
-Most tasks end before the state is written next. So their first head and their place in the queue
-are not made until the view needs them (`late_writes.py`).
+A task stays young during its first run. It stops being young when its head changes.
 """
 
 from __future__ import annotations
@@ -15,32 +15,33 @@ from taskq.machine.records import keys
 from taskq.machine.store.late_writes import LateWrites
 from taskq.machine.store.task import LEASED, NO_TTL, READY, Task
 
-# About a third of a second at full speed, and 6 MiB with small payloads. If as many more in a row
-# find no room, all are dropped: they wait in a backlog, and the next ones may be claimed soon.
+# The maximum number of young tasks. That is about a third of a second of submits at full speed,
+# and takes 6 MiB with small payloads.
 COUNT_MAX: Final = 8_192
-# A task with more bytes of headers is never young.
+# A task with a larger `head_size` is not kept in memory.
 HEAD_SIZE_MAX: Final = 2_048
 
 
 class YoungTasks:
-    """Writes all heads and all places of ready tasks, and holds those of young tasks back."""
+    """Writes the heads and places of all tasks, and defers the writes for young tasks."""
 
     def __init__(self, writes: LateWrites) -> None:
-        self._writes, self._view = writes, writes.view
-        self.held: dict[bytes, Task] = {}  # the view does not have their heads
-        self.written: dict[bytes, Task] = {}
-        self._places: dict[bytes, bytes] = {}  # task id -> key of a place that is held back
-        self._is_backlog = False  # whether the last place was in a long queue
-        self._left_out = 0  # tasks in a row that found no room
+        self._writes = writes
+        self._view = writes.view
+        self.held: dict[bytes, Task] = {}  # young tasks whose heads are not written yet
+        self.written: dict[bytes, Task] = {}  # young tasks whose heads are written
+        self._places: dict[bytes, bytes] = {}  # the keys of unwritten places, by task id
+        self._is_backlog = False  # whether the latest place was created in a long queue
+        self._left_out = 0  # the number of consecutive tasks that were not cached
 
     def create_head(self, task: Task) -> None:
-        """Writes the head of a new task, or holds it back. A ready task has just got its place."""
+        """Writes or defers the head of a new task. A ready task must have just got its place."""
         if task.state == READY and task.head_size <= HEAD_SIZE_MAX:
             if self._is_backlog or len(self.held) + len(self.written) >= COUNT_MAX:
                 self._leave_out()
             else:
                 self._left_out = 0
-                # A claim stops the clock of a TTL, and then the first head cannot be made any more.
+                # A claim changes the TTL fields, and `_first_head` could not restore them.
                 if self._writes.may_wait and task.ttl_left == NO_TTL:
                     self.held[task.id] = task
                     return
@@ -48,6 +49,10 @@ class YoungTasks:
         self._writes.create(keys.TASK + task.id, task.encode())
 
     def _leave_out(self) -> None:
+        """Counts a task that was not cached, and empties the cache after `COUNT_MAX` in a row.
+
+        By then, the cached tasks are stuck in a backlog, and newer tasks may be claimed sooner.
+        """
         self._left_out += 1
         if self._left_out % COUNT_MAX == 0:
             self.write_out(keys.TASK)
@@ -63,21 +68,27 @@ class YoungTasks:
             self._view.create(keys.TASK + task.id, task.encode())
 
     def change_running_head(self, task: Task) -> None:
-        """Writes what steps and output change in a running task into its head from before the
-        claim."""
+        """Stores the attributes that workflow steps and output change during a run.
+
+        The rest of the head stays as it was before the task was claimed.
+        """
         if task.id in self.held:
-            return  # `_first_head` has it
+            return  # the deferred write will include the changes
         record = self._view.get(keys.TASK + task.id)
         assert record is not None, "a lease without a task"
         head = Task.decode(task.id, record)
-        head.steps, head.retries, head.expiries = task.steps, task.retries, task.expiries
-        head.unknown_releases, head.has_output = task.unknown_releases, task.has_output
+        head.steps = task.steps
+        head.retries = task.retries
+        head.expiries = task.expiries
+        head.unknown_releases = task.unknown_releases
+        head.has_output = task.has_output
         if task.ttl_left == NO_TTL:
-            head.ttl_left, head.ttl_deadline = NO_TTL, 0
+            head.ttl_left = NO_TTL
+            head.ttl_deadline = 0
         self._writes.put(keys.TASK + task.id, head.encode())
 
     def delete_head(self, task: Task) -> None:
-        """The head of a task goes into a bundle."""
+        """Deletes the head of a completed task that has moved to a bundle (`bundles.py`)."""
         if task.id in self.held:
             del self.held[task.id]
         else:
@@ -85,7 +96,7 @@ class YoungTasks:
             self._writes.delete(keys.TASK + task.id)
 
     def create_place(self, task: Task, prefix: bytes, ready_count: int) -> None:
-        """Writes the place of a task that became ready, or holds it back."""
+        """Writes or defers the place of a task, in a queue with `ready_count` ready tasks."""
         self._is_backlog = ready_count > COUNT_MAX
         if self._writes.may_wait and not self._is_backlog and len(self._places) < COUNT_MAX:
             self._places[task.id] = prefix + task.place
@@ -93,14 +104,14 @@ class YoungTasks:
             self._writes.create(prefix + task.place, task.id)
 
     def delete_place(self, task: Task, prefix: bytes) -> None:
-        """The task is no longer ready."""
+        """Deletes the place of a task that is no longer ready."""
         if task.id in self._places:
             del self._places[task.id]
         else:
             self._writes.delete(prefix + task.place)
 
     def write_out(self, family: bytes) -> None:
-        """Writes the records of a family of keys that were held back."""
+        """Flushes the deferred heads (`keys.TASK`) or places (`keys.READY`)."""
         if family == keys.TASK:
             for task_id, task in self.held.items():
                 self._writes.create(keys.TASK + task_id, _first_head(task))
@@ -113,15 +124,24 @@ class YoungTasks:
 
 
 def _first_head(task: Task) -> bytes:
-    """The head that a young task had at its submit. A claim writes no head, so that of a running
-    task must be as it was before the claim. The run is taken off the task for a moment: a copy
-    made at each claim would cost what holding back saves."""
+    """Encodes a young task as it was before it was claimed.
+
+    A stored head never reflects the current run. For a running task, the run's attributes are
+    therefore reset during encoding, and then restored. Copying each task when it is claimed would
+    cancel out the benefit of deferring the write.
+    """
     if task.state != LEASED:
         return task.encode()
     run = task.token, task.worker, task.started_wall, task.started_ms, task.cancel_requested
-    task.token, task.worker, task.started_wall, task.started_ms = 0, b"", 0, 0
-    task.state, task.attempt, task.cancel_requested = READY, 0, False
+    task.token = 0
+    task.worker = b""
+    task.started_wall = 0
+    task.started_ms = 0
+    task.state = READY
+    task.attempt = 0
+    task.cancel_requested = False
     record = task.encode()
-    task.state, task.attempt = LEASED, 1
+    task.state = LEASED
+    task.attempt = 1
     task.token, task.worker, task.started_wall, task.started_ms, task.cancel_requested = run
     return record
