@@ -1,1 +1,1 @@
-"""The state as the rules see it: queues, leases, workers and clocks."""
+"""The in-memory state that command handlers work on: queues, workers and clocks."""

@@ -1,8 +1,10 @@
-"""What a feature adds to the machine. The core imports no feature, and calls only this.
+"""The interface through which features plug into the core of the state machine.
 
-Flow control, schedules, maps, steps, output and the catalogue each have a folder, whose
-`feature.py` fills in a `Feature`. `features.py` lists them. Three of them have fields in the head
-of a task, so the core must call them in the middle of its rules, by hooks of their own.
+Each feature, such as schedules or workflow steps, has a package whose `feature.py` defines a
+`Feature`. `machine/features.py` lists them, so the core never imports a feature directly.
+
+Flow control, steps and output also keep fields in `Task`. The core must call these three features
+while it changes a task, so each has its own set of hooks.
 """
 
 from __future__ import annotations
@@ -25,135 +27,143 @@ Asked = Literal["redrive", "keeps_id", "cause"]
 
 
 class Feature(NamedTuple):
-    """A feature writes nothing until one of its commands was applied: at feature level 1 the state
-    must stay as older nodes make it.
+    """The handlers and hooks of one feature.
 
-    No entry may keep a node busy for long, and no state may grow without a bound. For that, a
-    feature has duties that are no fields here:
+    A feature must write nothing until one of its commands has been applied. This keeps the state
+    identical to that of older nodes at feature level 1.
 
-    - The leader packs commands into entries by their `weight` in the registry. It must cover all
-      tasks, steps and keys that the handler touches (`growth/test_weights.py` in the unit tests).
-    - A question that reads many records has `listing=True` there, so that a round of the node's
-      loop answers only one.
-    - Work that grows with the state is done in pieces. The leader proposes an `Advance` only when
-      `next_due` says so, so what is left over must be due again at once.
-    - If records stay with an ended task, `finished_size` and `dead_size` in `rules/removal.py` must
-      count their bytes. Otherwise retention by bytes does not see them.
-    - The upkeep of the disk needs no list of keys. It compacts all of them, and finds long runs of
-      deleted ones after a scan was slow. A family that is taken from the front avoids such scans by
-      storing where it begins, as `DueIndex.low` does.
+    No log entry may keep a node busy for long, and no state may grow without a bound. A feature
+    must therefore also follow these rules:
+
+    - Give each command a `weight` in the registry that covers all tasks, steps and keys that it
+      touches. The leader uses weights to size entries (see the unit test `growth/test_weights.py`).
+    - Register a query that reads many records with `listing=True`. A node answers only one such
+      query in each round of its loop.
+    - Do unbounded work in batches, and have `next_due` report remaining work as due immediately.
+      Otherwise, the leader does not propose another `Advance` command.
+    - If records are kept with an ended task, count their bytes in `finished_size` and `dead_size`
+      (`rules/removal.py`). Retention by size relies on these functions.
+    - If keys are consumed in ascending order, store where the remaining keys begin, as
+      `DueIndex.low` does. The storage layer compacts all keys by itself, but it detects a long run
+      of deleted keys only after a slow scan.
     """
 
-    # Command -> the function that carries it out.
+    # The handler of each command type.
     handlers: dict[type, Callable[[State, Any], Any]]
-    # Question -> the function that answers it.
+    # The handler of each read-only query type.
     questions: dict[type, Callable[[State, Any, KeyScope | None], Any]]
-    # Message -> why a key that is limited to some queues may not send it, or None. Such keys may
-    # not send messages that are missing here.
+    # The permission check of each message type, for API keys that are limited to some queues.
+    # Such keys may not send a message that has no check.
     scope_rules: dict[type, Callable[[State, Any, KeyScope], Refusal | None]]
-    # The class of what it keeps in memory, made at a start. `state.memory(that class)` returns it.
+    # The class of the feature's in-memory state. `state.memory(cls)` returns its instance.
     memory: Callable[[View], object]
-    # The first byte of each kind of key that it writes. No two features share one.
+    # The first bytes of the keys that the feature writes. Features must not share a family.
     families: tuple[bytes, ...]
-    # What checks the records of these families.
+    # Creates the consistency checker for these families.
     tally: Callable[[], Tally]
 
-    # Question with `wait_ms` -> what must come up in `State.written` or `State.ended` before it has
-    # an answer. Empty if it has one now.
+    # For each long-polling query type, returns the keys to wait for in `State.written` or
+    # `State.ended`. An empty list means that the query can be answered now.
     awaited: Mapping[type, Callable[[State, Any], list[bytes]]] = {}
     # Commands that are refused while the disk is nearly full.
     growing: tuple[type, ...] = ()
 
-    # When `advance` is due next: (cluster time, wall time), `NEVER` if it is not.
+    # Returns when `advance` is next due, as (cluster time, wall time). Either may be `NEVER`.
     next_due: Callable[[State], tuple[int, int]] | None = None
-    # Acts on at most so many deadlines, in an `Advance`; returns how many it were.
+    # Processes up to the given number of deadlines. Returns how many it processed.
     advance: Callable[[State, int], int] | None = None
     # Called after the commands of each entry. `state.ended` has the tasks that ended in it.
     settle: Callable[[State], None] | None = None
 
     # Prepares a dead task for its redrive, or refuses that.
     redrive: Callable[[State, Task], Refusal | None] | None = None
-    # The time of an id without a task is over; whether the feature has given it more.
+    # Called before an id without a task is forgotten. Returns whether the feature keeps it longer.
     keeps_id: Callable[[State, bytes], bool] | None = None
-    # Why it holds back a task that is ready, suspended, or scheduled without a time.
+    # Explains why the feature holds a task that is ready, suspended, or scheduled without a time.
     cause: Callable[[State, Task], Cause | None] | None = None
 
-    # Each of these is filled in by one feature, and is `state.flow` and so on.
+    # Exactly one feature provides each of these. `State` exposes them under the same names.
     flow: FlowHooks | None = None
     steps: StepHooks | None = None
     output: OutputHooks | None = None
 
 
 class Tally(Protocol):
-    """Finds out whether the records of a feature are all there; see `account.py`."""
+    """Checks that the records of a feature are consistent. See `account.py`."""
 
     def take(self, key: bytes, record: bytes) -> None:
-        """The next record of one of the feature's families; keys ascend."""
+        """Processes one of the feature's records. Records arrive in the order of their keys."""
 
     def take_task(self, task: Task) -> None:
-        """A task that has terms, a line, steps or output."""
+        """Processes a task that has `terms`, a `line`, steps or output."""
 
     def mistakes(self) -> Iterator[str]:
-        """What does not add up, when all records were taken."""
+        """Yields a description of each inconsistency, after all records have been processed."""
 
 
 class FlowHooks(NamedTuple):
-    """What the core calls of flow control, which keeps ready tasks in lines beside their queue
-    (`Task.line`), and gives out unique keys."""
+    """The hooks of flow control, which implements limits, lanes and unique keys.
 
-    # Whether it has to hear of the moves of all tasks, and not only of those whose terms control
-    # the flow. The core asks at a start, and after each entry.
+    Flow control keeps the ready tasks that it governs in sub-queues called *lines* (`Task.line`).
+    """
+
+    # Returns whether flow control must see the state changes of all tasks, even of tasks without
+    # flow control options. The core calls it at startup and after each log entry.
     watches_all: Callable[[State], bool]
-    # Moves of a task, if `State.watch` is true for it. They are called in the middle of the move,
-    # before the task is saved, so further submits must wait for `Feature.settle`.
-    # It is new and has no state yet, or its suspension is over and it is about to be ready.
+
+    # The next six hooks report state changes of tasks for which `State.watch` is true. They run
+    # before the task is saved, so they must leave new submits to `Feature.settle`.
+
+    # The task is new, or is about to become ready after a suspension.
     admitted: Callable[[State, Task], None]
-    # A run begins or ends, which has the task's token.
+    # A run starts or stops. `Task.token` identifies the run.
     started: Callable[[State, Task], None]
     stopped: Callable[[State, Task], None]
-    # It is about to wait for its steps.
+    # The task is about to be suspended.
     suspended: Callable[[State, Task], None]
-    # It is in a final state.
+    # The task has reached a final state.
     ended: Callable[[State, Task], None]
-    # An operator is about to delete it, and it has ended but is not dead.
+    # An operator is about to delete a completed, cancelled or expired task.
     erased: Callable[[State, Task], None]
 
-    # Before a task with terms is tried again: the id of one that runs instead, or empty.
+    # Called before a retry. Returns the id of a task that replaces this task, or empty bytes.
     replaced_by: Callable[[State, Task], bytes]
     # A queue was paused.
     paused: Callable[[State, str], None]
 
-    # Whether a ready task must go into a line that claims pass.
+    # Returns whether a ready task must be parked in a line that claims skip.
     wants: Callable[[State, Task], bool]
-    # A ready task takes its place in its line, is taken from it by a claim, or leaves it otherwise.
-    enter: Callable[[State, Task], None]
-    take: Callable[[State, Task], object]
-    leave: Callable[[State, Task], None]
-    # Before a claim: lets time count for at most so many limits.
+    enter: Callable[[State, Task], None]  # adds a ready task to its line
+    take: Callable[[State, Task], object]  # removes a task from its line because it was claimed
+    leave: Callable[[State, Task], None]  # removes a task from its line for any other reason
+    # Before a claim, updates up to the given number of limits that are due. Returns the count.
     open_due: Callable[[State, int], int]
-    # Whether a claim from a queue has to call `wants` and `next_in_turn`.
+    # Returns whether a claim from the queue must call `wants` and `next_in_turn`.
     concerns: Callable[[State, str], bool]
-    # The id of the task of a line that is next in a queue. Empty if the given one is next, the
-    # first outside of lines, or if none may start.
+    # Chooses between the queue's lines and the given task, which is the first task outside them.
+    # Returns the id of a line's task if that task is next, and otherwise empty bytes.
     next_in_turn: Callable[[State, str, Task | None], bytes]
-    # Ids of at most so many tasks in the lines of a queue, alike on every node.
+    # Returns up to the given number of task ids from a queue's lines, in a deterministic order.
     ready_ids: Callable[[State, str, int], list[bytes]]
-    # For questions: place and id of the first task of a line, and of the lines of a queue.
+    # Returns the first task of a line, as its `Task.place` followed by its id.
     front: Callable[[State, int], bytes]
+    # Returns the first tasks of a queue's lines, in the same form.
     fronts: Callable[[State, str], list[bytes]]
-    # About how many ready tasks of a queue could start, and whether a claim is useful without any.
+    # Estimates how many ready tasks of a queue could start.
     startable_count: Callable[[State, Queue], int]
+    # Returns whether a claim from the queue is useful even if no task can start.
     awaits_claim: Callable[[State, str], bool]
-    # How many runs a limit lets start.
+    # Returns how many more runs the named limit allows.
     room_of: Callable[[State, str], int]
-    # How many workflows of a queue are held, and the bytes of all held ones. "" is every queue.
+    # Returns (number of workflows held back in the queue, bytes held back in all queues).
+    # An empty queue name selects all queues.
     held: Callable[[State, str], tuple[int, int]]
-    # The ids of those tasks that a run waits for in vain.
+    # Returns the ids of the given tasks that a deadlocked run is waiting for.
     deadlocked: Callable[[State, list[Task]], set[bytes]]
 
 
 class WorkflowStatus(NamedTuple):
-    """What the status of a task says about its steps; see `TaskView`."""
+    """The part of a task's status that concerns its workflow steps. See `TaskView`."""
 
     undos: list[str]
     redrive_from: str
@@ -161,45 +171,49 @@ class WorkflowStatus(NamedTuple):
 
 
 class StepHooks(NamedTuple):
-    """What the core calls of workflows, which keep the steps of tasks (`Task.steps`)."""
+    """The hooks of the workflow feature, which stores the steps of tasks.
+
+    A workflow has *begun* once it has stored a step or waited. An *undo* is a compensation task
+    that a workflow has declared.
+    """
 
     # A task with steps moves from one state to another.
     moved: Callable[[State, Task, int, int], None]
-    # A task with steps or a parent is in a final state; with its result, if that is kept.
+    # A task with steps or a parent has reached a final state. Receives the result, if it is kept.
     ended: Callable[[State, Task, bytes | None], None]
-    # A task with steps is deleted. The feature keeps its id known, at least until that time.
+    # A task with steps is deleted. The feature remembers its id at least until the given time.
     removed: Callable[[State, Task, int], None]
-    # The bytes that the steps of a task are counted with.
+    # Returns the size of a task's steps in bytes.
     size: Callable[[State, Task], int]
-    # A task that has begun its steps and not ended is to be cancelled. It saves the task.
+    # Requests the cancellation of a workflow that has begun and not ended. Saves the task.
     cancel: Callable[[State, Task], None]
-    # The same for a dead task with steps, which stays dead unless it has undos pending.
+    # Requests the cancellation of a dead workflow. It stays dead unless it has pending undos.
     cancel_dead: Callable[[State, Task], None]
-    # Whether a dead task is the child of a workflow that has run its undos.
+    # Returns whether a dead task is the child of a workflow that has run its undos.
     has_parent_rolled_back: Callable[[Task], bool]
-    # For questions about a task that has begun its steps.
+    # Returns the status of a workflow that has begun.
     status: Callable[[State, Task], WorkflowStatus]
-    # A task that has not ended counts as begun from now on. `cancel` must follow, unless the task
-    # runs and has `cancel_requested`.
+    # Marks an unfinished task as begun. The caller must then call `cancel`, unless the task is
+    # running and has `cancel_requested` set.
     begin: Callable[[State, Task], None]
-    # How many signals a task with `ENDED_WITH_SIGNALS` has not read; 0 if it has not ended.
+    # Counts the unread signals of a task with `ENDED_WITH_SIGNALS`. Returns 0 if it has not ended.
     unread: Callable[[State, Task], int]
-    # What a suspended task waits for, in words.
+    # Describes what a suspended task is waiting for.
     note: Callable[[State, Task], str]
-    # What defers or outlasts the cancellation of a task with `CANCEL_STORED`, in words.
+    # Describes the work that delays or outlasts the cancellation of a task with `CANCEL_STORED`.
     cancel_note: Callable[[State, Task], str]
-    # A task with steps is about to be made ready before its time, by an operator.
+    # An operator is about to start a task with steps ahead of its due time.
     run_now: Callable[[State, Task], None]
-    # Whether tasks with the name and queue of a new task have had steps.
+    # Returns whether earlier tasks with the same name and queue have had steps.
     is_workflow: Callable[[State, Task], bool]
-    # Whether a task has not begun its steps, and no other workflow needs it.
+    # Returns true if the task has not begun and no other workflow needs it.
     can_wait: Callable[[State, Task], bool]
-    # For those of these tasks that are in a cycle of waits, the members that a key may see.
+    # Maps the id of each task that is in a wait cycle to the members that the API key may see.
     cycles: Callable[[State, list[Task], KeyScope | None], dict[bytes, list[str]]]
 
 
 class OutputStatus(NamedTuple):
-    """What the status of a task says about its output."""
+    """The part of a task's status that concerns its progress, output and log."""
 
     progress: float | None = None
     progress_of: float | None = None
@@ -208,21 +222,21 @@ class OutputStatus(NamedTuple):
 
 
 class OutputHooks(NamedTuple):
-    """What the core calls of output, and only for a task that `has_output`."""
+    """The hooks of the output feature. They are called only if `Task.has_output` is set."""
 
-    # A run begins, which has the task's token.
+    # A run starts. `Task.token` identifies the run.
     started: Callable[[State, Task], None]
     # The run has stored the result of a step.
     step_ended: Callable[[State, Task, str], None]
-    # A workflow is to run again from the top or from a step.
+    # A workflow is about to run again, from its beginning or from a step.
     rewound: Callable[[State, Task], None]
-    # The run with the task's token has restarted its workflow. `rewound` follows.
+    # The current run has restarted its workflow. `rewound` is called next.
     restarted: Callable[[State, Task], None]
-    # The task is about to be in this state.
+    # The task is about to enter the given state.
     moved: Callable[[State, Task, int], None]
     # The task is deleted.
     removed: Callable[[State, Task], None]
-    # The bytes that its output is counted with.
+    # Returns the size of the task's output in bytes.
     size: Callable[[State, Task], int]
-    # For questions about the task.
+    # Returns the status of the task's output.
     status: Callable[[State, Task], OutputStatus]

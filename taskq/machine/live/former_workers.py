@@ -1,8 +1,13 @@
-"""The names and releases of workers that have gone. Attempts store only the id of their worker.
+"""Remembers the name and app release of workers that have left the cluster.
 
-    8 w <worker>   name and release      8 s <slot 8>   worker      8   the next slot
+A task's attempts store only a worker id, so queries look up the rest here. The keys begin with the
+literal characters shown:
 
-The slots are a ring: once it is full, each worker takes the place of the one that left first.
+    8 w <worker id>      the worker's name and release
+    8 s <slot number>    the id of the worker in that slot
+    8                    the number of the next slot to use
+
+The slots form a ring buffer. When it is full, each new worker replaces the oldest.
 """
 
 from __future__ import annotations
@@ -14,7 +19,7 @@ from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
 from taskq.machine.store.leases import Worker
 
-# About 10 MB with usual names. It lasts a month if 300 workers are replaced ten times a day.
+# The number of slots, about 10 MB. They last a month if 300 workers are replaced ten times a day.
 COUNT_MAX = 100_000
 
 _BY_ID: Final = keys.FORMER_WORKER + b"w"
@@ -22,12 +27,13 @@ _SLOT: Final = keys.FORMER_WORKER + b"s"
 
 
 def remember(view: View, worker: Worker) -> None:
-    """Keeps the name and release of a worker. One that has left before keeps its slot."""
+    """Stores a worker's name and release. A worker that is already stored keeps its slot."""
     if view.get(_BY_ID + worker.id) is None:
         record = view.get(keys.FORMER_WORKER)
         number: int = 0 if record is None else unpack(record)[0]
         slot = _SLOT + keys.u64(number)
-        if (oldest := view.get(slot)) is not None:
+        oldest = view.get(slot)
+        if oldest is not None:
             view.delete(_BY_ID + oldest)
         view.put(slot, worker.id)
         view.put(keys.FORMER_WORKER, pack((number + 1) % COUNT_MAX))
@@ -35,7 +41,9 @@ def remember(view: View, worker: Worker) -> None:
 
 
 def recall(view: View, worker_id: bytes) -> tuple[str, str]:
-    """The name and release of a former worker; both empty if it is not known."""
+    """Returns the (name, release) of a former worker, or empty strings if it is unknown."""
     record = view.get(_BY_ID + worker_id)
-    name, release = ("", "") if record is None else unpack(record)
+    if record is None:
+        return "", ""
+    name, release = unpack(record)
     return name, release

@@ -1,11 +1,14 @@
-"""The ended and dead tasks that are large. They have retention budgets of their own.
+"""Tracks large tasks that have ended, so that retention can limit their size separately.
 
-    *                                 the sizes of both budgets, and `evicted_wall`
-    * i <id>                          a `LargeTask`
-    * o <is dead> <ended 8> <id>      the order in which they give way
+There are two budgets: one for dead tasks, and one for all other ended tasks. When a budget is
+exceeded, its oldest task is evicted. The keys begin with a literal `*`:
 
-A task stays in the indices of all ended or dead tasks, so it is listed and grows old as any other.
-A budget holds at most about a thousand tasks for each GiB, so nothing is cached but the sizes.
+    *                                a `LargeTotals`
+    * i <id>                         a `LargeTask`
+    * o <is dead> <end time> <id>    an empty record that gives the eviction order
+
+A large task also stays in the ordinary indexes, so listings and retention by age still find it. A
+budget holds at most about a thousand tasks per GiB, so only the totals are cached.
 """
 
 from __future__ import annotations
@@ -23,23 +26,23 @@ _IN_ORDER: Final = keys.LARGE + b"o"
 
 
 class LargeTask(NamedTuple):
-    """How a task counts in a budget."""
+    """A task's entry in a budget."""
 
     is_dead: bool  # which budget it counts in
-    ended: int  # its `age_time` when it ended, plus `SPARED` if retention must spare it
+    ended: int  # the `State.age_time` of its end, plus `SPARED` if it must not be evicted
     size: int  # its bytes, with its steps and output
 
 
 class LargeTotals(NamedTuple):
-    """The record of the whole family."""
+    """The current usage of both budgets."""
 
     finished_size: int = 0  # bytes of large completed, cancelled and expired tasks
     dead_size: int = 0  # bytes of large dead tasks
-    evicted_wall: int = 0  # the latest end of a task that has given way, in wall time
+    evicted_wall: int = 0  # the latest end time of any evicted task, in wall time
 
 
 class LargeTasks:
-    """Keeps the records and `totals` in step."""
+    """Maintains the records of large tasks, and their `totals`."""
 
     def __init__(self, view: View) -> None:
         self._view = view
@@ -47,7 +50,7 @@ class LargeTasks:
         self.totals = LargeTotals() if record is None else LargeTotals(*unpack(record))
 
     def add(self, task_id: bytes, task: LargeTask) -> None:
-        """Counts a task, in place of what it has counted so far."""
+        """Adds a task to its budget, replacing any earlier entry for the task."""
         self.remove(task_id)
         self._view.create(_BY_ID + task_id, pack(*task))
         self._view.create(_order_key(task_id, task), b"")
@@ -65,8 +68,10 @@ class LargeTasks:
             self._count(task.is_dead, -task.size)
 
     def next_to_evict(self, *, is_dead: bool, size_max: int) -> bytes | None:
-        """Returns the id of the oldest task of a budget that exceeds `size_max`. Returns None if
-        it does not, or if all its tasks are spared."""
+        """Returns the id of a budget's oldest task if the budget exceeds `size_max`.
+
+        Returns None if the budget is within the limit, or if none of its tasks may be evicted.
+        """
         size = self.totals.dead_size if is_dead else self.totals.finished_size
         if size <= size_max:
             return None
@@ -76,7 +81,7 @@ class LargeTasks:
         return key[-ID_SIZE:] if ended < SPARED else None
 
     def note_eviction(self, ended_wall: int) -> None:
-        """Notes that a task has given way, although older ones may still be kept."""
+        """Records the end time of an evicted task. Older small tasks may still exist."""
         self._save(self.totals._replace(evicted_wall=max(self.totals.evicted_wall, ended_wall)))
 
     def _count(self, is_dead: bool, size: int) -> None:
@@ -92,14 +97,19 @@ class LargeTasks:
 
 
 def balance_of_large(key: bytes, record: bytes) -> int:
-    """Returns a record's part in a sum that is 0 for a whole family; see `account.py`."""
+    """Returns a record's contribution to the checksum in `account.py`.
+
+    The contributions of all records add up to 0 if the records are consistent.
+    """
     if key == keys.LARGE:
         totals = LargeTotals(*unpack(record))
         finished = hash(_order_prefix(is_dead=False)) * totals.finished_size
-        return -finished - hash(_order_prefix(is_dead=True)) * totals.dead_size
+        dead = hash(_order_prefix(is_dead=True)) * totals.dead_size
+        return -(finished + dead)
     if key.startswith(_IN_ORDER):
         return -hash(key)
     task = LargeTask(*unpack(record))
+    # These two terms cancel the task's order record and its share of the totals.
     return hash(_order_key(key[-ID_SIZE:], task)) + hash(_order_prefix(task.is_dead)) * task.size
 
 

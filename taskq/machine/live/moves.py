@@ -1,24 +1,31 @@
-"""The states of a task and the moves between them.
+"""Moves tasks between states, and updates the counts and indexes that depend on the state.
 
-    submit ----> SCHEDULED --due--> READY --claim--> LEASED --complete--> COMPLETED
-                                    ^  ^               |
-                                    |  |               +--fail, retries left--> RETRYING --+
-                                    |  +-----------------------------------due-------------+
-                                    +--release, lease expiry, worker death
-                                                       +--release with a delay--> SCHEDULED
-                                                       +--fail for good, expiries, unknown--> DEAD
-    DEAD --redrive--> READY.   Waiting states --cancel--> CANCELLED, --TTL--> EXPIRED.
-    CANCELLED, EXPIRED --redrive, if the payload was kept--> READY.
-    READY --a debounce gives it another priority, lane or limits--> SCHEDULED.
-    READY --a webhook's delivery is beyond the bound of its receiver--> DEAD.
-    LEASED --waits for its steps--> SCHEDULED.   READY --its steps are being dropped--> SCHEDULED.
-    LEASED with a wanted cancellation --any end but completion--> CANCELLED.
+    from        to          when
+    NEW         READY       the task is submitted
+                SCHEDULED   the task is submitted for later
+    SCHEDULED   READY       the task is due
+    RETRYING    READY       the retry is due
+    READY       LEASED      a worker claims the task
+                SCHEDULED   a debounce changes its priority, lane or limits,
+                            or its steps are being deleted
+                DEAD        a webhook delivery exceeds the limit of its receiver
+    LEASED      COMPLETED   the run succeeds
+                RETRYING    the run fails, and retries remain
+                READY       the task is released, its lease expires, or its worker dies
+                SCHEDULED   the task is released with a delay, or waits for its steps
+                DEAD        the task fails permanently, loses too many leases,
+                            or has a name that workers do not know
+                CANCELLED   cancellation was requested, and the run does not succeed
+    waiting     CANCELLED   the task is cancelled
+                EXPIRED     its time to live (TTL) runs out
+    DEAD        READY       the task is redriven
 
-`move` is the only way to change a task's state; it keeps the counts true.
+"Waiting" means SCHEDULED, READY or RETRYING. A CANCELLED or EXPIRED task can also be redriven if
+its payload was kept. Every state change must go through `move`.
 
-A task's time to live (TTL) is a clock in cluster time that runs while the task waits, from its
-submit or its due time. It stands while the task runs. A task whose TTL has run out is never given
-to a worker: it expires with the next `Advance`, or when a claim meets it.
+The TTL starts when a task is submitted or first due, and is paused while the task runs. A task
+whose TTL has run out never reaches a worker. It expires in the next `Advance` command, or when a
+claim finds it.
 """
 
 from __future__ import annotations
@@ -46,6 +53,7 @@ from taskq.machine.store.task import (
     Task,
 )
 
+# The states that a task may move to from each state.
 MOVES: dict[int, frozenset[int]] = {
     NEW: frozenset({SCHEDULED, READY}),
     SCHEDULED: frozenset({READY, CANCELLED, EXPIRED}),
@@ -57,27 +65,32 @@ MOVES: dict[int, frozenset[int]] = {
     CANCELLED: frozenset({READY}),
     EXPIRED: frozenset({READY}),
 }
-# The same as bits, which compiled code tests without a call.
+# The sets of states as bit masks, which compiled code can test without a call.
+# `MASK >> task_state & 1` is true if the state is in the set.
 _MOVE_BITS: Final = tuple(sum(1 << to for to in MOVES[origin]) for origin in sorted(MOVES))
-_WAITING_BITS: Final[int] = sum(1 << one for one in WAITING_STATES)
-_ENDED_BITS: Final[int] = sum(1 << one for one in ENDED_STATES)
+_WAITING_BITS: Final[int] = sum(1 << task_state for task_state in WAITING_STATES)
+_ENDED_BITS: Final[int] = sum(1 << task_state for task_state in ENDED_STATES)
 _READY_TIMES: Final[int] = levels.READY_TIMES
 
 
-def move(state: State, task: Task, to: int) -> Queue:  # noqa: C901  # a call would slow every task
-    """Changes the state of a task and the counts that depend on it. Returns its queue. The caller
-    saves the task."""
+def move(state: State, task: Task, to: int) -> Queue:  # noqa: C901  # one function, for speed
+    """Changes a task's state to `to`, and updates the counts that depend on it.
+
+    Returns the task's queue. The caller must save the task.
+    """
     origin = task.state
     assert _MOVE_BITS[origin] >> to & 1, f"no move {origin} -> {to} for task {task.id.hex()}"
     counters = state.counters
     size = task.payload_size + task.head_size + task.history_size
     counters.by_state.shift(origin, to)
+
+    # Transfer the task's size between the totals of the two states.
     if _WAITING_BITS >> origin & 1:
         counters.waiting_size -= size
     elif origin == DEAD:
         counters.dead_size -= size
         state.large.remove(task.id)
-    elif origin > DEAD:
+    elif origin > DEAD:  # CANCELLED or EXPIRED
         counters.finished_size -= task.size_ended
         state.large.remove(task.id)
     if _WAITING_BITS >> to & 1:
@@ -86,6 +99,8 @@ def move(state: State, task: Task, to: int) -> Queue:  # noqa: C901  # a call wo
         counters.dead_size += size
     elif _ENDED_BITS >> to & 1:
         counters.finished_size += task.size_ended
+
+    # Update the index for listings. It treats leased tasks as ready.
     index = state.tasks.index
     if index is not None and to != LEASED:
         if to == COMPLETED:
@@ -94,16 +109,20 @@ def move(state: State, task: Task, to: int) -> Queue:  # noqa: C901  # a call wo
             index.submitted(task, to)
         else:
             index.moved(task, origin, to)
+
+    # Update the statistics of the queue and of the task's name.
     queue = state.queues.of(task)
     if origin == READY:
         queue.times.remove(task.moved_wall or task.submitted_wall)
     elif to == READY and state.level >= _READY_TIMES:
         queue.times.add(state.wall)
     names = state.names
-    if names is not None:  # feature level 3
+    if names is not None:  # counts by name and `moved_wall` exist from feature level 3 on
         names.moved(task, origin, to, state.wall)
         if origin != NEW and to != LEASED:
             task.moved_wall = state.wall if _WAITING_BITS >> to & 1 else 0
+
+    # Notify the features while `task.state` still has the old value.
     if task.steps:
         state.steps.moved(state, task, origin, to)
     if task.has_output:
@@ -114,7 +133,11 @@ def move(state: State, task: Task, to: int) -> Queue:  # noqa: C901  # a call wo
 
 
 def make_ready(state: State, task: Task) -> None:
-    """Moves a task to READY and to its place: a new one at the end of its priority, or its own."""
+    """Moves a task to READY, and inserts it into its queue.
+
+    A task that still has a `place` (its sort key) returns to that place. Any other task goes behind
+    the tasks of its priority. Flow control may put the task into a *line*, which is a sub-queue.
+    """
     queue = move(state, task, READY)
     if not task.place:
         state.sequence += 1
@@ -131,11 +154,11 @@ def make_ready(state: State, task: Task) -> None:
         queue.window.push(place, task.id)
         if place < queue.low:
             queue.low = place
-    state.watch(task)  # a redrive or a debounce may have made its line
+    state.watch(task)  # a redrive or a debounce may have created a new line
 
 
 def leave_ready(state: State, task: Task) -> None:
-    """Removes a task's place; its entry in the window is skipped when it comes up."""
+    """Removes a ready task from its queue. Claims will skip any cached entry for it."""
     if task.line:
         state.flow.leave(state, task)
     else:
@@ -143,7 +166,7 @@ def leave_ready(state: State, task: Task) -> None:
 
 
 def start_ttl(state: State, task: Task) -> None:
-    """The task waits from now on, so the clock of its TTL runs."""
+    """Starts or resumes the TTL countdown of a task that begins to wait."""
     if task.ttl_left == NO_TTL or task.ttl_deadline:
         return
     task.ttl_deadline = state.elapsed + task.ttl_left
@@ -151,7 +174,7 @@ def start_ttl(state: State, task: Task) -> None:
 
 
 def stop_ttl(state: State, task: Task) -> None:
-    """The task runs or ends, so the clock of its TTL stands."""
+    """Pauses the TTL countdown of a task that starts to run or ends."""
     if task.ttl_deadline:
         state.indices[keys.TTL].remove(task.ttl_deadline, task.id)
         task.hold_ttl(state.elapsed)

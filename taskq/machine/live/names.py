@@ -1,14 +1,16 @@
-"""Counts and run times by task name: a row for each name in each queue, from feature level 3 on.
+"""Keeps task counts and run times for each task name in each queue, from feature level 3 on.
 
-The rows are part of the state, so all nodes have the same, also after a restart or a snapshot.
-They are all in memory, and one that changed is written once per entry.
+Each (queue, name) pair has a `Row`. Rows are replicated, and survive restarts. They are all kept in
+memory, and a changed row is written once per log entry.
 
-Their number is bounded. A row without tasks stays until its room is needed. A task for which there
-is no room is counted in the *rest* of its queue, a row without a name. If there are too many of
-those, it is counted in the rest of the cluster. While a rest has tasks, no row is made that could
-be taken for theirs. So a task is counted in one row from its submit to its removal.
+The number of rows is limited. At the limit, a new row evicts a row without tasks. If there is no
+such row, the task is counted in its queue's overflow row, called a *rest*. If there are too many
+rests, the task is counted in one rest for the whole cluster.
 
-Tasks from before level 3 are counted step by step, in the order of their ids (`count_older`).
+A task must stay in the same row from its submission to its removal. A queue therefore gets no new
+rows while its rest or the cluster's rest has tasks.
+
+`count_older` gradually adds the tasks from before level 3, in the order of their ids.
 """
 
 from __future__ import annotations
@@ -25,44 +27,57 @@ from taskq.machine.store.task_index import EVERYTHING
 from taskq.machine.store.tasks import TaskStore
 from taskq.primitives.packing import pack_array
 
-# Rows with a name, in all and of one queue.
+# The maximum number of named rows in the cluster, and in one queue.
 ROW_COUNT_MAX = 5_000
 QUEUE_ROW_COUNT_MAX = 500
-# Rests of queues.
+# The maximum number of queues that have a rest.
 REST_COUNT_MAX = 5_000
 # The queue of the cluster's rest. No real queue has an empty name.
 NO_QUEUE: Final = ""
-# Tasks that one `Retain` counts at most.
+# The maximum number of tasks that one call of `count_older` adds.
 _OLDER_COUNT_MAX: Final = 200
 
 
 class Row:
-    """The tasks of one name in one queue; `name` is None for a rest. `states`: tasks by state, at
-    its number. The place of NEW has minus their sum. The other fields are about runs."""
+    """The statistics of one task name in one queue. For a rest, `name` is None."""
 
     __slots__ = (
-        *("queue", "name", "states", "since_wall", "failed"),
-        *("durations", "sum_ms", "max_ms", "is_changed", "is_idle", "key"),
+        "durations",
+        "failed",
+        "is_changed",
+        "is_idle",
+        "key",
+        "max_ms",
+        "name",
+        "queue",
+        "since_wall",
+        "states",
+        "sum_ms",
     )
 
     def __init__(self, queue: str, name: str | None, since_wall: int) -> None:
         self.queue = queue
         self.name = name
-        self.key = keys.NAME + queue.encode() + (b"\1" if name is None else b"\0" + name.encode())
+        suffix = b"\1" if name is None else b"\0" + name.encode()
+        self.key = keys.NAME + queue.encode() + suffix
+        # Task counts, indexed by state. Each new task decrements `states[NEW]`, which therefore
+        # holds the negated total.
         self.states = [0] * (EXPIRED + 1)
-        self.since_wall = since_wall
-        self.durations = [0] * (len(DURATION_BUCKETS_MS) + 1)
-        self.failed = self.sum_ms = self.max_ms = 0
-        self.is_changed = False  # in this entry
-        self.is_idle = False  # whether `TaskNames` has it among the rows without tasks
+        self.since_wall = since_wall  # when the row was created
+        self.durations = [0] * (len(DURATION_BUCKETS_MS) + 1)  # a histogram of completed runs
+        self.failed = 0  # the number of failed runs
+        self.sum_ms = 0  # the total duration of completed runs
+        self.max_ms = 0  # the duration of the longest completed run
+        self.is_changed = False  # whether the current log entry must write the row
+        self.is_idle = False  # whether the row is in `TaskNames._idle`
 
     @property
     def task_count(self) -> int:
-        """Its tasks in all states."""
+        """The number of tasks in all states."""
         return -self.states[NEW]
 
     def encode(self) -> bytes:
-        """The row's record."""
+        """Returns the row's stored record."""
         # fmt: off
         return pack_array((
             keys.FORMAT, self.queue, self.name, self.states,
@@ -72,37 +87,39 @@ class Row:
 
 
 def decode_row(record: bytes) -> Row:
-    """The row of a record."""
-    fields = unpack(record)
-    row = Row(fields[0], fields[1], fields[3])
-    row.states = fields[2]
-    row.failed, row.sum_ms, row.max_ms, row.durations = fields[4:]
+    """Decodes a record written by `Row.encode`."""
+    queue, name, states, since_wall, failed, sum_ms, max_ms, durations = unpack(record)
+    row = Row(queue, name, since_wall)
+    row.states = states
+    row.failed = failed
+    row.sum_ms = sum_ms
+    row.max_ms = max_ms
+    row.durations = durations
     return row
 
 
 def counted_to(record: bytes | None) -> bytes | None:
-    """The id up to which older tasks are counted; None if all are."""
+    """Decodes `TaskNames.counted_to` from its record."""
     return b"" if record is None else unpack(record)[0]
 
 
 class TaskNames:
-    """Keeps the rows true while tasks move.
-
-    `rows`: queue -> name -> row. `rests`: queue -> the row of its tasks that have none by name.
-    `counted_to`: tasks with greater ids are not counted yet; None: all are.
-    """
+    """Holds all rows, and updates them as tasks change state."""
 
     __slots__ = ("_changed", "_count", "_idle", "_last", "_view", "counted_to", "rests", "rows")
 
     def __init__(self, view: View) -> None:
         self._view = view
-        self.rows: dict[str, dict[str, Row]] = {}
-        self.rests: dict[str, Row] = {}
+        self.rows: dict[str, dict[str, Row]] = {}  # by queue, then by name
+        self.rests: dict[str, Row] = {}  # by queue
+        # Tasks with a greater id are not counted yet. None means that all tasks are counted.
         self.counted_to = counted_to(view.get(keys.NAMED_TO))
-        self._count = 0
+        self._count = 0  # the number of named rows
         self._idle: list[tuple[str, str]] = []  # (queue, name) of the rows without tasks, sorted
         self._changed: list[Row] = []
-        self._last: Row | None = None  # has tasks, and has changed in this entry; all are counted
+        # The last row used, as a shortcut for `_row_of`. It is set only if the row has tasks,
+        # the row is marked as changed, and `counted_to` is None.
+        self._last: Row | None = None
         for _, record in view.scan(keys.NAME, None, ROW_COUNT_MAX + REST_COUNT_MAX + 1):
             row = decode_row(record)
             self._enter(row)
@@ -111,11 +128,11 @@ class TaskNames:
 
     @property
     def is_complete(self) -> bool:
-        """Whether every task is counted, and in a row that tells its queue."""
+        """Whether every task is counted in a row of its own queue."""
         return self.counted_to is None and NO_QUEUE not in self.rests
 
     def moved(self, task: Task, origin: int, to: int, wall: int) -> None:
-        """Counts a task out of a state and into another. It is called for every move."""
+        """Updates the counts for a task that moves from the state `origin` to the state `to`."""
         row = self._last
         if row is None or row.name != task.name or row.queue != task.queue:
             row = self._row_of(task, wall)
@@ -126,10 +143,10 @@ class TaskNames:
         states[to] += 1
 
     def completed(self, task: Task, duration_ms: int, bucket: int) -> None:
-        """Counts the time of a run that has completed."""
+        """Records the duration of a completed run. `bucket` is its index in the histogram."""
         row = self._last
         if row is None or row.name != task.name or row.queue != task.queue:
-            row = self._row_of(task, 0)
+            row = self._row_of(task, wall=0)
             if row is None:
                 return
         row.durations[bucket] += 1
@@ -139,13 +156,13 @@ class TaskNames:
 
     def failed(self, task: Task) -> None:
         """Counts a run that has failed."""
-        row = self._row_of(task, 0)
+        row = self._row_of(task, wall=0)
         if row is not None:
             row.failed += 1
 
     def removed(self, task: Task) -> None:
-        """Counts a task out that is deleted."""
-        row = self._row_of(task, 0)
+        """Removes a deleted task from the counts."""
+        row = self._row_of(task, wall=0)
         if row is not None:
             row.states[task.state] -= 1
             row.states[NEW] += 1
@@ -154,11 +171,15 @@ class TaskNames:
                 self._retire(row)
 
     def _row_of(self, task: Task, wall: int) -> Row | None:
-        """The row that a task is, or is about to be, counted in. It will be written."""
+        """Finds or creates a task's row, and marks the row as changed.
+
+        Returns None if `count_older` has not reached the task yet. `wall` is the creation time for
+        a new row. Callers pass 0 if the task is already counted.
+        """
         if self.counted_to is not None and task.id > self.counted_to:
             return None
-        of_queue = self.rows.get(task.queue)
-        row = None if of_queue is None else of_queue.get(task.name)
+        queue_rows = self.rows.get(task.queue)
+        row = None if queue_rows is None else queue_rows.get(task.name)
         if row is None:
             row = self.rests.get(task.queue) or self.rests.get(NO_QUEUE) or self._make(task, wall)
         elif row.is_idle:
@@ -172,22 +193,26 @@ class TaskNames:
         return row
 
     def _make(self, task: Task, wall: int) -> Row:
+        """Creates a named row for a task if the limits allow it, and otherwise a rest."""
         if self._make_room(task.queue):
             row = Row(task.queue, task.name, wall)
+        elif len(self.rests) < REST_COUNT_MAX:
+            row = Row(task.queue, None, wall)
         else:
-            row = Row(task.queue if len(self.rests) < REST_COUNT_MAX else NO_QUEUE, None, wall)
+            row = Row(NO_QUEUE, None, wall)
         self._enter(row)
         return row
 
     def _make_room(self, queue: str) -> bool:
-        """Whether a queue may have one more row. The first row without tasks may give way to it."""
-        is_crowded = len(self.rows.get(queue, ())) >= QUEUE_ROW_COUNT_MAX
-        if not is_crowded and self._count < ROW_COUNT_MAX:
+        """Returns whether a queue may get another row, evicting an idle row if necessary."""
+        is_queue_full = len(self.rows.get(queue, ())) >= QUEUE_ROW_COUNT_MAX
+        if not is_queue_full and self._count < ROW_COUNT_MAX:
             return True
-        at = bisect_left(self._idle, (queue, "")) if is_crowded else 0
-        if at == len(self._idle) or (is_crowded and self._idle[at][0] != queue):
+        # A queue at its own limit must evict one of its own rows.
+        index = bisect_left(self._idle, (queue, "")) if is_queue_full else 0
+        if index == len(self._idle) or (is_queue_full and self._idle[index][0] != queue):
             return False
-        idle_queue, name = self._idle.pop(at)
+        idle_queue, name = self._idle.pop(index)
         self._delete(self.rows[idle_queue].pop(name))
         self._count -= 1
         if not self.rows[idle_queue]:
@@ -202,7 +227,7 @@ class TaskNames:
             self._count += 1
 
     def _retire(self, row: Row) -> None:
-        """The row has no tasks any more."""
+        """Handles a row without tasks. A rest is deleted, and a named row becomes evictable."""
         if row.name is None:
             self._delete(self.rests.pop(row.queue))
         else:
@@ -214,7 +239,7 @@ class TaskNames:
         self._view.delete(row.key)
 
     def count_older(self, tasks: TaskStore, limit: int, wall: int) -> None:
-        """Counts at most `limit` more tasks from before level 3, once the index has them all."""
+        """Counts up to `limit` more tasks from before level 3, if the task index is complete."""
         after = self.counted_to
         if after is None or tasks.index is None or not tasks.index.complete:
             return
@@ -233,7 +258,7 @@ class TaskNames:
         self._view.put(keys.NAMED_TO, pack(self.counted_to))
 
     def begin_empty(self) -> None:
-        """The cluster has no tasks, so there are no older ones to count."""
+        """Marks the counts as complete, for a cluster that is upgraded while it has no tasks."""
         self.counted_to = None
         self._view.put(keys.NAMED_TO, pack(None))
 

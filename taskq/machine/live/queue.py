@@ -1,10 +1,8 @@
-"""Queues: settings, counts, and the place from which ready tasks are read.
+"""Keeps the settings and task counts of queues, and handles the commands that manage queues.
 
-At most 10,000, all in memory; the record of a queue that changed is written once per entry. From
-feature level 2 on a queue that nobody needs gives way to a new one (`SpareQueues`).
-`low` is a place below which no task is ready: after a restart in mid-drain the deleted keys in
-front of it are not walked. It depends only on what was applied: a claim takes the smallest place,
-so nothing is left below it.
+There are at most 10,000 queues, and all are kept in memory. A changed queue is written once per log
+entry. From feature level 2 on, a new queue evicts an unused queue when the limit is reached (see
+`SpareQueues`).
 """
 
 from __future__ import annotations
@@ -29,18 +27,35 @@ from taskq.text.refusal_text import non_empty_queue_text
 if TYPE_CHECKING:
     from taskq.machine.live.state import State
 
-# What a queue's tasks are called that keep it from being deleted.
+# The task states that prevent the deletion of a queue, as the error message names them.
 _COUNTED = ("ready", "scheduled", "retrying", "leased", "dead")
+# The number of optional fields at the end of a queue's record.
+_OPTIONAL_FIELD_COUNT = 7
 
 
 class Queue:
-    """One queue. `by_state`: its tasks; new and ended ones only since this node started, as
-    `failed`, the runs that failed. `is_listed`: whether `SpareQueues` has it in its list."""
+    """The settings, task counts and cached next tasks of one queue."""
 
     __slots__ = (
-        *("_changed", "_spare", "ageing_ms", "by_state", "failed", "is_listed", "lease_ms", "low"),
-        *("is_changed", "name", "paused", "suspended", "window", "_ready_high", "_ready_low"),
-        *("lane_max_waiting", "max_waiting", "woken", "times"),
+        "_changed",
+        "_ready_high",
+        "_ready_low",
+        "_spare",
+        "ageing_ms",
+        "by_state",
+        "failed",
+        "is_changed",
+        "is_listed",
+        "lane_max_waiting",
+        "lease_ms",
+        "low",
+        "max_waiting",
+        "name",
+        "paused",
+        "suspended",
+        "times",
+        "window",
+        "woken",
     )
 
     def __init__(
@@ -52,74 +67,90 @@ class Queue:
         changed: dict[str, Queue],
         spare: SpareQueues,
     ) -> None:
+        """Loads a queue from its `record`, or creates a new queue if that is None."""
         self.name = name
-        self.is_listed = False
-        self.is_changed = False  # in this entry
+        self.is_listed = False  # whether the queue is in the list of `SpareQueues`
+        self.is_changed = False  # whether the current log entry must write the queue
         self._spare = spare
-        self.ageing_ms = 0
-        self.lease_ms = 0  # 0: the broker's
-        self.max_waiting = self.lane_max_waiting = 0  # 0: no cap
+
+        self.ageing_ms = 0  # the waiting time that is worth one priority level, or 0 for no ageing
+        self.lease_ms = 0  # 0 means the cluster's default
+        self.max_waiting = 0  # the cap on waiting tasks, or 0 for no cap
+        self.lane_max_waiting = 0  # the same cap for each lane (tenant) of the queue
         self.paused = False
-        self.by_state = tasks = StateCounts()
-        self._ready_high = self._ready_low = 0  # ready tasks of these tiers
-        self.failed = 0
-        self.suspended = 0  # of the scheduled tasks
-        # Ready workflows that have begun. It may lack those that were ready before feature level 4.
+
+        # The counts of new and ended tasks are not stored, so they restart from 0 with the node.
+        tasks = StateCounts()
+        self.by_state = tasks
+        self._ready_high = 0  # ready tasks of high priority
+        self._ready_low = 0  # ready tasks of low priority
+        self.failed = 0  # failed runs since the node started
+        self.suspended = 0  # suspended workflows, which also count as scheduled
+        # Workflows that are ready to resume. Those from before feature level 4 may be missing.
         self.woken = 0
-        self.times = times = ReadyTimes(view, name)
+        times = ReadyTimes(view, name)
+        self.times = times
+
+        # No ready task has a smaller place (sort key). Scans start here, and so skip the deleted
+        # keys of claimed tasks. The value is replicated, so it must depend only on log entries.
         self.low = keys.FIRST_PLACE
         edge = None
         if record is not None:
-            self.ageing_ms, self.lease_ms, self.paused, counts, self.low, *later = unpack(record)
-            later += [0] * (7 - len(later))
-            self.suspended, self.woken, self.max_waiting, self.lane_max_waiting = later[:4]
-            times.stored, times.count, times.wall = later[4:]
+            self.ageing_ms, self.lease_ms, self.paused, counts, self.low, *optional = unpack(record)
+            optional += [0] * (_OPTIONAL_FIELD_COUNT - len(optional))
+            self.suspended, self.woken, self.max_waiting, self.lane_max_waiting = optional[:4]
+            times.stored, times.count, times.wall = optional[4:]
             self._ready_high, _, self._ready_low = counts[:3]
             tasks.ready = sum(counts[:3])
             tasks.scheduled, tasks.retrying, tasks.leased, tasks.dead = counts[3:]
-            edge = keys.before(self.low)  # `low` itself is read
+            edge = keys.before(self.low)  # the first scan must include `low`
         self.window = ReadyWindow(view, budget, name, edge)
-        self._changed = changed
+        self._changed = changed  # shared with `Queues`
         if record is None:
             self.touch()
 
     def touch(self) -> None:
-        """The record has to be written at the end of this entry."""
+        """Marks the queue to be written at the end of the current log entry."""
         if not self.is_changed:
             self.is_changed = True
             self._changed[self.name] = self
 
     def encode(self) -> bytes:
-        """The queue's record."""
-        later = [self.suspended, self.woken, self.max_waiting, self.lane_max_waiting]
+        """Returns the queue's stored record. Trailing optional fields are omitted if they are 0."""
+        optional = [self.suspended, self.woken, self.max_waiting, self.lane_max_waiting]
         times = self.times
         if times.count or times.stored:
-            later += [times.stored, times.count, times.wall]
-        while later and not later[-1]:
-            later.pop()
-        return pack(self.ageing_ms, self.lease_ms, self.paused, self.counts, self.low, *later)
+            optional += [times.stored, times.count, times.wall]
+        while optional and not optional[-1]:
+            optional.pop()
+        return pack(self.ageing_ms, self.lease_ms, self.paused, self.counts, self.low, *optional)
 
     @property
     def counts(self) -> list[int]:
-        """As in the record: ready high, normal, low, scheduled, retrying, leased, dead."""
-        tasks, high, low = self.by_state, self._ready_high, self._ready_low
+        """The task counts, with ready tasks split into high, normal and low priority."""
+        tasks = self.by_state
+        high = self._ready_high
+        low = self._ready_low
         normal = tasks.ready - high - low
         return [high, normal, low, tasks.scheduled, tasks.retrying, tasks.leased, tasks.dead]
 
     @property
     def ready(self) -> int:
-        """Ready tasks of all tiers."""
+        """The number of ready tasks."""
         return self.by_state.ready
 
     @property
     def waiting(self) -> int:
-        """Tasks that count against its cap. Workflows that are suspended or woken do not, or they
-        could take the room that their own children need."""
+        """The number of tasks that count against `max_waiting`.
+
+        Suspended and resuming workflows are excluded. They could otherwise use up the capacity that
+        their own children need.
+        """
         return self.by_state.waiting - self.suspended - self.woken
 
     @property
     def is_spare(self) -> bool:
-        """Whether it may give way to a new one; see `SpareQueues`."""
+        """Whether the queue may be evicted. See `SpareQueues`."""
         tasks = self.by_state
         if tasks.waiting or tasks.leased or tasks.dead:
             return False
@@ -128,13 +159,18 @@ class Queue:
 
     @property
     def leased(self) -> int:
-        """Running tasks."""
+        """The number of running tasks."""
         return self.by_state.leased
 
     def moved(self, priority: int, origin: int, to: int) -> None:
-        """Counts a task out of a state and into another."""
+        """Updates the counts for a task that moves from the state `origin` to the state `to`."""
         self.by_state.shift(origin, to)
-        change = 1 if to == READY else -1 if origin == READY else 0
+        if to == READY:
+            change = 1
+        elif origin == READY:
+            change = -1
+        else:
+            change = 0
         if priority >= TIER_HIGH_MIN:
             self._ready_high += change
         elif priority < TIER_NORMAL_MIN:
@@ -145,8 +181,11 @@ class Queue:
             self._spare.add(self)
 
     def took(self, place: bytes) -> None:
-        """The task at this place, the smallest of all, was claimed or looked at. Recorded even if
-        nothing else changes: `low` is part of the state, the same on a node that restarted."""
+        """Advances `low` to the place of the task that was just taken from the front.
+
+        The queue is written even if nothing else changes, because `low` must be the same after a
+        restart.
+        """
         self.low = place
         self.touch()
 
@@ -171,10 +210,10 @@ class Queues:
         self._changed: dict[str, Queue] = {}
         self._names: list[str] = []  # sorted
         self.by_name: dict[str, Queue] = {}
-        self._last: Queue | None = None  # that `find` returned: mostly it is asked for again
+        self._last: Queue | None = None  # a cache of the last lookup
         self.spare = SpareQueues(self.by_name)
-        # By queue, the tasks that caps have refused since the node's metrics last emptied this. It
-        # is not stored, so `apply` must never depend on it.
+        # For each queue, the number of tasks that caps have refused. The node's metrics read and
+        # clear it. It is not replicated, so command handlers must never depend on it.
         self.cap_refusals: dict[str, int] = {}
         for key, record in view.scan(keys.QUEUE, None, QUEUE_COUNT_MAX):
             self._add(key[1:].decode(), record)
@@ -190,36 +229,38 @@ class Queues:
         return queue
 
     def count_cap_refusal(self, name: str, count: int) -> None:
-        """The cap of a queue, or of one of its lanes, has refused so many tasks."""
+        """Records that the cap of a queue or of one of its lanes has refused `count` tasks."""
         self.cap_refusals[name] = self.cap_refusals.get(name, 0) + count
 
     def find(self, name: str) -> Queue | None:
-        """The queue, or None."""
+        """Returns the queue with this name, or None."""
         queue = self._last
         if queue is None or queue.name != name:
-            queue = self._last = self.by_name.get(name)
+            queue = self.by_name.get(name)
+            self._last = queue
         return queue
 
     def of(self, task: Task) -> Queue:
-        """The queue of a task that has not ended."""
+        """Returns the queue of a task that has not ended."""
         queue = self._last
         if queue is None or queue.name != task.queue:
-            queue = self._last = self.by_name[task.queue]
+            queue = self.by_name[task.queue]
+            self._last = queue
         return queue
 
     def names(self) -> list[str]:
-        """All names, sorted. Not to be changed."""
+        """Returns the sorted queue names. Callers must not modify the list."""
         return self._names
 
     def make(self, name: str) -> Queue | Refusal:
-        """A queue that is not there yet. Refused: TOO_MANY_QUEUES."""
+        """Creates a new queue, or returns a TOO_MANY_QUEUES refusal."""
         if len(self.by_name) >= QUEUE_COUNT_MAX:
             text = f"there are {QUEUE_COUNT_MAX} queues; no more can be made"
             return refuse(ErrorCode.TOO_MANY_QUEUES, text)
         return self._add(name, None)
 
     def remove(self, queue: Queue) -> None:
-        """An empty queue leaves."""
+        """Deletes an empty queue."""
         assert not any(queue.counts), "a queue that has tasks"
         queue.times.save()
         del self.by_name[queue.name]
@@ -240,14 +281,14 @@ class Queues:
 
 
 class SpareQueues:
-    """Finds the first queue that may give way to a new one, without looking at all of them.
+    """Finds a queue to evict without examining all queues.
 
-    A spare queue is empty, is not paused, and has no settings of its own. Nothing is lost with it:
-    the next submit to it makes the same one again. The first by name goes, so that every node takes
-    the same one, also one that has just restarted.
+    A queue is *spare* if it is empty, is not paused, and has no custom settings. Evicting it loses
+    nothing, because the next submit creates it again. Queues are evicted in order of name, so that
+    all nodes choose the same queue, even after a restart.
 
-    This list has every queue that is spare, and maybe others, which are dropped when they are met.
-    Whoever makes a queue spare calls `add`.
+    Code that makes a queue spare must call `add`. A listed queue that is no longer spare stays in
+    the list until `first` reaches it.
     """
 
     __slots__ = ("_names", "_queues")
@@ -257,23 +298,23 @@ class SpareQueues:
         self._names = sorted(queues)
 
     def add(self, queue: Queue) -> None:
-        """The queue may be spare now."""
+        """Lists a queue that may have become spare."""
         if not queue.is_listed:
             queue.is_listed = True
             insort(self._names, queue.name)
 
     def remove(self, queue: Queue) -> None:
-        """The queue is gone."""
+        """Removes a deleted queue from the list."""
         if queue.is_listed:
             queue.is_listed = False
             del self._names[bisect_left(self._names, queue.name)]
 
     def first(self) -> Queue | None:
-        """The first spare queue by name, or None."""
-        for passed, name in enumerate(self._names):
+        """Returns the spare queue with the smallest name, or None."""
+        for index, name in enumerate(self._names):
             queue = self._queues[name]
             if queue.is_spare:
-                del self._names[:passed]
+                del self._names[:index]
                 return queue
             queue.is_listed = False
         self._names.clear()
@@ -281,12 +322,12 @@ class SpareQueues:
 
 
 def no_queue(name: str) -> Refusal:
-    """The answer for a name without a queue."""
+    """Returns the refusal for an unknown queue."""
     return refuse(ErrorCode.NOT_FOUND, f"there is no queue {name}")
 
 
 def ensure_queue(state: State, name: str) -> Queue | Refusal:
-    """The queue, made if there is none. Refused: TOO_MANY_QUEUES."""
+    """Returns a queue, creating it if necessary. May refuse with TOO_MANY_QUEUES."""
     queues = state.queues
     queue = queues.find(name)
     if queue is not None:
@@ -299,14 +340,15 @@ def ensure_queue(state: State, name: str) -> Queue | Refusal:
 
 
 def create_queue(state: State, command: CreateQueue | PutQueue) -> Done | Refusal:
-    """Makes a queue with its settings; the same again is fine."""
+    """Creates a queue. Also succeeds if the queue already exists with the same settings."""
     lease_ms = command.lease_ms or 0
     queue = state.queues.find(command.queue)
     if queue is None:
-        made = ensure_queue(state, command.queue)
-        if isinstance(made, Refusal):
-            return made
-        made.ageing_ms, made.lease_ms = command.ageing_ms, lease_ms
+        created = ensure_queue(state, command.queue)
+        if isinstance(created, Refusal):
+            return created
+        created.ageing_ms = command.ageing_ms
+        created.lease_ms = lease_ms
         return Done()
     if (queue.ageing_ms, queue.lease_ms) != (command.ageing_ms, lease_ms):
         text = (
@@ -318,13 +360,14 @@ def create_queue(state: State, command: CreateQueue | PutQueue) -> Done | Refusa
 
 
 def put_queue(state: State, command: PutQueue) -> Done | Refusal:
-    """Makes a queue, or changes its caps. Tasks that wait beyond a new cap stay."""
+    """Creates a queue or changes its caps. Lowering a cap does not remove any tasks."""
     if command.queue == WEBHOOK_QUEUE:
         return refuse(ErrorCode.INVALID_REQUEST, f"queue: {WEBHOOK_QUEUE} is reserved")
+    # For an existing queue, `create_queue` only checks that these two settings are unchanged.
     if command.ageing_ms or command.lease_ms or state.queues.find(command.queue) is None:
-        made = create_queue(state, command)
-        if isinstance(made, Refusal):
-            return made
+        created = create_queue(state, command)
+        if isinstance(created, Refusal):
+            return created
     queue = state.queues.by_name[command.queue]
     if command.max_waiting is not None:
         queue.max_waiting = command.max_waiting
@@ -336,25 +379,26 @@ def put_queue(state: State, command: PutQueue) -> Done | Refusal:
 
 
 def delete_queue(state: State, command: DeleteQueue) -> Done | Refusal:
-    """Removes a queue without waiting, leased and dead tasks; those that have ended need none."""
+    """Deletes a queue, unless it has waiting, leased or dead tasks."""
     queue = state.queues.find(command.queue)
     if queue is None:
         return no_queue(command.queue)
-    counted = (queue.ready, *queue.counts[3:])
-    if any(counted):
-        text = non_empty_queue_text(command.queue, dict(zip(_COUNTED, counted, strict=True)))
+    tasks = queue.by_state
+    counts = (tasks.ready, tasks.scheduled, tasks.retrying, tasks.leased, tasks.dead)
+    if any(counts):
+        text = non_empty_queue_text(command.queue, dict(zip(_COUNTED, counts, strict=True)))
         return refuse(ErrorCode.WRONG_STATE, text)
     state.queues.remove(queue)
     return Done()
 
 
 def pause_queue(state: State, command: PauseQueue) -> Done | Refusal:
-    """Claims pass the queue over."""
+    """Pauses a queue, so that claims skip it."""
     return _set_paused(state, command.queue, paused=True)
 
 
 def resume_queue(state: State, command: ResumeQueue) -> Done | Refusal:
-    """Claims see the queue again."""
+    """Resumes a queue, and notifies the claims that are waiting for it."""
     done = _set_paused(state, command.queue, paused=False)
     if isinstance(done, Done):
         state.readied.add(command.queue)

@@ -1,13 +1,15 @@
-"""Which task of a queue is next: highest priority first, then first in, first out.
+"""Caches the next ready tasks of each queue, in the order in which workers claim them.
 
-A ready task's key ends in (rank, sequence); the smallest is next. Without ageing the rank is
-255 - priority. With ageing, one step of priority is worth `ageing_ms` of waiting: the rank is
-the moment of becoming ready plus (255 - priority) * ageing_ms, so that nobody who comes more than
-255 * ageing_ms later can pass, and the order never has to be computed anew.
+Each ready task has a *place*, a sort key made of (rank, sequence number). The task with the
+smallest place is next. This means highest priority first, and then first in, first out.
 
-`ReadyWindow` is a cache of the next ready tasks of one queue, refilled by `scan` from where it
-ended, so that deleted keys are not walked again. It may hold tasks that are no longer ready; who
-pops checks the task. `WindowBudget` keeps the windows of all queues together within bounds.
+    rank without ageing:  255 - priority
+    rank with ageing:     (time of becoming ready) + (255 - priority) * ageing_ms
+
+With ageing, one priority level is worth `ageing_ms` of waiting. A task can then be overtaken only
+by tasks that arrive within 255 * ageing_ms, and ranks never need to be recomputed.
+
+`ReadyWindow` is the cache of one queue. `WindowBudget` limits the memory of all windows together.
 """
 
 from __future__ import annotations
@@ -18,40 +20,42 @@ from typing import Final
 from taskq.machine.records import keys
 from taskq.machine.records.view import View
 
-# Tasks read ahead at once by a queue that is claimed from: so many at first, twice as many with
-# each refill, and so many at most, which makes the scan cheap per task (about 0.3 MiB).
+# A window's capacity starts at FIRST_COUNT tasks, and doubles with each refill up to REFILL_COUNT
+# (about 0.3 MiB). Large scans cost less per task.
 FIRST_COUNT = 16
 REFILL_COUNT = 2_048
-# A window grows to so many refills if it then has all tasks of its queue: each scan makes the
-# young tasks write their places.
+# A window may grow to this multiple of REFILL_COUNT if it then holds its whole queue. That avoids
+# scans, which would flush the deferred writes of `store/young.py`.
 WHOLE_REFILLS = 4
-# All windows, beside what each has at first: about 20 MiB where each is as full as it may be.
+# The capacity that all windows share, beyond FIRST_COUNT each. It takes about 20 MiB at most.
 TOTAL_COUNT = 65_536
 
-# Tasks that have left a window are let go of while the processor's cache still has them.
-_LEFT_COUNT_MAX: Final = 128
+# Popped entries are freed in batches of this size, while they are still in the processor's cache.
+_POPPED_COUNT_MAX: Final = 128
 
-# (place, task id)
+# An entry of a window: (place, task id).
 Place = tuple[bytes, bytes]
 
 
 class WindowBudget:
-    """Shares out what windows may hold: a refill doubles its window's room, and where there is not
-    enough for all, those that were not refilled for longest fall back to what they began with."""
+    """Divides `TOTAL_COUNT` among the windows.
+
+    When the budget is exceeded, the least recently grown windows shrink to their initial capacity.
+    """
 
     __slots__ = ("_grown", "_total")
 
     def __init__(self) -> None:
-        self._grown: dict[ReadyWindow, None] = {}  # the one refilled last at the end
+        self._grown: dict[ReadyWindow, None] = {}  # an ordered set, least recently grown first
         self._total = 0
 
-    def grow(self, window: ReadyWindow, room_max: int) -> None:
-        """More room for a window that is refilled, or full."""
+    def grow(self, window: ReadyWindow, capacity_max: int) -> None:
+        """Doubles the capacity of a window, up to `capacity_max`."""
         self._grown.pop(window, None)
         self._grown[window] = None
-        room = min(2 * window.room, room_max)
-        self._total += room - window.room
-        window.room = room
+        capacity = min(2 * window.room, capacity_max)
+        self._total += capacity - window.room
+        window.room = capacity
         while self._total > TOTAL_COUNT:
             oldest = next(iter(self._grown))
             if oldest is window:
@@ -62,55 +66,67 @@ class WindowBudget:
             oldest.shrink()
 
     def leave(self, window: ReadyWindow) -> None:
-        """The room of a window that is not used any more is free."""
+        """Frees the capacity of a window that is no longer used."""
         if window in self._grown:
             del self._grown[window]
             self._total -= window.room - FIRST_COUNT
 
 
 class ReadyWindow:
-    """The next ready tasks of one queue. Everything up to `_edge` is in `_next`; beyond is not.
-    `_edge` None: all ready tasks of the queue are in `_next`. At most twice `room` are.
+    """Caches the next ready tasks of one queue.
 
-    `_next` has their places, and `_ids` their ids. These are lists in order, because nearly all
-    tasks come at the end and all leave at the start: those before `_start` have left."""
+    An entry may be stale, so the caller of `pop` must check that the task is still ready.
+    """
 
     __slots__ = (
-        *("_edge", "_ids", "_is_claimed_from", "_next", "_budget", "_start", "_view"),
-        *("prefix", "room"),
+        "_budget",
+        "_edge",
+        "_ids",
+        "_is_claimed_from",
+        "_next",
+        "_start",
+        "_view",
+        "prefix",
+        "room",
     )
 
     def __init__(self, view: View, budget: WindowBudget, queue: str, edge: bytes | None) -> None:
         self._view = view
         self._budget = budget
-        self.room = FIRST_COUNT
+        self.room = FIRST_COUNT  # the capacity; `push` trims the window at twice this size
         self.prefix = keys.ready_prefix(queue)
+        # Parallel lists of places and task ids, sorted by place. Plain lists are fast enough,
+        # because nearly all tasks arrive at the end, and all tasks leave from the front.
         self._next: list[bytes] = []
         self._ids: list[bytes] = []
-        self._start = 0
+        self._start = 0  # the entries before this index have been popped
+        # The window is complete up to this place, and the next scan continues from it.
+        # None means that the window holds all ready tasks of the queue.
         self._edge = edge
-        self._is_claimed_from = False
+        self._is_claimed_from = False  # whether `pop` has ever been called
 
     def push(self, place: bytes, task_id: bytes) -> None:
-        """A task became ready; one beyond the edge will be read when its turn comes."""
+        """Adds a task that became ready. A task beyond `_edge` is left for a later scan."""
         if self._edge is not None and place > self._edge:
             return
-        waiting = self._next
-        if not waiting or place > waiting[-1]:
-            waiting.append(place)
+        places = self._next
+        if not places or place > places[-1]:
+            places.append(place)
             self._ids.append(task_id)
         else:
-            position = bisect_right(waiting, place, self._start)
-            waiting.insert(position, place)
+            position = bisect_right(places, place, self._start)
+            places.insert(position, place)
             self._ids.insert(position, task_id)
-        if len(waiting) > 2 * self.room and self._edge is None and self._is_claimed_from:
+        if len(places) > 2 * self.room and self._edge is None and self._is_claimed_from:
             self._budget.grow(self, WHOLE_REFILLS * REFILL_COUNT)
-        if len(waiting) > 2 * self.room:
+        if len(places) > 2 * self.room:
             self.shrink()
 
     def pop(self, ready_count: int = 0) -> Place | None:
-        """Takes the next task, or None when no task is ready. `ready_count`: how many are, if that
-        is known."""
+        """Removes and returns the next entry, or returns None if no task is ready.
+
+        `ready_count` is the number of ready tasks in the queue, or 0 if it is unknown.
+        """
         self._is_claimed_from = True
         if not self._next:
             if self._edge is None:
@@ -120,29 +136,31 @@ class ReadyWindow:
                 return None
         found = self._next[self._start], self._ids[self._start]
         self._start += 1
-        if self._start == len(self._next) or self._start >= min(self.room, _LEFT_COUNT_MAX):
-            self._drop_left()
+        if self._start == len(self._next) or self._start >= min(self.room, _POPPED_COUNT_MAX):
+            self._drop_popped()
         return found
 
     def upcoming(self, count: int) -> list[bytes]:
-        """Ids of the tasks that `pop` gives next, as far as they are read already; at most so
-        many."""
+        """Returns the ids of up to `count` cached tasks that `pop` will return next."""
         return self._ids[self._start : self._start + count]
 
     def shrink(self) -> None:
-        """Lets go of what has left; then, if need be, of what is far away."""
-        self._drop_left()
+        """Frees the popped entries, and trims the window to its capacity."""
+        self._drop_popped()
         if len(self._next) > self.room:
-            del self._next[self.room :], self._ids[self.room :]
+            del self._next[self.room :]
+            del self._ids[self.room :]
             self._edge = self._next[-1]
 
-    def _drop_left(self) -> None:
-        del self._next[: self._start], self._ids[: self._start]
+    def _drop_popped(self) -> None:
+        del self._next[: self._start]
+        del self._ids[: self._start]
         self._start = 0
 
     def _refill(self, edge: bytes, ready_count: int) -> None:
-        whole = WHOLE_REFILLS * REFILL_COUNT
-        self._budget.grow(self, whole if 0 < ready_count < whole else REFILL_COUNT)
+        whole_queue_max = WHOLE_REFILLS * REFILL_COUNT
+        fits_whole_queue = 0 < ready_count < whole_queue_max
+        self._budget.grow(self, whole_queue_max if fits_whole_queue else REFILL_COUNT)
         found = self._view.scan(self.prefix, self.prefix + edge, self.room)
         size = len(self.prefix)
         self._next = [key[size:] for key, _ in found]

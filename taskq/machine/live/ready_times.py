@@ -1,13 +1,17 @@
-"""How many of a queue's ready tasks became ready in each second, from feature level 4 on.
+"""Tracks how long the oldest ready task of a queue has waited, from feature level 4 on.
 
-    7 <queue> 00 <second 8>    wall time of the first of them, and how many are still ready
+The first task in a queue is not always the oldest, because of priorities, lanes and resumed
+workflows. One key per task would be slow, so tasks are counted by the second in which they became
+ready:
 
-The order of a queue does not tell its oldest task: priorities, lanes and woken workflows pass it.
-A key for each task would be slow. The newest count is part of the queue's record, so a queue that
-keeps up hardly writes any of these records.
+    key:    keys.READY_TIMES, queue name, zero byte, second
+    value:  [wall time of the first such task, number that are still ready]
 
-Tasks that were ready before the upgrade are not counted. One of them may take the count of a task
-of the same second, so no count is ever too high.
+The count of the newest second is stored in the queue's own record instead. A queue without a
+backlog therefore rarely writes these keys.
+
+Tasks that were ready before the upgrade are not counted. Removing such a task may still decrement
+the count of its second, so a count can be too low, but never too high.
 """
 
 from __future__ import annotations
@@ -22,21 +26,25 @@ _SECOND_MS: Final = 1_000
 
 
 class ReadyTimes:
-    """The counts of one queue. `stored` is the sum of those that have records."""
+    """Counts the ready tasks of one queue by the second in which they became ready."""
 
     __slots__ = ("_first_wall", "_left", "_low", "_prefix", "_view", "count", "stored", "wall")
 
     def __init__(self, view: View, queue: str) -> None:
         self._view = view
         self._prefix = keys.READY_TIMES + queue.encode() + b"\0"
-        self.stored = self.count = self.wall = 0
-        self._left: dict[int, int] = {}  # in this entry: second -> tasks that are no longer ready
-        # For questions: no record is below the second `_low`, and the time in the first one.
-        self._low = self._first_wall = 0
+        self.stored = 0  # the sum of the counts that have their own records
+        self.count = 0  # the count of the newest second
+        self.wall = 0  # when the first task of the newest second became ready
+        self._left: dict[int, int] = {}  # the decrements that `save` will apply, by second
+        # Caches for `oldest`.
+        self._low = 0  # no record has an earlier second
+        self._first_wall = 0  # the time in the earliest record, or 0 if it is unknown
 
     def add(self, wall: int) -> None:
-        """A task has become ready."""
+        """Counts a task that became ready at the time `wall`."""
         if self.count and wall // _SECOND_MS != self.wall // _SECOND_MS:
+            # A new second has begun, so move the previous count to its own record.
             self._change(self.wall // _SECOND_MS, self.count)
             self.count = 0
         if not self.count:
@@ -44,7 +52,7 @@ class ReadyTimes:
         self.count += 1
 
     def remove(self, wall: int) -> None:
-        """A task that became ready at this time is no longer ready."""
+        """Stops counting a task. `wall` is the time at which the task became ready."""
         second = wall // _SECOND_MS
         if self.count and second == self.wall // _SECOND_MS:
             self.count -= 1
@@ -54,30 +62,40 @@ class ReadyTimes:
             self._left[second] = self._left.get(second, 0) + 1
 
     def save(self) -> None:
-        """Writes the counts that this entry has lowered."""
+        """Writes the counts that the current log entry has decremented."""
         while self._left:
             second, count = self._left.popitem()
             self._change(second, -count)
 
     def _change(self, second: int, change: int) -> None:
+        """Adds `change` to the stored count of a second. A count of 0 has no record."""
         key = self._prefix + keys.u64(second)
         record = self._view.get(key)
-        wall, before = [self.wall, 0] if record is None else unpack(record)
-        count = max(before + change, 0)
-        self.stored += count - before
-        if count and before:
+        wall = self.wall
+        old_count = 0
+        if record is not None:
+            wall, old_count = unpack(record)
+        count = max(old_count + change, 0)
+        self.stored += count - old_count
+        if count and old_count:
             self._view.put(key, pack(wall, count))
         elif count:
             self._view.create(key, pack(wall, count))
-        elif before:
+        elif old_count:
             self._view.delete(key)
         if second <= self._low:
-            self._low, self._first_wall = second, 0
+            self._low = second
+            self._first_wall = 0
 
     def oldest(self, now: int) -> int:
-        """When the oldest counted task became ready, to within a second; at most `now`."""
+        """Returns when the oldest counted task became ready, to within a second.
+
+        Returns `now` if that is earlier, or if no task is counted.
+        """
         if self.stored and not self._first_wall:
             after = self._prefix + keys.u64(self._low - 1) if self._low else None
-            self._first_wall = unpack(self._view.scan(self._prefix, after, 1)[0][1])[0]
+            _, record = self._view.scan(self._prefix, after, 1)[0]
+            self._first_wall = unpack(record)[0]
             self._low = self._first_wall // _SECOND_MS
+        # A time of 0 means that there is no such task.
         return min(now, self._first_wall or now, self.wall or now)

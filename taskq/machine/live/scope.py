@@ -1,7 +1,7 @@
-"""The scope of an API key: the queues and workers that the asker of a question may know of.
+"""Restricts queries to the queues and workers that an API key may see, its *scope*.
 
-A key that is not limited has the scope None. What lies outside a scope is answered as if it did not
-exist. The log knows nothing of keys, so no handler gets a scope.
+An unrestricted key has the scope None. Anything outside a scope is treated as if it did not exist.
+Log entries carry no API keys, so command handlers never receive a scope.
 """
 
 from __future__ import annotations
@@ -11,52 +11,55 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from typing import Protocol
 
-# Greater than any character of a name.
+# Sorts after every character of a name, so `prefix + BEHIND` bounds all names with that prefix.
 BEHIND = "\U0010ffff"
 
 
 class KeyScope(Protocol):
-    """What the machine needs to know of a limited key. The node implements it."""
+    """The permissions of a restricted API key. The node provides the implementation."""
 
     @property
     def only(self) -> str | None:
-        """The queue, if the pattern matches only one name; else None."""
+        """The queue name if `pattern` can match only one name, and otherwise None."""
 
     @property
     def pattern(self) -> str:
-        """The names of its queues, with the wildcards of a shell."""
+        """The shell-style pattern that the names of the key's queues must match."""
 
     @property
     def mark(self) -> bytes:
-        """What the ids of its workers begin with."""
+        """The prefix of the ids of the key's workers."""
 
     def covers(self, queue: str, /) -> bool:
-        """Whether the key may know of this queue and its tasks."""
+        """Returns whether the key may see a queue and its tasks."""
 
     def holds(self, worker_id: bytes, /) -> bool:
-        """Whether the key may know of this worker."""
+        """Returns whether the key may see a worker."""
 
 
 def covers(scope: KeyScope | None, queue: str) -> bool:
-    """Whether the asker may know of a queue."""
+    """Returns whether a queue is visible in a scope."""
     return scope is None or scope.covers(queue)
 
 
 def asked_queue(queue: str | None, scope: KeyScope | None) -> str | None:
-    """The queue that a question names, else the only one that the asker may know of, or None."""
-    return scope.only if queue is None and scope is not None else queue
+    """Returns the queue to filter a query by. It defaults to the scope's only queue, if any."""
+    if queue is None and scope is not None:
+        return scope.only
+    return queue
 
 
 def prefix_of(scope: KeyScope | None) -> str:
-    """What all names begin with that the asker may know of."""
+    """Returns the part of a scope's pattern before the first wildcard."""
     return "" if scope is None else re.split(r"[*?\[]", scope.pattern)[0]
 
 
 def covered_names(names: list[str], after: str, scope: KeyScope | None) -> Iterator[str]:
-    """The names after `after` that the asker may know of. `names` is sorted."""
+    """Iterates over the visible names that are greater than `after`. `names` must be sorted."""
     prefix = prefix_of(scope)
     start = max(bisect_right(names, after), bisect_left(names, prefix))
     is_single = scope is not None and scope.only is not None
     stop = bisect_right(names, prefix if is_single else prefix + BEHIND)
+    # Index lazily, because a slice would copy names that the caller may never read.
     found = map(names.__getitem__, range(start, stop))
     return found if scope is None else filter(scope.covers, found)

@@ -1,9 +1,10 @@
-"""Everything the handlers work on: the view, the clocks, and caches rebuilt from the heads alone.
+"""Defines `State`, the object through which command handlers and queries reach all data.
 
-Loading reads queues, workers, claims and leases, never the backlog, so that it costs the same
-with ten tasks waiting and with ten million.
+Loading a state reads the queues, workers and leases, but not the backlog. It therefore costs the
+same with ten waiting tasks as with ten million.
 
-Two commands change the state as a whole: `Configure` and `RaiseLevel`.
+This module also handles the two commands that affect the whole state. `Configure` changes the
+settings. `RaiseLevel` raises the *feature level*, the version of the rules that all nodes follow.
 """
 
 from __future__ import annotations
@@ -34,10 +35,11 @@ from taskq.machine.store.tasks import TaskStore
 from taskq.messages.terms import controls_flow
 from taskq.results import Done
 
-# The due indices whose `low` is stored, in the order of the record; append only.
+# The deadline indexes, in the order in which their `low` values are stored. Only append to this.
 _INDEXED = (keys.DUE_ELAPSED, keys.DUE_WALL, keys.TTL, keys.DEAD, keys.FORGET_DUE)
+# The content of the `keys.CLOCKS` record in a new state. `State.__init__` names the fields.
 _NO_CLOCKS = [0, 0, 0, 0, [], keys.FIRST_PLACE, 0]
-# Settings that came with a later feature level. Below it they keep their defaults.
+# The feature level that introduced each newer setting. Below that level, it keeps its default.
 _SINCE = {
     "suspended_max": levels.WORKFLOW_SETTINGS,
     "steps_size_max": levels.WORKFLOW_SETTINGS,
@@ -45,24 +47,25 @@ _SINCE = {
     "delayed_max": levels.DELAYED_BOUND,
 }
 
-# From here on a move of the log's wall time is noted. A leader makes up for less by itself.
-MOVED_BACK_MS, MOVED_FORWARD_MS = -5_000, 60_000
+# Jumps of the wall clock are recorded from these sizes on. The leader absorbs smaller jumps.
+MOVED_BACK_MS = -5_000
+MOVED_FORWARD_MS = 60_000
 
 _Memory = TypeVar("_Memory")
 
 
 class LeaseLost(NamedTuple):
-    """A lease ended without an outcome: something for the log."""
+    """Describes a lease that ended without an outcome, so that the node can log it."""
 
     task_id: bytes
     queue: str
     worker_id: bytes
-    why: str
-    expiries: int
+    why: str  # "timeout", "lease_expired" or "worker_dead"
+    expiries: int  # the number of leases that the task has lost so far
 
 
 class CancelWanted(NamedTuple):
-    """A running task should stop: to be pushed to its worker."""
+    """A cancellation request that the node must push to the worker of a running task."""
 
     task_id: bytes
     token: int
@@ -70,55 +73,98 @@ class CancelWanted(NamedTuple):
 
 
 class State:
-    """The first argument of every handler and question. An entry runs between `begin` and `save`.
+    """Ties together all parts of the state. It is the first argument of every handler.
 
-    `elapsed` and `wall` are the stamps of the entry being applied. `sequence` and `token` are the
-    last that were given out. `age_offset` is added to cluster time for `age_time`, and is None at
-    feature level 1. `wall_moved`: the wall time after its last move, and by how many ms.
+    Each log entry is applied between a call of `begin` and a call of `save`.
     """
 
     __slots__ = (
-        *("view", "elapsed", "wall", "sequence", "token", "level", "age_offset"),
-        *("wall_moved", "settings", "counters", "step_counts", "output_counts"),
-        *("queues", "leases", "workers", "indices", "finished", "tasks", "names", "waits"),
-        *("large", "removed_ended_wall"),
-        *("_memories", "hooks", "flow", "steps", "output", "watches_all"),
-        *("readied", "ended", "cancels", "lost", "written", "opened", "spare_work"),
+        "_memories",
+        "age_offset",
+        "cancels",
+        "counters",
+        "elapsed",
+        "ended",
+        "finished",
+        "flow",
+        "hooks",
+        "indices",
+        "large",
+        "leases",
+        "level",
+        "lost",
+        "names",
+        "opened",
+        "output",
+        "output_counts",
+        "queues",
+        "readied",
+        "removed_ended_wall",
+        "sequence",
+        "settings",
+        "spare_work",
+        "step_counts",
+        "steps",
+        "tasks",
+        "token",
+        "view",
+        "waits",
+        "wall",
+        "wall_moved",
+        "watches_all",
+        "workers",
+        "written",
     )
 
     def __init__(self, view: View, features: Sequence[Feature]) -> None:
         self.view = view
+
+        # Clocks and sequence numbers.
         record = view.get(keys.CLOCKS)
         clocks: list[Any] = _NO_CLOCKS if record is None else unpack(record)
-        self.elapsed: int = clocks[0]
-        self.wall: int = clocks[1]
-        self.sequence: int = clocks[2]
-        self.token: int = clocks[3]
-        self.finished = Finished(view, clocks[5], clocks[6])
+        elapsed, wall, sequence, token, stored_lows, finished_low, finished_count = clocks[:7]
+        self.elapsed: int = elapsed  # the current entry's cluster time, which is monotonic
+        self.wall: int = wall  # the current entry's wall time
+        self.sequence: int = sequence  # the last number given to a ready or scheduled task
+        self.token: int = token  # the last token given to a lease
+
+        # Indexes for retention and deadlines.
+        self.finished = Finished(view, finished_low, finished_count)
         self.large = LargeTasks(view)
-        lows: list[int] = clocks[4] + [0] * (len(_INDEXED) - len(clocks[4]))
-        self.indices = {f: DueIndex(view, f, low) for f, low in zip(_INDEXED, lows, strict=True)}
+        lows: list[int] = stored_lows + [0] * (len(_INDEXED) - len(stored_lows))
+        self.indices = {
+            family: DueIndex(view, family, low) for family, low in zip(_INDEXED, lows, strict=True)
+        }
+
+        # Values that concern the whole cluster.
         level, age_offset = load_level(view.get(keys.LEVEL))
         self.level: int = level
-        self.age_offset: int | None = age_offset
+        self.age_offset: int | None = age_offset  # see `age_time`; None at feature level 1
         moved = view.get(keys.WALL_MOVED)
+        # The last jump of the wall clock: (time after the jump, size in ms).
         self.wall_moved: tuple[int, int] | None = None if moved is None else tuple(unpack(moved))
         self.settings = load_settings(view.get(keys.SETTINGS))
         self.counters = Counters(view.get(keys.COUNTERS))
         self.step_counts = StepCounts(view.get(keys.STEP_COUNTS))
         self.output_counts = OutputCounts(view.get(keys.OUTPUT_COUNTS))
+
+        # Queues, workers and tasks.
         self.queues = Queues(view)
         self.workers = Workers(view)
         self.tasks = TaskStore(view, self.workers.by_id, self.indices[keys.FORGET_DUE])
         self.leases = self.tasks.leases
         self.waits = WaitIndex(view)
-        # The latest end of a task that was removed since the state was opened. It is not stored,
-        # so `apply` must never depend on it.
+        # The latest end time of any task that was removed since the state was loaded.
+        # It is not replicated, so command handlers must never depend on it.
         self.removed_ended_wall = 0
-        self._memories: dict[object, Any] = {one.memory: one.memory(view) for one in features}
-        # A field of `Feature` -> what the features have filled in there, in their order.
+
+        # The features that plug into the core.
+        self._memories: dict[object, Any] = {
+            feature.memory: feature.memory(view) for feature in features
+        }
+        # For each field name of `Feature`, the values of the features that set the field.
         self.hooks: dict[str, list[Any]] = {
-            name: list(filter(None, [getattr(one, name) for one in features]))
+            name: list(filter(None, [getattr(feature, name) for feature in features]))
             for name in Feature._fields
         }
         self.flow: FlowHooks = self.hooks["flow"][0]
@@ -130,99 +176,113 @@ class State:
         self.begin(self.elapsed, self.wall)
 
     def follow_level(self) -> None:
-        """Begins what the feature level brings."""
+        """Activates the components that the current feature level requires."""
         self.tasks.follow_level(self.level)
         if self.names is None and self.runs(levels.NAME_COUNTS):
             self.names = TaskNames(self.view)
 
     def runs(self, change: int) -> bool:
-        """The gate of every change of what an entry does (A14): whether the cluster has reached the
-        feature level of a change in `taskq/levels.py`. All nodes answer alike at the same entry."""
+        """Returns whether the cluster has reached the feature level of a change in `levels.py`.
+
+        Every change to the effect of an entry must be guarded by the level. Nodes of different
+        versions then compute the same state (rule A14 in `cluster/DESIGN.md`).
+        """
         return self.level >= change
 
     def lacks(self, change: int) -> bool:
-        """Whether the rule from before a change still applies."""
+        """Returns whether the cluster is still below the feature level of a change."""
         return not self.runs(change)
 
     @property
     def knows_waits(self) -> bool:
-        """Whether `waits` has all suspended workflows."""
+        """Whether the index `waits` contains all suspended workflows."""
         return self.runs(levels.WAIT_INDEX) and self.waits.built_to is None
 
     def note_of(self, task: Task) -> str:
-        """What a suspended workflow waits for, in words."""
+        """Describes what a suspended workflow is waiting for."""
         return self.steps.note(self, task)
 
     def memory(self, kind: type[_Memory]) -> _Memory:
-        """What a feature keeps in memory."""
+        """Returns the in-memory state of a feature, given its class."""
         found: _Memory = self._memories[kind]
         return found
 
     def watch(self, task: Task) -> bool:
-        """A task moves. Returns whether flow control has to hear of it, which for most it has not.
+        """Returns whether flow control must be notified when this task changes state.
 
-        If the task's own terms control the flow, its move may make a line. Other tasks take turns
-        with that, so all are watched for the rest of the entry.
+        Most tasks need no notification. A task with flow control options, however, may create a
+        sub-queue that takes turns with all other tasks. Such a task therefore turns on
+        `watches_all` for the rest of the entry.
         """
         if not self.watches_all and task.terms is not None and controls_flow(task.terms):
             self.watches_all = True
         return self.watches_all
 
-    def ask(self, what: Asked, about: object) -> Any:
-        """The first answer of a feature that is not empty, or None."""
-        for hook in self.hooks[what]:
-            if answer := hook(self, about):
+    def ask(self, hook_name: Asked, argument: object) -> Any:
+        """Calls a hook of each feature in turn. Returns the first truthy result, or None."""
+        for hook in self.hooks[hook_name]:
+            answer = hook(self, argument)
+            if answer:
                 return answer
         return None
 
     def age_time(self, elapsed: int, wall: int) -> int:
-        """The time by which finished and dead tasks grow old, at a moment that both clocks tell. It
-        orders their keys, and retention goes by it.
+        """Converts a moment, given on both clocks, to the clock that retention uses.
 
-            feature level 1   the log's wall time
-            from level 2 on   cluster time, counted on from the wall time at which it was raised
+        At feature level 1, this is the wall time. From level 2 on, it is the cluster time plus a
+        fixed offset. Tasks then do not age because of a wrong clock, or while the cluster is down.
 
-        So nothing is dropped because clocks were wrong, and a time in which no node ran makes
-        nothing older. Both are of one scale and never go back, so keys of level 1 keep their place.
+        The offset makes both definitions agree at the moment of the upgrade, so old and new keys
+        sort correctly together.
         """
         return wall if self.age_offset is None else elapsed + self.age_offset
 
     def age_now(self) -> int:
-        """The `age_time` of the entry that is being applied."""
+        """Returns the `age_time` of the current entry."""
         return self.age_time(self.elapsed, self.wall)
 
     def window_end(self, since_ms: int) -> int:
-        """When the repeat window ends that begins at a cluster time."""
+        """Returns the end of a deduplication window that starts at cluster time `since_ms`."""
         return min(since_ms + self.settings.dedup_window_ms, NEVER - 1)
 
     def begin(self, elapsed: int, wall: int) -> None:
-        """An entry with these stamps is about to be applied. Cluster time never goes back; wall
-        time does when the clocks of most members were wrong and have been corrected."""
+        """Prepares to apply a log entry with these timestamps.
+
+        Cluster time never goes back. Wall time can go back when the wrong clocks of most members
+        are corrected.
+        """
         assert elapsed >= self.elapsed, "cluster time went back"
         if self.lacks(levels.WALL_GOES_BACK):
             assert wall >= self.wall, "the log's wall time went back"
         elif self.wall:
-            self._note_move(wall - self.wall - (elapsed - self.elapsed), wall)
-        self.elapsed, self.wall = elapsed, wall
+            wall_change = wall - self.wall
+            elapsed_change = elapsed - self.elapsed
+            self._note_move(wall_change - elapsed_change, wall)
+        self.elapsed = elapsed
+        self.wall = wall
+        # The effects of the entry. `Applied` in `machine.py` describes them.
         self.readied: set[str] = set()
         self.ended: list[bytes] = []
         self.cancels: list[CancelWanted] = []
         self.lost: list[LeaseLost] = []
         self.written: set[bytes] = set()
         self.opened: dict[str, list[str]] = {}
-        # Tasks and keys that the entry's commands may still clear out of their way, beyond their
-        # weights. Below feature level 4, each command has only its own bound.
+        # The entry's budget for incidental clean-up, such as expired tasks that a claim finds.
+        # Below feature level 4 there is no shared budget, only a limit for each command.
         self.spare_work: int = ADVANCE_LIMIT if self.runs(levels.SHARED_SPARE_WORK) else NEVER
 
     def _note_move(self, by_ms: int, wall: int) -> None:
-        """Wall time has moved by so much more than cluster time: clocks were set, or all nodes were
-        down. People want to know."""
+        """Records a large jump of the wall clock, so that operators can see it.
+
+        `by_ms` is the change in wall time minus the change in cluster time. A jump means that the
+        clocks were set, or that all nodes were down.
+        """
         if not MOVED_BACK_MS < by_ms < MOVED_FORWARD_MS:
             self.wall_moved = wall, by_ms
             self.view.put(keys.WALL_MOVED, pack(*self.wall_moved))
 
     def save(self) -> None:
-        """Writes what changes with every entry: clocks, counters, and all that is changed often."""
+        """Finishes the current entry, and writes the records that are batched per entry."""
         for settle in self.hooks["settle"]:
             settle(self)
         if self.watches_all or self.runs(levels.WATCH_AS_AFTER_START):
@@ -240,13 +300,13 @@ class State:
         self.tasks.end_entry()
 
     def lost_lease(self, task: Task, lease: Lease, why: str) -> None:
-        """Notes a lease that ended without an outcome."""
+        """Reports a lease that ended without an outcome."""
         self.lost.append(LeaseLost(task.id, task.queue, lease.worker_id, why, task.expiries))
 
 
 def configure(state: State, command: Configure) -> Done:
-    """Takes over the leader's settings. Names that this version does not know are left alone."""
-    names = [one.name for one in fields(Settings)]
+    """Stores the leader's settings. Names unknown at the current feature level are ignored."""
+    names = [field.name for field in fields(Settings)]
     known = [name for name in names if name not in _SINCE or state.runs(_SINCE[name])]
     changed = {name: value for name, value in command.settings.items() if name in known}
     state.settings = replace(state.settings, **changed)
@@ -256,16 +316,16 @@ def configure(state: State, command: Configure) -> Done:
 
 
 def raise_level(state: State, command: RaiseLevel) -> Done:
-    """Raises the cluster's feature level (A14). The commands behind this one are carried out at the
-    new level. A lower one, or the same again, changes nothing.
+    """Raises the cluster's feature level. An equal or lower level is ignored.
 
-    The leader finds out whether all members can run the level before it proposes the entry. A state
-    whose level was never raised has no record of it.
+    The new level applies from the next command on. Before the leader proposes this command, it
+    checks that all members support the level (rule A14 in `cluster/DESIGN.md`).
     """
     if command.level > state.level:
         if state.lacks(levels.AGE_BY_CLUSTER_TIME):
             state.age_offset = state.wall - state.elapsed
         if state.level < levels.WAIT_INDEX <= command.level and state.step_counts.suspended:
+            # The new index must also include the workflows that are already suspended.
             state.waits.build_from(keys.WAITING)
         state.level = command.level
         state.view.put(keys.LEVEL, pack(command.level, state.age_offset))
@@ -276,8 +336,9 @@ def raise_level(state: State, command: RaiseLevel) -> Done:
 
 
 def load_level(record: bytes | None) -> tuple[int, int | None]:
-    """The level of a state with this record, or none, and since level 2 the `age_offset`."""
+    """Decodes (feature level, age offset). A state has no record until its level is raised."""
     if record is None:
         return levels.LEVEL_FIRST, None
-    level, *more = unpack(record)
-    return level, more[0] if more else None
+    level, *optional = unpack(record)
+    age_offset = optional[0] if optional else None
+    return level, age_offset

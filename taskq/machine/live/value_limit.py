@@ -1,4 +1,7 @@
-"""The size limit that steps, results of children, signals, answers and named values share."""
+"""Defines the size limit for the values that a workflow stores.
+
+The limit applies to the results of steps and children, and to signals, answers and named values.
+"""
 
 from __future__ import annotations
 
@@ -8,8 +11,11 @@ from taskq.messages.steps import VALUE_SIZE_MAX
 
 
 def value_size_max(state: State) -> int:
-    """Returns how many bytes such a value may have. A low `result_size_max` does not lower the
-    limit, because workflows have always been able to store `VALUE_SIZE_MAX` bytes."""
+    """Returns the maximum size of a value in bytes.
+
+    The setting `result_size_max` can raise the limit but not lower it, because workflows have
+    always been able to store `VALUE_SIZE_MAX` bytes.
+    """
     if state.lacks(levels.ONE_SIZE_LIMIT):
         return VALUE_SIZE_MAX
     return max(state.settings.result_size_max, VALUE_SIZE_MAX)

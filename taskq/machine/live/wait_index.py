@@ -1,16 +1,22 @@
-"""Suspended workflows by what they wait for, from feature level 4 on.
+"""Indexes suspended workflows by what they are waiting for, from feature level 4 on.
 
-9 i <id>                  a suspended workflow: queue, name, position, and what it waits for
-9 p <wait 16> <position>  the same under a hash of each wait, and of the empty one -> queue
-9 c <queue> 00 <hash 16>  queue, name, wait, and how many workflows these have
-9                         while older workflows are being added: the last `u` key that was seen
+A *wait* is a short text that names something a workflow waits for, such as a signal. A *position*
+is a task's sort key in time (see `records/position.py`). In the keys, `00` is a zero byte, and the
+other characters outside angle brackets are literal:
+
+    9 i <task id>                  a `StoredWorkflow`
+    9 p <hash of wait> <position>  the workflow's queue
+    9 c <queue> 00 <hash>          a `StoredWaitCount`
+    9                              `WaitIndex.built_to`, while the index is being built
+
+Every workflow also has a `9 p` key for the empty wait, so that all workflows can be listed by time.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from hashlib import sha256
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
@@ -23,33 +29,54 @@ from taskq.text.wait_notes import waits_in
 _BY_ID: Final = keys.WAITS + b"i"
 _BY_POSITION: Final = keys.WAITS + b"p"
 _COUNT: Final = keys.WAITS + b"c"
+_HASH_SIZE: Final = 16
+
+
+class StoredWorkflow(NamedTuple):
+    """The index entry of one suspended workflow."""
+
+    queue: str
+    name: str  # the task name
+    position: bytes
+    waits: list[str]
+
+
+class StoredWaitCount(NamedTuple):
+    """The number of suspended workflows that share a queue, a task name and a wait."""
+
+    queue: str
+    name: str
+    wait: str
+    workflows: int  # the record is deleted when this reaches 0
 
 
 def _prefix(wait: str) -> bytes:
-    return _BY_POSITION + sha256(wait.encode()).digest()[:16]
+    return _BY_POSITION + sha256(wait.encode()).digest()[:_HASH_SIZE]
 
 
 def _count_key(queue: str, name: str, wait: str) -> bytes:
-    return _COUNT + queue.encode() + b"\0" + sha256(pack(name, wait)).digest()[:16]
+    return _COUNT + queue.encode() + b"\0" + sha256(pack(name, wait)).digest()[:_HASH_SIZE]
 
 
 class WaitIndex:
-    """`built_to` is None unless workflows from before the upgrade are still being added."""
+    """Maintains and searches the index of suspended workflows."""
 
     def __init__(self, view: View) -> None:
         self._view = view
+        # The last key that `build` has examined, or None if no build is in progress.
         self.built_to = view.get(keys.WAITS)
 
     def add(self, task: Task, note: str) -> None:
-        """A workflow is suspended with this note."""
-        position, waits = position_of(task.id, task.submitted_wall), waits_in(note)
+        """Adds a suspended workflow. `note` is the description of its waits."""
+        position = position_of(task.id, task.submitted_wall)
+        waits = waits_in(note)
         self._view.create(_BY_ID + task.id, pack(task.queue, task.name, position, waits))
         for wait in ("", *waits):
             self._view.create(_prefix(wait) + position, task.queue.encode())
         self._count(task, waits, 1)
 
     def remove(self, task: Task) -> None:
-        """Its suspension has ended."""
+        """Removes a workflow that is no longer suspended."""
         record = self._view.get(_BY_ID + task.id)
         if record is None:
             return  # it was suspended before the upgrade
@@ -60,25 +87,29 @@ class WaitIndex:
         self._count(task, waits, -1)
 
     def _count(self, task: Task, waits: list[str], change: int) -> None:
+        """Adds `change` to the stored count of each wait."""
         for wait in waits:
             key = _count_key(task.queue, task.name, wait)
             record = self._view.get(key)
             if record is None:
                 self._view.create(key, pack(task.queue, task.name, wait, change))
-            elif count := unpack(record)[3] + change:
+                continue
+            _, _, _, old_count = unpack(record)  # a `StoredWaitCount`
+            count = old_count + change
+            if count:
                 self._view.put(key, pack(task.queue, task.name, wait, count))
             else:
                 self._view.delete(key)
 
     def build_from(self, key: bytes) -> None:
-        """The waiting tasks behind this key have yet to be examined."""
+        """Records that `build` must continue after `key`, a key of the `keys.WAITING` family."""
         self.built_to = key
         self._view.put(keys.WAITS, key)
 
     def build(
         self, limit: int, load: Callable[[bytes], Task | None], note_of: Callable[[Task], str]
     ) -> None:
-        """Examines at most `limit` more of them."""
+        """Adds workflows that were suspended before the upgrade. Examines up to `limit` tasks."""
         if self.built_to is None:
             return
         found = self._view.scan(keys.WAITING, self.built_to, limit)
@@ -93,40 +124,59 @@ class WaitIndex:
             self._view.delete(keys.WAITS)
 
     def by_id(self, after: bytes, *, newest: bool) -> Iterator[tuple[bytes, str]]:
-        """Id and queue of each workflow, from behind an id unless that is empty."""
-        forward = pairs_of(self._view, _BY_ID, _BY_ID + after, HEADS_AT_ONCE)
-        for key, record in self._backward(_BY_ID, after) if newest else forward:
-            yield key[-ID_SIZE:], unpack(record)[0]
+        """Yields (id, queue) of each workflow by id, in descending order if `newest` is set.
+
+        `after` is the last id of the previous page, or empty for the first page.
+        """
+        if newest:
+            records = self._backward(_BY_ID, after)
+        else:
+            records = pairs_of(self._view, _BY_ID, _BY_ID + after, HEADS_AT_ONCE)
+        for key, record in records:
+            yield key[-ID_SIZE:], StoredWorkflow(*unpack(record)).queue
 
     def newest(self, wait: str, before: bytes) -> Iterator[tuple[bytes, str]]:
-        """Position and queue of the workflows with a wait, or of all if that is empty."""
+        """Yields (position, queue) of the workflows that have a wait, newest first.
+
+        An empty `wait` selects all workflows. `before` is the last position of the previous page,
+        or empty.
+        """
         prefix = _prefix(wait)
         for key, queue in self._backward(prefix, before):
             yield key[len(prefix) :], queue.decode()
 
     def _backward(self, prefix: bytes, before: bytes) -> Iterator[tuple[bytes, bytes]]:
-        edge = prefix + before if before else None
-        while found := self._view.scan_back(prefix, edge, HEADS_AT_ONCE):
+        cursor = prefix + before if before else None
+        while found := self._view.scan_back(prefix, cursor, HEADS_AT_ONCE):
             yield from found
-            edge = found[-1][0]
+            cursor = found[-1][0]
 
     def count_of(self, queue: str, name: str, wait: str) -> int:
-        """How many workflows of a queue and name have this wait."""
+        """Returns how many workflows with this queue and name have the wait."""
         record = self._view.get(_count_key(queue, name, wait))
-        return 0 if record is None else int(unpack(record)[3])
+        return 0 if record is None else StoredWaitCount(*unpack(record)).workflows
 
     def counts(self, prefix: str, after: bytes, limit: int) -> list[tuple[bytes, list[Any]]]:
-        """Cursor and record of the counts of queues. `prefix` is the beginning of their keys."""
+        """Returns up to `limit` pairs of a cursor and the fields of a `StoredWaitCount`.
+
+        Only queues that start with `prefix` are included. `after` is the cursor to continue from.
+        """
         found = self._view.scan(_COUNT + prefix.encode(), _COUNT + after, limit)
         return [(key[len(_COUNT) :], unpack(record)) for key, record in found]
 
 
 def balance_of(key: bytes, record: bytes) -> int:
-    """For `account.py`: what a record asks for, less what it is. The sum of all records is 0."""
+    """Returns a record's contribution to the checksum in `account.py`.
+
+    The contributions of all records add up to 0 if the index is consistent.
+    """
     if key.startswith(_BY_ID):
+        # Add the hashes of the workflow's other records. Those records subtract them again.
         queue, name, position, waits = unpack(record)
         places = sum(hash(_prefix(wait) + position + queue.encode()) for wait in ("", *waits))
         return places + sum(hash(_count_key(queue, name, wait)) for wait in waits)
     if key.startswith(_COUNT):
-        return -hash(key) * int(unpack(record)[3])
-    return -hash(key + record) if key.startswith(_BY_POSITION) else 0
+        return -hash(key) * int(StoredWaitCount(*unpack(record)).workflows)
+    if key.startswith(_BY_POSITION):
+        return -hash(key + record)
+    return 0

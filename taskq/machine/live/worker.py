@@ -1,16 +1,16 @@
-"""Workers: who they are, when they were last in contact, what their claims returned.
+"""Tracks the cluster's workers, and handles their registrations and heartbeats.
 
-    (unknown) --register, claim, heartbeat--> known --deregister--> leaving --released--> gone
-                                                    --two intervals without contact--> dead
+A worker becomes known when it registers, claims tasks or sends a heartbeat. Each of these, and each
+lease extension, counts as a contact. After two heartbeat intervals without contact, the worker is
+declared dead. Dead and deregistered workers are forgotten, and their tasks return to their queues.
 
-A known worker may be *stopping*: an operator has asked it to finish, and its claims are refused.
+- A *stopping* worker was asked by an operator to finish. Its claims are refused.
+- A *leaving* worker has deregistered, and its tasks are still being released.
+- A *script* claims through REST and sends no heartbeats. From feature level 3 on, it counts as
+  alive while it holds a lease. At lower levels, it stays known for two hours.
 
-A *script* claims through REST and sends no heartbeats. From feature level 3 on it is alive while it
-holds a lease, and is forgotten like any worker after that. Before, it stays for two hours.
-
-Any claim, heartbeat or extension is a contact. Dead or deregistered workers are forgotten; what
-they held goes back. A claim or heartbeat of a dead worker makes it known again, without what it had
-registered: that is remembered beside the state (`lapsed`), for the leader to register it anew.
+A worker that was declared dead may come back without registering again. The leader then restores
+its registration from `Workers.lapsed`.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from taskq.limits import (
 from taskq.machine.live import former_workers
 from taskq.machine.records import keys
 from taskq.machine.records.due import DeadlineHeap
+from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.view import View
 from taskq.machine.store.leases import Worker
 from taskq.machine.store.task import shown
@@ -44,19 +45,22 @@ if TYPE_CHECKING:
     from taskq.machine.live.state import State
 
 
-# Registrations of dead workers that are remembered, some 300 bytes each. Most never come back.
+# The maximum size of `Workers.lapsed`, at about 300 bytes each. Most dead workers never come back.
 LAPSED_COUNT_MAX = 10_000
 
-# Pairs of a worker and a queue that are remembered, some 200 bytes each. Beyond them the workers
-# that were noted first are forgotten.
+# The maximum number of (worker, queue) pairs in `Serving`, at about 200 bytes each.
+# Beyond that, the workers that were recorded first are dropped.
 PAIR_COUNT_MAX = 100_000
+
+# How long a worker should wait after a TOO_MANY_WORKERS refusal.
+_RETRY_AFTER_MS = 1_000
 
 
 class Workers:
-    """All workers, in memory; a heap by deadline whose entries may be too early.
+    """Holds all known workers in memory.
 
-    `lapsed`: the commands that make a dead worker what it was; `serving`: which queues the others
-    serve. Neither is part of the state: a restart forgets them, and `apply` never depends on them.
+    `lapsed` and `serving` are not replicated, and are lost at a restart. Command handlers must
+    never depend on them.
     """
 
     __slots__ = ("_changed", "_deadlines", "_ids", "_view", "by_id", "lapsed", "serving")
@@ -65,8 +69,10 @@ class Workers:
         self._view = view
         self.by_id: dict[bytes, Worker] = {}
         for key, record in view.scan(keys.WORKER, None, WORKER_COUNT_MAX):
-            self.by_id[key[1:]] = Worker(key[1:], 0, 0).decode(record)
+            worker_id = key[1:]
+            self.by_id[worker_id] = Worker(worker_id, elapsed=0, wall=0).decode(record)
         self._ids = list(self.by_id)  # sorted
+        # For each dead worker, the commands that would restore its registration.
         self.lapsed: dict[bytes, list[RegisterWorker | StopWorker]] = {}
         self.serving = Serving()
         self._changed: dict[bytes, Worker] = {}
@@ -76,12 +82,14 @@ class Workers:
         return len(self.by_id)
 
     def find(self, worker_id: bytes) -> Worker | None:
-        """The worker, or None."""
+        """Returns the worker with this id, or None."""
         return self.by_id.get(worker_id)
 
     def identify(self, worker_id: bytes, scope: KeyScope | None) -> tuple[str, str]:
-        """The name and release of a worker, also of one that has gone. Both are empty if the asker
-        may not know of it."""
+        """Returns the (name, app release) of a current or former worker.
+
+        Both are empty if the worker is unknown, or is outside the API key's `scope`.
+        """
         if scope is not None and not scope.holds(worker_id):
             return "", ""
         worker = self.by_id.get(worker_id)
@@ -90,39 +98,41 @@ class Workers:
         return worker.name, worker.release
 
     def ids(self) -> list[bytes]:
-        """All ids, sorted. Not to be changed."""
+        """Returns the sorted worker ids. Callers must not modify the list."""
         return self._ids
 
     def gateway_ids(self) -> list[bytes]:
-        """The ids of those that are parts of gateways. Users are told only of the others."""
-        last = GATEWAY_WORKER_MARK.ljust(16, b"\xff")
+        """Returns the ids of the gateways' internal workers, which are hidden from users."""
+        last = GATEWAY_WORKER_MARK.ljust(ID_SIZE, b"\xff")
         ids = self._ids
         return ids[bisect_left(ids, GATEWAY_WORKER_MARK) : bisect_right(ids, last)]
 
     def contact(self, state: State, worker_id: bytes) -> Worker | Refusal:
-        """The worker, made known if it is not, seen now. The caller calls `changed`.
+        """Records a contact, and returns the worker. An unknown worker is added.
 
-        Refused: TOO_MANY_WORKERS."""
+        The caller must call `changed`. May refuse with TOO_MANY_WORKERS.
+        """
         worker = self.by_id.get(worker_id)
         if worker is None:
             if len(self.by_id) >= WORKER_COUNT_MAX:
                 text = f"{WORKER_COUNT_MAX} workers are registered, which is the maximum"
-                return refuse(ErrorCode.TOO_MANY_WORKERS, text, 1_000)
-            worker = self.by_id[worker_id] = Worker(worker_id, state.elapsed, state.wall)
+                return refuse(ErrorCode.TOO_MANY_WORKERS, text, _RETRY_AFTER_MS)
+            worker = Worker(worker_id, state.elapsed, state.wall)
+            self.by_id[worker_id] = worker
             insort(self._ids, worker_id)
             self._deadlines.push(worker.id, worker.deadline)
         worker.seen_ms = state.elapsed
         return worker
 
     def touch(self, state: State, worker_id: bytes) -> None:
-        """Notes that a known worker was in contact."""
+        """Records a contact if the worker is known."""
         worker = self.by_id.get(worker_id)
         if worker is not None and worker.seen_ms != state.elapsed:
             worker.seen_ms = state.elapsed
             self.changed(worker)
 
     def changed(self, worker: Worker) -> None:
-        """The record has to be written at the end of this entry."""
+        """Marks a worker to be written at the end of the current log entry."""
         self._changed[worker.id] = worker
 
     def save(self) -> None:
@@ -132,11 +142,11 @@ class Workers:
         self._changed.clear()
 
     def sooner(self, worker: Worker) -> None:
-        """The worker's deadline may have come nearer: a shorter interval, or it is leaving."""
+        """Updates the deadline heap after a worker's deadline may have become earlier."""
         self._deadlines.push(worker.id, worker.deadline)
 
     def forget_claims(self, state: State, worker: Worker, below: int) -> None:
-        """The worker has the answers to all claims below a number."""
+        """Forgets the claims numbered less than `below`, whose replies the worker has received."""
         if below <= worker.claim_floor:
             return
         worker.claim_floor = below
@@ -144,11 +154,12 @@ class Workers:
             state.leases.confirmed(worker.claims.pop(number))
 
     def remove(self, state: State, worker: Worker) -> None:
-        """Forgets a worker that holds nothing any more."""
+        """Forgets a worker that holds no leases."""
         assert not worker.leased, worker.leased
         for number in sorted(worker.claims):
             state.leases.drop(worker.claims[number])
-        del self.by_id[worker.id], self._ids[bisect_left(self._ids, worker.id)]
+        del self.by_id[worker.id]
+        del self._ids[bisect_left(self._ids, worker.id)]
         self.serving.forget(worker.id)
         self._changed.pop(worker.id, None)
         self._view.delete(keys.WORKER + worker.id)
@@ -156,10 +167,11 @@ class Workers:
             former_workers.remember(self._view, worker)
 
     def expire(self, state: State, worker: Worker) -> None:
-        """Forgets a worker that died, or has left, but for what a dead one had registered."""
+        """Forgets a dead or leaving worker. A dead worker's registration is kept in `lapsed`."""
         if (worker.registered or worker.stopping) and not worker.leaving:
             if len(self.lapsed) >= LAPSED_COUNT_MAX:
-                del self.lapsed[next(iter(self.lapsed))]
+                oldest_id = next(iter(self.lapsed))
+                del self.lapsed[oldest_id]
             interval_ms = SCRIPT_INTERVAL_MS if worker.is_script else worker.interval_ms
             self.lapsed[worker.id] = [
                 RegisterWorker(worker.id, worker.name, worker.concurrency, interval_ms)
@@ -169,35 +181,34 @@ class Workers:
         self.remove(state, worker)
 
     def next_deadline(self) -> int:
-        """When the next worker will count as dead, or NEVER."""
+        """Returns the earliest time at which a worker may be declared dead, or `NEVER`."""
         return self._deadlines.next()
 
     def first_dead(self, until: int) -> Worker | None:
-        """The worker that died first, if it did so not later than `until`. It stays known."""
+        """Returns the most overdue worker at the time `until`, if any, without removing it."""
         return self._deadlines.first(until)
 
 
 class Serving:
-    """Which queues each worker serves, as its last claim said.
+    """Records which queues each worker serves, according to its latest claim.
 
-    It is no part of the state, because claims that wait are in no log entry. The leader notes them.
-    After a restart or a change of leader it begins with nothing, and hears of a worker with its
-    next claim. `apply` never depends on it.
+    Long-polling claims create no log entry while they wait, so only the leader has this
+    information. After a restart or an election, it is rebuilt as new claims arrive.
     """
 
     __slots__ = ("_pair_count", "_queues", "_workers")
 
     def __init__(self) -> None:
-        self._queues: dict[bytes, list[str]] = {}
-        self._workers: dict[str, dict[bytes, None]] = {}
+        self._queues: dict[bytes, list[str]] = {}  # the queues of each worker
+        self._workers: dict[str, dict[bytes, None]] = {}  # the ordered set of each queue's workers
         self._pair_count = 0
 
     def __len__(self) -> int:
-        """How many workers have been heard."""
+        """Returns the number of workers whose queues are known."""
         return len(self._queues)
 
     def note(self, worker_id: bytes, queues: list[str]) -> None:
-        """A worker claims from these queues. Mostly it did so before."""
+        """Records the queues that a worker claims from."""
         if self._queues.get(worker_id) == queues:
             return
         self.forget(worker_id)
@@ -209,7 +220,7 @@ class Serving:
             self.forget(next(iter(self._queues)))
 
     def forget(self, worker_id: bytes) -> None:
-        """The worker is gone."""
+        """Removes a worker from all its queues."""
         queues = self._queues.pop(worker_id, [])
         self._pair_count -= len(queues)
         for queue in set(queues):
@@ -219,22 +230,23 @@ class Serving:
                 del self._workers[queue]
 
     def queues_of(self, worker_id: bytes) -> Sequence[str]:
-        """The queues in the order in which the worker looks into them; none if it is not heard."""
+        """Returns a worker's queues in its order of preference. Empty if they are unknown."""
         return self._queues.get(worker_id, ())
 
     def workers_of(self, queue: str) -> Collection[bytes]:
-        """The workers that serve a queue."""
+        """Returns the ids of the workers that serve a queue."""
         return self._workers.get(queue, ())
 
 
 def register_worker(state: State, command: RegisterWorker) -> Registered | Refusal:
-    """Makes a worker known, or renews what is known of it."""
+    """Registers a worker, or updates its registration."""
     worker = state.workers.contact(state, command.worker_id)
     if isinstance(worker, Refusal):
         return worker
     worker.name = command.name
-    # A worker that was taken for dead does not declare its release again.
-    worker.release = worker.release or former_workers.recall(state.view, worker.id)[1]
+    if not worker.release:
+        # A worker that returns after it was declared dead does not report its release again.
+        _, worker.release = former_workers.recall(state.view, worker.id)
     worker.concurrency = command.concurrency
     worker.interval_ms = command.heartbeat_interval_ms
     worker.is_script = (
@@ -252,7 +264,7 @@ def register_worker(state: State, command: RegisterWorker) -> Registered | Refus
 
 
 def note_release(state: State, worker_id: bytes, release: str) -> None:
-    """A worker has declared which release of its app it runs."""
+    """Records which release of its app a worker runs."""
     worker = state.workers.find(worker_id)
     if worker is not None and state.runs(levels.FORMER_WORKERS):
         worker.release = release
@@ -260,15 +272,22 @@ def note_release(state: State, worker_id: bytes, release: str) -> None:
 
 
 def heartbeat(state: State, command: Heartbeat) -> HeartbeatReply | Refusal:
-    """Extends exactly the leases that the worker names, each by its own length."""
-    workers, leases = state.workers, state.leases
+    """Renews the leases that a worker lists, each for its original duration.
+
+    The reply lists the tokens that are invalid, and the tokens whose tasks should be cancelled.
+    """
+    workers = state.workers
+    leases = state.leases
     worker = workers.contact(state, command.worker_id)
     if isinstance(worker, Refusal):
         return worker
     workers.forget_claims(state, worker, command.lowest_unanswered)
-    worker.cpu_permille, worker.memory_size = command.cpu_permille, command.memory_size
+    worker.cpu_permille = command.cpu_permille
+    worker.memory_size = command.memory_size
     workers.changed(worker)
-    invalid, cancel = [], []
+    invalid = []
+    cancel = []
+    # `dict.fromkeys` removes duplicates, and keeps the order.
     for token in dict.fromkeys(command.tokens):
         lease = leases.by_token.get(token)
         if lease is None or lease.worker_id != worker.id or worker.leaving:
@@ -281,9 +300,9 @@ def heartbeat(state: State, command: Heartbeat) -> HeartbeatReply | Refusal:
 
 
 def stop_worker(state: State, command: StopWorker) -> Stopping | Refusal:
-    """The worker gets no more tasks, and is told so. Refused: NOT_FOUND."""
+    """Marks a worker as stopping, so that it gets no more tasks. May refuse with NOT_FOUND."""
     worker = state.workers.find(command.worker_id)
-    # Lists leave out the parts of gateways, and nothing would start one again.
+    # A gateway's internal worker cannot be stopped. It is hidden, and nothing would restart it.
     if worker is None or worker.id.startswith(GATEWAY_WORKER_MARK):
         return _no_worker(command.worker_id)
     worker.stopping = True
@@ -293,7 +312,7 @@ def stop_worker(state: State, command: StopWorker) -> Stopping | Refusal:
 
 
 def by_own_worker(_state: State, command: StopWorker, scope: KeyScope) -> Refusal | None:
-    """The scope rule of `StopWorker`: a worker of others is answered as one that does not exist."""
+    """Checks that an API key may stop a worker. Other keys' workers are reported as not found."""
     return None if scope.holds(command.worker_id) else _no_worker(command.worker_id)
 
 
