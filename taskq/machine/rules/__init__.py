@@ -1,1 +1,1 @@
-"""What each command of the core does to tasks."""
+"""The handlers of the core commands, which submit, claim, end and remove tasks."""

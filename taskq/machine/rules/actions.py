@@ -1,4 +1,11 @@
-"""Actions on selected tasks: cancel, redrive, delete, run now, purge. Each is done or skipped."""
+"""Applies an operator's bulk action to tasks: cancel, redrive, delete, run now or purge.
+
+The leader has already selected the tasks (`machine/selection.py`). The function for each action
+returns None on success, or a `SkippedTask` that explains why the task was not changed.
+
+To *redrive* a task is to run it again after it has ended. An *undo* is a compensation task that a
+workflow has declared.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +44,7 @@ def act_on_ids(state: State, command: ActOnIds) -> Acted | Refusal:
     if act is None or len(command.versions) not in (0, len(command.task_ids)):
         return refuse(ErrorCode.INVALID_REQUEST, "the action or the versions are invalid")
     skipped: list[SkippedTask] = []
-    stopping = 0
+    stopping = 0  # the number of tasks that were asked to stop, but have not ended yet
     for position, task_id in enumerate(command.task_ids):
         task = state.tasks.load(task_id)
         if task is None:
@@ -47,50 +54,66 @@ def act_on_ids(state: State, command: ActOnIds) -> Acted | Refusal:
         elif _is_bulk_redrive(state, command) and state.steps.has_parent_rolled_back(task):
             text = "belongs to a workflow that has run its undos: redrive it by its id alone"
             skipped.append(_skip(task, SkipReason.UNDONE, text))
-        elif (skip := act(state, task)) is not None:
-            skipped.append(skip)
-        elif command.action in (Action.CANCEL, Action.PURGE) and task.state < COMPLETED:
-            stopping += 1
+        else:
+            skip = act(state, task)
+            if skip is not None:
+                skipped.append(skip)
+            elif command.action in (Action.CANCEL, Action.PURGE) and task.state < COMPLETED:
+                stopping += 1
     count = len(command.task_ids)
-    return Acted(count - len(skipped), skipped, count, None, command.as_of_wall_ms, stopping)
+    return Acted(
+        done=count - len(skipped),
+        skipped=skipped,
+        seen=count,
+        after=None,
+        as_of_wall_ms=command.as_of_wall_ms,
+        stopping=stopping,
+    )
 
 
 def _is_bulk_redrive(state: State, command: ActOnIds) -> bool:
-    """Whether a redrive is for the tasks of a filter, or of a listing, whose ids come with
-    `if_state`. Only those have versions."""
+    """Returns whether the command redrives tasks that were picked by a filter or from a listing.
+
+    Only such commands have `versions`. A request with plain ids has none.
+    """
     is_redrive = command.action == Action.REDRIVE
     return is_redrive and bool(command.versions) and state.runs(levels.DECLARED_UNDOS)
 
 
 def version_of(task_state: int, attempt: int) -> int:
-    """A number that changes with a task's state, and with each run that counts."""
+    """Combines a task's state and attempt number into one number, for detecting changes."""
     return attempt * (len(TaskState) + 1) + task_state
 
 
 def is_later(wall_ms: int, as_of_wall_ms: int, now_wall_ms: int) -> bool:
-    """Whether something happened after `as_of_wall_ms`, unless that is 0. A time in the future is
-    from before the clocks were set back."""
+    """Returns whether `wall_ms` is after the cutoff `as_of_wall_ms`. A cutoff of 0 means none.
+
+    A time in the future does not count as later, because it was recorded before the clocks were set
+    back.
+    """
     return 0 < as_of_wall_ms < wall_ms <= now_wall_ms
 
 
 def not_found(task_id: bytes) -> SkippedTask:
-    """What is said of an id without a task."""
+    """Returns the report for an id that has no task."""
     return SkippedTask(task_id, SkipReason.NOT_FOUND.value, no_task(task_id).message)
 
 
 def _has_changed(state: State, task: Task, command: ActOnIds, position: int) -> bool:
-    if command.action == Action.PURGE and task.steps & BEGUN:  # the purge itself may have woken it
+    """Returns whether the task at `position` in the command has changed since its selection."""
+    if command.action == Action.PURGE and task.steps & BEGUN:
+        # Ignore the state of a workflow, because the purge itself may have resumed it.
         return is_later(task.submitted_wall, command.as_of_wall_ms, state.wall)
     if command.versions and command.versions[position] != version_of(task.state, task.attempt):
         return True
-    # A debounced submit makes a waiting task another one, under the same id.
+    # A debounced submit replaces the arguments of a waiting task, which also counts as a change.
     by_state = command.by_state or (task.terms is not None and task.terms.debounce_ms > 0)
     since_wall = _entered_wall(task) if by_state else task.submitted_wall
     return is_later(since_wall, command.as_of_wall_ms, state.wall)
 
 
 def _entered_wall(task: Task) -> int:
-    """When a task entered its present state, or got new arguments in it."""
+    """Returns when a task entered its current state, or last received new arguments."""
     if task.state >= COMPLETED:
         return task.ended_wall
     if task.state == LEASED:
@@ -121,7 +144,8 @@ def _redrive(state: State, task: Task) -> SkippedTask | None:
         return _wrong_state(task)
     if task.state != DEAD and not task.keeps_payload:
         return _skip(task, SkipReason.NO_ARGUMENTS, "cannot run again: its arguments were not kept")
-    if task.state != DEAD and task.steps & BEGUN:  # it may have undone steps that it has stored
+    if task.state != DEAD and task.steps & BEGUN:
+        # A cancelled workflow may have compensated steps that are still stored as done.
         return _skip(
             task, SkipReason.WRONG_STATE, "is a cancelled workflow: redrive it from a step"
         )

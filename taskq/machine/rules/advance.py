@@ -1,7 +1,11 @@
-"""Acting on what is due: dead workers, ended leases, schedules, TTLs. One entry, in this order, so
-that a lease and its worker which end together count once, as the worker's death.
+"""Handles the `Advance` command, which processes the deadlines that have passed.
 
-Nothing expires by itself: a token is valid until an `Advance` (or an outcome) takes it away.
+Nothing expires just because time passes. A lease, for example, stays valid until the leader
+proposes an `Advance` that ends it.
+
+Deadlines are processed in this order: workers, leases, features such as schedules, delayed tasks,
+and TTLs. If a worker and its lease expire together, the loss therefore counts once, as the worker's
+death.
 """
 
 from __future__ import annotations
@@ -29,20 +33,20 @@ from taskq.results import Deregistered, Done
 
 
 def advance(state: State, command: Advance) -> Done:
-    """Acts on at most `limit` deadlines; what is left is due at once again."""
+    """Processes up to `command.limit` deadlines. The others stay due for the next `Advance`."""
     limit = command.limit
     limit -= _expire_workers(state, limit)
     limit -= _expire_leases(state, limit)
-    for act in state.hooks["advance"]:
+    for advance_feature in state.hooks["advance"]:
         if limit > 0:
-            limit -= act(state, limit)
+            limit -= advance_feature(state, limit)
     limit -= promote(state, limit)
     _expire_waiting(state, limit)
     return Done()
 
 
 def next_due(state: State) -> tuple[int, int]:
-    """When something is due next: (cluster time, wall time); `NEVER` where nothing is."""
+    """Returns the next deadline on each clock: (cluster time, wall time). Each may be `NEVER`."""
     elapsed = min(
         state.workers.next_deadline(),
         state.leases.next_deadline(),
@@ -50,38 +54,47 @@ def next_due(state: State) -> tuple[int, int]:
         state.indices[keys.TTL].next(),
     )
     wall = state.indices[keys.DUE_WALL].next()
-    for due in state.hooks["next_due"]:
-        by_elapsed, by_wall = due(state)
-        elapsed, wall = min(elapsed, by_elapsed), min(wall, by_wall)
+    for feature_next_due in state.hooks["next_due"]:
+        by_elapsed, by_wall = feature_next_due(state)
+        elapsed = min(elapsed, by_elapsed)
+        wall = min(wall, by_wall)
     return elapsed, wall
 
 
 def _expire_workers(state: State, limit: int) -> int:
+    """Removes dead and deregistered workers. Returns how much of `limit` was used."""
     done = 0
     while done < limit:
         worker = state.workers.first_dead(state.elapsed)
         if worker is None:
             break
         if worker.is_script and worker.leased and not worker.leaving:
-            state.workers.touch(state, worker.id)  # its leases end by their own time
+            # A REST script sends no heartbeats. It stays alive until its leases have ended.
+            state.workers.touch(state, worker.id)
             done += 1
             continue
-        # Oldest first, and not all: a worker may hold more than one entry should act upon.
+        # If the worker has more leases than the limit allows, the next `Advance` continues.
         for lease in state.leases.oldest(worker, limit - done):
             if worker.leaving:
-                release_run(state, state.leases.task_of(lease), lease, 0)
+                release_run(state, state.leases.task_of(lease), lease, delay_ms=0)
             else:
                 _lose(state, lease, "worker_dead")
             done += 1
         if not worker.leased:
+            # Deleting the worker and each of its claims counts as work, too.
             done += 1 + len(worker.claims)
             state.workers.expire(state, worker)
     return min(done, limit)
 
 
 def _expire_leases(state: State, limit: int) -> int:
+    """Ends up to `limit` overdue leases, and returns their number."""
     done = 0
-    while done < limit and (lease := state.leases.take_due(state.elapsed)) is not None:
+    while done < limit:
+        lease = state.leases.take_due(state.elapsed)
+        if lease is None:
+            break
+        # A `run_deadline` of 0 means that the task has no timeout.
         if 0 < lease.run_deadline <= state.elapsed:
             _time_out(state, lease)
         else:
@@ -90,8 +103,8 @@ def _expire_leases(state: State, limit: int) -> int:
     return done
 
 
-def _take(state: State, lease: Lease) -> Task:
-    """Ends a run without an outcome. The caller moves its task, and saves it."""
+def _revoke(state: State, lease: Lease) -> Task:
+    """Revokes a lease, and returns its task. The caller must move the task and save it."""
     task = state.leases.task_of(lease)
     if task.cancel_requested:
         begin_if_workflow(state, task)
@@ -100,8 +113,8 @@ def _take(state: State, lease: Lease) -> Task:
 
 
 def _time_out(state: State, lease: Lease) -> None:
-    """The run's own time limit ended: a failure like any other, retried with backoff."""
-    task = _take(state, lease)
+    """Ends a run that exceeded its timeout. This is an ordinary failure, and may be retried."""
+    task = _revoke(state, lease)
     state.counters.timeouts += 1
     state.lost_lease(task, lease, "timeout")
     fail_run(state, task, "timeout", f"timeout of {task.timeout_ms} ms", retry=True)
@@ -109,15 +122,15 @@ def _time_out(state: State, lease: Lease) -> None:
 
 
 def _lose(state: State, lease: Lease, why: str) -> None:
-    """A lease ended without an outcome; past `max_lease_expiries` the task is dead."""
-    task = _take(state, lease)
+    """Requeues the task of a lost lease. The task dies if it has lost too many leases."""
+    task = _revoke(state, lease)
     task.expiries += 1
     if why == "worker_dead":
         state.counters.worker_deaths += 1
     else:
         state.counters.lease_expiries += 1
     state.lost_lease(task, lease, why)
-    record_attempt(state, task, why, "")
+    record_attempt(state, task, outcome=why, error="")
     if task.cancel_requested:
         cancel_now(state, task, "cancelled while running")
     elif task.expiries > state.settings.max_lease_expiries + spare_runs(task):
@@ -129,22 +142,26 @@ def _lose(state: State, lease: Lease, why: str) -> None:
 
 
 def _expire_waiting(state: State, limit: int) -> None:
+    """Expires up to `limit` waiting tasks whose TTL has run out."""
     for due in state.indices[keys.TTL].take(state.elapsed, limit):
+        # The rest of the deadline's key is the task id.
         task = state.tasks.load(due.rest)
         assert task is not None, "a TTL without a task"
-        task.ttl_deadline = 0
+        task.ttl_deadline = 0  # `take` has already removed the deadline from the index
         expire(state, task)
 
 
 def deregister_worker(state: State, command: DeregisterWorker) -> Deregistered:
-    """Forgets a worker and gives back what it holds; of very much, the rest with the `Advance`s
-    that are then due. An unknown worker holds nothing."""
+    """Removes a worker and releases its tasks. The reply has the number of these tasks.
+
+    If the worker holds more than `ADVANCE_LIMIT` tasks, later `Advance` commands release the rest.
+    """
     worker = state.workers.find(command.worker_id)
     if worker is None:
         return Deregistered(0)
     count = worker.leased
     for lease in state.leases.oldest(worker, ADVANCE_LIMIT):
-        release_run(state, state.leases.task_of(lease), lease, 0)
+        release_run(state, state.leases.task_of(lease), lease, delay_ms=0)
     if count <= ADVANCE_LIMIT:
         state.workers.remove(state, worker)
     else:

@@ -1,7 +1,12 @@
-"""Cancelling: waiting tasks at once, running ones by asking their worker, or by force.
+"""Handles the commands that cancel a task or purge a queue.
 
-A task that has begun its steps is only told, and ends by itself, unless it is cancelled by force.
-So is a workflow whose run has failed or was lost: its first step may have had its effect.
+- A waiting task is cancelled immediately.
+- A running task is asked to stop through its worker.
+- A workflow that has begun is notified, and ends by itself. That lets it run its *undos*, the
+  compensation tasks that it has declared.
+
+A workflow also counts as begun after a failed or lost run, because its first step may have taken
+effect. A forced cancellation ends any of these tasks immediately.
 """
 
 from __future__ import annotations
@@ -36,25 +41,24 @@ BY_FORCE_REASON = "cancelled by force"
 
 
 def cancel_task(state: State, command: CancelTask) -> CancelReply | Refusal:
-    """Cancels a task, or wants it cancelled. A task that has ended stays as it is: the reply tells.
+    """Cancels a task or requests its cancellation, and replies with the resulting state.
 
-    Refused: NOT_FOUND."""
+    A task that has already ended is unchanged. May refuse with NOT_FOUND.
+    """
     task = state.tasks.load(command.task_id)
     if task is None:
         return no_task(command.task_id)
     cancel(state, task, force=command.force)
-    return CancelReply(task.state, task.state < COMPLETED)
+    is_pending = task.state < COMPLETED  # the task has not reached a final state yet
+    return CancelReply(task.state, is_pending)
 
 
 def cancel(state: State, task: Task, *, force: bool) -> None:
-    """As `cancel_task`, for a task that was loaded."""
+    """Cancels a loaded task or requests its cancellation, and saves the task."""
     if force and task.is_dead_with_undos:
         revive(state, task)
-    if (
-        not force
-        and task.state < COMPLETED
-        and (task.expiries or task.outcome in (WAS_TAKEN, DID_FAIL))
-    ):
+    had_unsuccessful_run = task.expiries > 0 or task.outcome in (WAS_TAKEN, DID_FAIL)
+    if not force and task.state < COMPLETED and had_unsuccessful_run:
         begin_if_workflow(state, task)
     has_begun = bool(task.steps & BEGUN)
     if has_begun and not force and task.state < COMPLETED:
@@ -72,7 +76,7 @@ def _cancel_running(state: State, task: Task, *, force: bool) -> None:
     state.cancels.append(CancelWanted(task.id, task.token, lease.worker_id))
     if force:
         end_lease(state, task, lease, WAS_TAKEN)
-        record_attempt(state, task, "cancelled", "")
+        record_attempt(state, task, outcome="cancelled", error="")
         cancel_now(state, task, BY_FORCE_REASON)
         state.tasks.save(task)
     elif not task.cancel_requested:
@@ -81,7 +85,7 @@ def _cancel_running(state: State, task: Task, *, force: bool) -> None:
 
 
 def purge_queue(state: State, command: PurgeQueue) -> Purged | Refusal:
-    """Cancels at most `limit` waiting tasks of a queue, the ready ones first; never leased ones."""
+    """Cancels up to `command.limit` waiting tasks of a queue, starting with the ready tasks."""
     queue = state.queues.find(command.queue)
     if queue is None:
         return no_queue(command.queue)
@@ -95,12 +99,16 @@ def purge_queue(state: State, command: PurgeQueue) -> Purged | Refusal:
         queue.took(last_place)
     for task_id in ids:
         cancel_waiting(state, _load(state, task_id), "purged")
-    return Purged(len(ids), queue.by_state.waiting > 0)
+    has_more = queue.by_state.waiting > 0
+    return Purged(len(ids), has_more)
 
 
 def purge_task(state: State, task: Task) -> bool:
-    """Ends a waiting task at once, unless that would skip an undo. A workflow with undos pending is
-    cancelled as usual. Returns False if the task stays as it is."""
+    """Purges one waiting task. Returns False if the task is left unchanged.
+
+    A purge must not skip compensation. Undo tasks are therefore kept, and a workflow with pending
+    undos gets an ordinary cancellation request.
+    """
     if not _outlasts_purge(state, task):
         cancel_waiting(state, task, "purged")
         return True
@@ -111,30 +119,42 @@ def purge_task(state: State, task: Task) -> bool:
 
 
 def _outlasts_purge(state: State, task: Task) -> bool:
+    """Returns whether a task is an undo or has pending undos, and so must not end at once."""
     is_undo = bool(task.parent) and UNDO_HEADER in task.headers
     return (is_undo or bool(task.steps & OWES_UNDOS)) and state.runs(levels.DECLARED_UNDOS)
 
 
 def _purge_around_undos(state: State, queue: Queue, limit: int) -> Purged:
-    """Some tasks keep their places, so this looks further than `limit`."""
+    """Purges up to `limit` tasks from a queue in which some tasks must be kept.
+
+    The kept tasks stay at the front, so more than `limit` tasks are examined.
+    """
     ids, _ = _waiting_ids(state, queue, LIST_SCAN_MAX)
     count = 0
     for task_id in ids:
         if count < limit and purge_task(state, _load(state, task_id)):
             count += 1
-    return Purged(count, count > 0)
+    may_have_more = count > 0
+    return Purged(count, may_have_more)
 
 
 def _waiting_ids(state: State, queue: Queue, limit: int) -> tuple[list[bytes], bytes]:
-    """Returns the first waiting tasks of a queue, and the last of their places in it."""
+    """Returns the ids of a queue's first `limit` waiting tasks, and a place for `Queue.took`.
+
+    The place is the sort key of the last ready task read from the queue itself, or empty.
+    """
     prefix = queue.window.prefix
     ready = state.view.scan(prefix, prefix + keys.before(queue.low), limit)
-    last_place = ready[-1][0][len(prefix) :] if ready else b""
+    last_place = b""
+    if ready:
+        last_key, _ = ready[-1]
+        last_place = last_key[len(prefix) :]
     ids = [task_id for _, task_id in ready]
     ids += state.flow.ready_ids(state, queue.name, limit - len(ids))
     prefix = keys.waiting_prefix(queue.name)
-    waiting = state.view.scan(prefix, None, limit - len(ids)) if len(ids) < limit else []
-    ids += [key[len(prefix) :] for key, _ in waiting]
+    if len(ids) < limit:
+        waiting = state.view.scan(prefix, None, limit - len(ids))
+        ids += [key[len(prefix) :] for key, _ in waiting]
     return ids, last_place
 
 

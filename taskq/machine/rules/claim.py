@@ -1,4 +1,11 @@
-"""Claiming: the next ready tasks of the queues, under a lease and a new token each."""
+"""Handles claims, by which a worker obtains the next ready tasks of its queues.
+
+Each claimed task gets a lease with a new token. Workers number their claims, so a resent claim
+returns the same tasks instead of new ones.
+
+Most ready tasks wait directly in their queue, sorted by their *place*. Flow control keeps other
+tasks in sub-queues called *lines*, and decides when it is their turn.
+"""
 
 from __future__ import annotations
 
@@ -33,21 +40,24 @@ from taskq.messages.steps import NEW_STEPS_SUFFIX, STEPS_SUFFIX
 from taskq.messages.terms import Terms
 from taskq.results import Claimed, ClaimedTask, Done
 
-# Tasks whose TTL ran out that one claim may meet and expire: bounds the work of one entry.
-_EXPIRED_MAX: Final = 100
-# The same for blocked tasks that it moves out of the way, and for limits whose time has come.
-_SET_ASIDE_MAX: Final = 1_000
-_OPENED_MAX = 100
+# These limits bound the incidental work of one claim.
+_EXPIRED_MAX: Final = 100  # tasks that it expires because their TTL has run out
+_SET_ASIDE_MAX: Final = 1_000  # blocked tasks that it moves into lines
+_OPENED_MAX = 100  # flow control limits that it updates because they are due
 # Moving a task into a line takes about this many times as long as other work on a task.
 _SET_ASIDE_WORK: Final = 8
-# Compiled code would look both up for each task.
+# How long a worker should wait after a TOO_MANY_CLAIMS refusal.
+_RETRY_AFTER_MS: Final = 1_000
+# These aliases save compiled code two name lookups for each task.
 _NEW: Final[Any] = tuple.__new__
 _CLAIMED_TASK: Final[Any] = ClaimedTask
 
 
 class Granted:
-    """What a claim returned, before the payloads are read: only the node that answers the worker
-    needs them (`with_payloads`). Each lease has its task."""
+    """The result of a claim, with its tasks loaded but without their payloads.
+
+    Only the node that replies to the worker needs the payloads. It reads them with `with_payloads`.
+    """
 
     __slots__ = ("leases", "max_tasks")
 
@@ -62,7 +72,7 @@ class Granted:
 
     @property
     def payload_size(self) -> int:
-        """The bytes of all payloads."""
+        """The total size of the payloads in bytes."""
         size = 0
         for lease in self.leases:
             if lease.task is not None:
@@ -71,8 +81,11 @@ class Granted:
 
 
 def why_no_claim(command: ClaimTask) -> Refusal | None:
-    """Why a claim makes no sense and must not get into the log, or None: it says that its own
-    answer has come, which would forget claims that are yet to be made."""
+    """Validates a claim before it enters the log. Returns a refusal or None.
+
+    `lowest_unanswered` confirms the replies to all claims with a lower number. If it exceeded the
+    claim's own number, the cluster would ignore claims that have not been served yet.
+    """
     if command.lowest_unanswered <= command.claim_number:
         return None
     text = f"lowest_unanswered: must not exceed the claim's own number, {command.claim_number}"
@@ -80,7 +93,7 @@ def why_no_claim(command: ClaimTask) -> Refusal | None:
 
 
 def claim_task(state: State, command: ClaimTask) -> Granted | Refusal:
-    """Gives out ready tasks; a repeated claim returns those of its tasks that are still valid."""
+    """Leases ready tasks to a worker. A resent claim returns its tasks that are still leased."""
     count_max: int = min(command.max_tasks, state.settings.max_batch_claim)
     count_max = min(count_max, CLAIM_COUNT_MAX)
     claim = begin_claim(
@@ -95,7 +108,7 @@ def claim_task(state: State, command: ClaimTask) -> Granted | Refusal:
 def begin_claim(
     state: State, worker_id: bytes, number: int, lowest_unanswered: int, count_max: int
 ) -> Claim | Granted | Refusal:
-    """Returns a new claim without tasks, or the answer to one that is repeated or refused."""
+    """Returns a new, empty `Claim`, or the final result if the claim must not take new tasks."""
     worker = state.workers.contact(state, worker_id)
     if isinstance(worker, Refusal):
         return worker
@@ -106,38 +119,39 @@ def begin_claim(
     remembered = worker.claims.get(number)
     if remembered is not None:
         for lease in remembered.leases.values():
-            state.leases.task_of(lease)
+            state.leases.task_of(lease)  # loads `lease.task`, which `Granted` needs
         return Granted(list(remembered.leases.values()), count_max)
     if worker.stopping:
         return STOPPING
     if len(worker.claims) >= CLAIMS_REMEMBERED_MAX:
         text = f"{CLAIMS_REMEMBERED_MAX} claims of this worker are unanswered"
-        return refuse(ErrorCode.TOO_MANY_CLAIMS, text, 1_000)
+        return refuse(ErrorCode.TOO_MANY_CLAIMS, text, _RETRY_AFTER_MS)
     if worker.leased >= LEASES_PER_WORKER_MAX:
         text = f"this worker holds {LEASES_PER_WORKER_MAX} tasks, which is the maximum"
-        return refuse(ErrorCode.TOO_MANY_CLAIMS, text, 1_000)
+        return refuse(ErrorCode.TOO_MANY_CLAIMS, text, _RETRY_AFTER_MS)
     return Claim(worker, number, state.wall, state.elapsed)
 
 
 def end_claim(state: State, claim: Claim, count_max: int) -> Granted:
-    """Stores a claim that has got all its tasks, and returns its answer."""
+    """Stores a claim after its last task was added, and returns its result."""
     if claim.leases:
         state.leases.add(claim)
     return Granted(list(claim.leases.values()), count_max)
 
 
 def lease_ms_in(state: State, queue: Queue, asked_ms: int | None) -> int:
-    """The length of a lease on a task of the queue."""
+    """Returns the lease duration: the worker's choice, else the queue's, else the default."""
     return asked_ms or queue.lease_ms or state.settings.lease_ms or LEASE_MS_DEFAULT
 
 
 def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> None:
-    room = FRAME_SIZE_MAX - FRAME_MARGIN
-    spare = max(state.spare_work, 1)
-    expired_max = min(_EXPIRED_MAX, spare)
-    aside_max = min(_SET_ASIDE_MAX, max(spare // _SET_ASIDE_WORK, 1))
+    """Adds up to `count_max` tasks to a claim, as long as the reply fits in one frame."""
+    free_size = FRAME_SIZE_MAX - FRAME_MARGIN
+    work_budget = max(state.spare_work, 1)
+    expiries_left = min(_EXPIRED_MAX, work_budget)
+    set_asides_left = min(_SET_ASIDE_MAX, max(work_budget // _SET_ASIDE_WORK, 1))
     if state.watches_all:
-        state.spare_work -= state.flow.open_due(state, min(_OPENED_MAX, spare))
+        state.spare_work -= state.flow.open_due(state, min(_OPENED_MAX, work_budget))
     for name in command.queues:
         queue = state.queues.find(name)
         if queue is None or queue.paused:
@@ -146,71 +160,83 @@ def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> Non
         upcoming = queue.window.upcoming
         has_lines = state.watches_all and state.flow.concerns(state, name)
         if claim.leases:
-            claim.plain = False  # those of this queue may be longer or shorter
-        while len(claim.leases) < count_max and expired_max and aside_max:
+            claim.plain = False  # this queue may have a different lease duration
+        while len(claim.leases) < count_max and expiries_left and set_asides_left:
             task = _next(state, queue, upcoming, count_max - len(claim.leases))
             if has_lines:
-                plain = task
-                steps_aside = task is not None and state.flow.wants(state, task)
-                if not steps_aside and (task := _in_turn(state, queue, plain)) is not plain:
-                    steps_aside = task is not None and state.flow.wants(state, task)
-                if steps_aside and task is not None:
+                # `flow.wants` is true for a task that must be moved aside instead of started.
+                is_blocked = task is not None and state.flow.wants(state, task)
+                if not is_blocked:
+                    first_in_queue = task
+                    task = _in_turn(state, queue, first_in_queue)
+                    is_from_line = task is not first_in_queue
+                    is_blocked = is_from_line and task is not None and state.flow.wants(state, task)
+                if is_blocked and task is not None:
                     _set_aside(state, task)
-                    aside_max -= 1
+                    set_asides_left -= 1
                     state.spare_work -= _SET_ASIDE_WORK
                     continue
             if task is None:
                 break
             if 0 < task.ttl_deadline <= state.elapsed:
                 expire(state, task)
-                expired_max -= 1
+                expiries_left -= 1
                 state.spare_work -= 1
                 continue
-            # `head_size` holds more than ids, times and the lengths of 32 headers need in a frame.
-            room -= task.payload_size + task.head_size
-            if room < 0 and claim.leases:
+            # `head_size` includes enough overhead for the other fields of the task in the reply.
+            free_size -= task.payload_size + task.head_size
+            if free_size < 0 and claim.leases:
+                # The task does not fit, so leave it for the next claim.
                 if not task.line:
                     queue.window.push(task.place, task.id)
                 return
             grant(state, claim, task, lease_ms)
-            room = _room_after(state, task, room)
-        if not (expired_max and aside_max):
-            state.readied.add(name)  # there may be more behind: whoever waits should look again
+            free_size = _room_after(state, task, free_size)
+        if not (expiries_left and set_asides_left):
+            # The claim stopped early, so tell waiting claims to check this queue again.
+            state.readied.add(name)
 
 
-def _room_after(state: State, task: Task, room: int) -> int:
-    """Returns how many bytes a claim may still take after this task."""
+def _room_after(state: State, task: Task, free_size: int) -> int:
+    """Returns how many bytes a claim may still take. A large task ends the claim."""
     if task.payload_size > SMALL_SIZE_MAX and state.runs(levels.LARGE_TASK_ENDS_CLAIM):
         return 0
-    return room
+    return free_size
 
 
 def _next(state: State, queue: Queue, upcoming: Upcoming, count: int) -> Task | None:
-    """The first ready task of a queue outside of lines; places that were left are dropped.
-    `count`: how many tasks the claim still wants."""
-    while (found := queue.window.pop(queue.by_state.ready)) is not None:
+    """Pops a queue's first ready task that is not in a line, skipping stale cache entries.
+
+    `count` is the number of tasks that the claim still needs, and limits prefetching.
+    """
+    while True:
+        found = queue.window.pop(queue.by_state.ready)
+        if found is None:
+            return None
         place, task_id = found
         task = state.tasks.load_next(task_id, upcoming, count)
         if task is not None and task.state == READY and task.place == place and not task.line:
             queue.took(place)
             return task
-    return None
 
 
 def _set_aside(state: State, task: Task) -> None:
-    """A task that was ready before it was blocked or held goes into a line that claims pass."""
+    """Moves a ready task that has since been blocked into a line that claims skip."""
     leave_ready(state, task)
     state.flow.enter(state, task)
     state.tasks.save(task)
 
 
-def _in_turn(state: State, queue: Queue, plain: Task | None) -> Task | None:
-    """The next task of a queue with lines. If that is not `plain`, `plain` is put back."""
-    task_id: bytes = state.flow.next_in_turn(state, queue.name, plain)
+def _in_turn(state: State, queue: Queue, first_in_queue: Task | None) -> Task | None:
+    """Returns the task whose turn it is, which is `first_in_queue` or a task from a line.
+
+    If a line's task is chosen, `first_in_queue` is put back.
+    """
+    task_id: bytes = state.flow.next_in_turn(state, queue.name, first_in_queue)
     if not task_id:
-        return plain
-    if plain is not None:
-        queue.window.push(plain.place, plain.id)
+        return first_in_queue
+    if first_in_queue is not None:
+        queue.window.push(first_in_queue.place, first_in_queue.id)
     task = state.tasks.load(task_id)
     assert task is not None, "a line without its task"
     return task
@@ -226,7 +252,8 @@ def grant(state: State, claim: Claim, task: Task, lease_ms: int) -> None:
     move(state, task, LEASED)
     state.token += 1
     state.counters.claimed += 1
-    deadline, run_deadline = state.elapsed + lease_ms, 0
+    deadline = state.elapsed + lease_ms
+    run_deadline = 0
     if task.timeout_ms:
         run_deadline = state.elapsed + task.timeout_ms
         deadline = min(deadline, run_deadline)
@@ -239,40 +266,57 @@ def grant(state: State, claim: Claim, task: Task, lease_ms: int) -> None:
 
 
 def with_payloads(state: State, granted: Granted) -> Claimed:
-    """The reply to a claim. After further entries, `granted` must have only valid leases."""
+    """Reads the payloads of the granted tasks, and builds the reply to the claim.
+
+    If more log entries have been applied since the claim, `granted` must contain only leases that
+    are still valid.
+    """
     tasks = []
     for lease in granted.leases:
         task = state.leases.task_of(lease)
         if task.state != LEASED or task.token != lease.token:
-            continue  # taken away within the same entry
+            continue  # a later command of the same log entry has revoked the lease
         payload = state.tasks.payload_of(task)
         headers = task.headers if task.terms is None else _with_terms(task.headers, task.terms)
+        # A suffix makes the name unknown to workers that are too old to run the task correctly.
         name = task.name
         if task.steps & BEGUN:
             name += NEW_STEPS_SUFFIX if task.steps & NEEDS_NEW_WORKER else STEPS_SUFFIX
         elif "content-type" in headers and is_encrypted(headers):
-            name += NAME_SUFFIX if len((name + NAME_SUFFIX).encode()) <= TASK_NAME_SIZE_MAX else ""
-        # fmt: off
+            suffixed_name = name + NAME_SUFFIX
+            if len(suffixed_name.encode()) <= TASK_NAME_SIZE_MAX:
+                name = suffixed_name
+        retries_left = max(task.max_retries - task.retries, 0)
+        has_unique_key = task.terms is not None and task.terms.unique != ""
         fields = (
-            task.id, lease.token, task.queue, name, payload, headers, task.priority,
-            task.attempt, lease.lease_ms, task.timeout_ms or None, task.submitted_wall,
-            max(task.max_retries - task.retries, 0),
-            task.terms is not None and task.terms.unique != "",
+            task.id,
+            lease.token,
+            task.queue,
+            name,
+            payload,
+            headers,
+            task.priority,
+            task.attempt,
+            lease.lease_ms,
+            task.timeout_ms or None,
+            task.submitted_wall,
+            retries_left,
+            has_unique_key,
         )
-        # fmt: on
-        tasks.append(_NEW(_CLAIMED_TASK, fields))  # the call takes twice as long
+        tasks.append(_NEW(_CLAIMED_TASK, fields))  # twice as fast as `ClaimedTask(*fields)`
     return tuple.__new__(Claimed, (tasks, granted.max_tasks))
 
 
 def _with_terms(headers: dict[str, str], terms: Terms) -> dict[str, str]:
-    told = dict(headers)
+    """Returns a copy of the headers that also tells the worker the task's limits and lane."""
+    extended = dict(headers)
     for name, value in ((LIMITS_HEADER, terms.limits), (LANE_HEADER, terms.lane)):
-        if value and len(told) < HEADER_COUNT_MAX:
-            told[name] = value[:HEADER_SIZE_MAX]
-    return told
+        if value and len(extended) < HEADER_COUNT_MAX:
+            extended[name] = value[:HEADER_SIZE_MAX]
+    return extended
 
 
 def skip_tokens(state: State, command: SkipTokens) -> Done:
-    """The next claim's token is higher than any that was given by entries which are lost."""
+    """Advances the token counter past any tokens that lost log entries may have issued."""
     state.token += command.skipped
     return Done()

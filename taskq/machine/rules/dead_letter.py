@@ -1,4 +1,8 @@
-"""Dead tasks: kept for a look, redriven by their id, or deleted."""
+"""Redrives and deletes dead letters, the tasks that have failed permanently.
+
+To *redrive* a task is to make it ready again under the same id. A dead workflow may have pending
+*undos*, which are compensation tasks that have not run yet.
+"""
 
 from __future__ import annotations
 
@@ -14,30 +18,33 @@ from taskq.results import BatchReply, Done
 
 
 def redrive_dead(state: State, command: RedriveDead) -> BatchReply:
-    """Dead tasks become ready again: counters at zero, history kept."""
+    """Redrives dead tasks. Their failure counts are reset, but their attempt history is kept."""
     return BatchReply([_answer(_redrive(state, task_id)) for task_id in command.task_ids])
 
 
 def delete_dead(state: State, command: DeleteDead) -> BatchReply:
-    """Deletes dead tasks; their ids stay known for the repeat window."""
+    """Deletes dead tasks. Their ids are remembered until the deduplication window ends."""
     return BatchReply([_answer(_delete(state, task_id)) for task_id in command.task_ids])
 
 
 def _answer(value: Done | Refusal) -> list[object]:
+    """Returns one item of a `BatchReply`: [whether it succeeded, the reply or refusal]."""
     return [type(value) is Done, value]
 
 
 def _redrive(state: State, task_id: bytes) -> Done | Refusal:
-    task = _dead(state, task_id)
+    task = _load_dead(state, task_id)
     if isinstance(task, Refusal):
         return task
     return redrive(state, task) or Done()
 
 
 def redrive(state: State, task: Task) -> Refusal | None:
-    """Makes a dead task ready, or a cancelled or expired one that has kept its payload.
+    """Redrives a dead task, or a cancelled or expired task that has kept its payload.
 
-    Refused: ALREADY_EXISTS, if another task has its unique key; TOO_MANY_QUEUES."""
+    Returns None on success. Refusals include TOO_MANY_QUEUES, and ALREADY_EXISTS if another task
+    holds the task's unique key.
+    """
     refusal = _make_ready_again(state, task)
     if refusal is None:
         state.counters.redriven += 1
@@ -45,13 +52,14 @@ def redrive(state: State, task: Task) -> Refusal | None:
 
 
 def revive(state: State, task: Task) -> None:
-    """Makes a task that has died with undos pending ready, so that it can be cancelled."""
+    """Moves a dead task with pending undos back to READY, so that it can be cancelled."""
     refusal = _make_ready_again(state, task)
     assert refusal is None, "a task with undos pending has kept its queue and its key"
 
 
 def _make_ready_again(state: State, task: Task) -> Refusal | None:
-    queue = ensure_queue(state, task.queue)  # that of a task which is not dead may be gone
+    # The queue of a cancelled or expired task may have been deleted.
+    queue = ensure_queue(state, task.queue)
     if isinstance(queue, Refusal):
         return queue
     refusal: Refusal | None = state.ask("redrive", task)
@@ -62,10 +70,14 @@ def _make_ready_again(state: State, task: Task) -> Refusal | None:
     else:
         leave_finished(state, task)
         state.tasks.restore_payload(task)
-        task.ttl_left = task.ttl_left or NO_TTL  # it would expire again at once
-    task.retries = task.expiries = task.unknown_releases = 0
+        if task.ttl_left == 0:
+            task.ttl_left = NO_TTL  # otherwise the task would expire again immediately
+    task.retries = 0
+    task.expiries = 0
+    task.unknown_releases = 0
     task.cancel_requested = False
-    task.ended_wall = task.ended_ms = 0
+    task.ended_wall = 0
+    task.ended_ms = 0
     task.reason = ""
     task.give_up_place()
     make_ready(state, task)
@@ -75,7 +87,7 @@ def _make_ready_again(state: State, task: Task) -> Refusal | None:
 
 
 def _delete(state: State, task_id: bytes) -> Done | Refusal:
-    task = _dead(state, task_id)
+    task = _load_dead(state, task_id)
     if isinstance(task, Refusal):
         return task
     remove_dead(state, task)
@@ -84,7 +96,8 @@ def _delete(state: State, task_id: bytes) -> Done | Refusal:
 
 def remove_dead(state: State, task: Task) -> None:
     """Deletes a dead task."""
-    if task.is_dead_with_undos:  # it must first free its key, and tell its parent
+    if task.is_dead_with_undos:
+        # Cancel the task first, so that it frees its unique key and notifies its parent.
         revive(state, task)
         cancel_waiting(state, task, "deleted")
         remove_ended(state, task)
@@ -94,7 +107,8 @@ def remove_dead(state: State, task: Task) -> None:
     state.tasks.forgotten_ids.save()
 
 
-def _dead(state: State, task_id: bytes) -> Task | Refusal:
+def _load_dead(state: State, task_id: bytes) -> Task | Refusal:
+    """Loads a dead task. Returns a refusal if the task is missing or is not dead."""
     task = state.tasks.load(task_id)
     if task is None:
         return no_task(task_id)

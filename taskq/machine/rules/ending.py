@@ -1,7 +1,10 @@
-"""How tasks end and how runs are remembered: the moves to final states, and attempts.
+"""Moves tasks to their final states, and records their unsuccessful attempts.
 
-A finished task keeps its head, result and attempts until retention drops them; its payload goes
-at once, unless the task has `keep_args`, or is dead and may be redriven.
+The command handlers share these functions. An ended task keeps its record, result and attempts
+until retention deletes them. Its payload is deleted immediately, unless the task has `keep_args` or
+is dead and may run again.
+
+An *undo* is a compensation task that a workflow has declared.
 """
 
 from __future__ import annotations
@@ -19,13 +22,18 @@ from taskq.machine.store.task import BEGUN, CANCELLED, DEAD, EXPIRED, OWES_UNDOS
 
 
 def finish(state: State, task: Task, to: int, reason: str, result: bytes | None = None) -> None:
-    """Moves a task to a final state and indexes it for retention. The caller saves it, and
-    its `result`."""
+    """Moves a task to the final state `to`, and indexes it for retention.
+
+    The caller must save the task and its result.
+    """
     move(state, task, to)
-    task.ended_wall, task.ended_ms, task.reason = state.wall, state.elapsed, reason
+    task.ended_wall = state.wall
+    task.ended_ms = state.elapsed
+    task.reason = reason
     if to == DEAD:
-        respite = SPARED if task.steps & OWES_UNDOS else 0
-        state.indices[keys.DEAD].add(state.age_now() + respite, task.id)
+        # Retention must not delete a task whose undos are still pending.
+        time_offset = SPARED if task.steps & OWES_UNDOS else 0
+        state.indices[keys.DEAD].add(state.age_now() + time_offset, task.id)
         state.counters.dead += 1
     else:
         state.finished.add(task.id)
@@ -39,7 +47,7 @@ def finish(state: State, task: Task, to: int, reason: str, result: bytes | None 
 
 
 def count_if_large(state: State, task: Task) -> None:
-    """Puts an ended or dead task into the retention budget of large tasks, if it is one."""
+    """Adds an ended or dead task to a separate retention budget if the task is large."""
     is_dead = task.state == DEAD
     size = task.size if is_dead else task.size_ended
     if task.steps:
@@ -54,7 +62,7 @@ def count_if_large(state: State, task: Task) -> None:
 
 
 def cancel_now(state: State, task: Task, reason: str) -> None:
-    """A task that does not wait any more (or never did) ends as cancelled."""
+    """Moves a task to CANCELLED. The task must already have left its queue or lost its lease."""
     finish(state, task, CANCELLED, reason)
     state.counters.cancelled += 1
 
@@ -84,8 +92,10 @@ def expire(state: State, task: Task) -> None:
 
 
 def cancel_if_replaced(state: State, task: Task) -> bool:
-    """A task would be tried again after a run. Cancels it instead if a later submit of its unique
-    key has replaced it meanwhile, and returns whether it did. The caller saves it."""
+    """Cancels a task instead of retrying it, if a newer task with its unique key has replaced it.
+
+    Returns whether the task was cancelled. The caller must save the task.
+    """
     if task.terms is None or task.steps & BEGUN:  # a workflow is never left half done
         return False
     successor: bytes = state.flow.replaced_by(state, task)
@@ -95,8 +105,11 @@ def cancel_if_replaced(state: State, task: Task) -> bool:
 
 
 def begin_if_workflow(state: State, task: Task) -> None:
-    """A task that has had a run is to be cancelled. If it has the name of a workflow, it counts
-    as begun, so that its cancel is stored and it can undo its first step."""
+    """Marks a task as a begun workflow, if its name is known to belong to a workflow.
+
+    Call this before cancelling a task that has already run. The workflow then receives the
+    cancellation, and can compensate its first step.
+    """
     if (
         state.runs(levels.UNDO_FIRST_RUN)
         and not task.steps & BEGUN
@@ -106,20 +119,26 @@ def begin_if_workflow(state: State, task: Task) -> None:
 
 
 def spare_runs(task: Task) -> int:
-    """How many runs a task gets beyond its limits for retries and lost leases. A workflow with
-    undos pending gets one, in which the step that has ended its other runs fails."""
+    """Returns how many extra runs a task gets beyond its limits on retries and lost leases.
+
+    A workflow with pending undos gets one extra run. That run marks the interrupted step as
+    failed, so that the undos can start.
+    """
     return 1 if task.steps & OWES_UNDOS else 0
 
 
 def return_to_place(state: State, task: Task) -> None:
-    """A released or reclaimed task is ready again where it was."""
+    """Returns a task to its former position in the queue, after a release or a lost lease."""
     make_ready(state, task)
     start_ttl(state, task)
 
 
 def record_attempt(state: State, task: Task, outcome: str, error: str) -> None:
-    """Remembers a run that did not complete; the oldest beyond the limit is forgotten. To be called
-    while the task counts as leased: `history_size` is part of what other states count."""
+    """Stores an unsuccessful attempt, and drops the oldest attempt if the history is full.
+
+    Call this while the task is still LEASED. The attempt changes the task's size, and only leased
+    tasks are excluded from the cluster's size totals.
+    """
     error = cut(error, ERROR_SIZE_MAX)
     run = pack(task.worker, task.started_wall, state.wall, outcome, error)
     state.view.put(keys.attempt_key(task.id, task.attempt), run)
@@ -131,9 +150,11 @@ def record_attempt(state: State, task: Task, outcome: str, error: str) -> None:
 
 
 def cut(text: str, size_max: int) -> str:
-    """At most `size_max` bytes of UTF-8 of a text, its end rather than its beginning: a traceback
-    names the error in its last line."""
-    if len(text) * 4 <= size_max:
+    """Truncates a text to its last `size_max` bytes of UTF-8.
+
+    The end is kept because a traceback names the error in its last line.
+    """
+    if len(text) * 4 <= size_max:  # a character has at most 4 bytes
         return text
     data = text.encode("utf-8", "replace")
     if len(data) <= size_max:

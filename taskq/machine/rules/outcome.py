@@ -1,10 +1,11 @@
-"""What a worker reports of a run: complete, fail, extend. Release has a file of its own.
+"""Handles a worker's reports about a run: completion, failure and lease extension.
 
-Named by (task id, token). The same again is answered the same; an older token is STALE_TOKEN.
+A report identifies its run by the task id and the lease's token. A duplicate report gets the same
+reply as the original. A report with an outdated token is refused with STALE_TOKEN.
 
-A failed run is followed by another one after a growing delay, or the task is dead. The delay before
-retry n is backoff_ms * 2^(n-1), at most backoff_max_ms, +-20 %. That jitter is computed from the
-task's id and attempt, so that every node computes the same.
+A failed task is retried until it has no retries left, and then it is dead. The delay before retry n
+is `backoff_ms * 2**(n - 1)`, capped at `backoff_max_ms`, with 20% jitter. The jitter is derived
+from the task's id and attempt number, so that all nodes agree.
 """
 
 from __future__ import annotations
@@ -46,45 +47,51 @@ from taskq.messages.flow import RetryAfter
 from taskq.results import BatchReply, Extended, OutcomeReply
 from taskq.text.error_text import last_line, summary
 
-# A result is read together with the task's headers and attempts: it must fit a frame with them.
+# A result must fit in one frame together with its task's headers and attempts.
 CONTENT_SIZE_MAX: Final = FRAME_SIZE_MAX - FRAME_MARGIN
-# The members of a batch are lists, and making a `TaskResult` of each would slow every completion.
+# The indexes of the fields of `TaskResult`. The items of a batch arrive as plain lists, and
+# converting each to a `TaskResult` would be slow.
 _TASK_ID: Final[int] = TaskResult._fields.index("task_id")
 _TOKEN: Final[int] = TaskResult._fields.index("token")
 _OK: Final[int] = TaskResult._fields.index("ok")
 _RESULT: Final[int] = TaskResult._fields.index("result")
-# The same answer for nearly every task.
+# Nearly every task gets this reply, so it is allocated only once.
 _COMPLETED: Final = OutcomeReply(COMPLETED)
 _COMPLETED_MEMBER: Final[list[object]] = [True, _COMPLETED]
 
 
 def task_result(state: State, command: TaskResult) -> OutcomeReply | Refusal:
-    """Completed or failed. Refused: NOT_FOUND, STALE_TOKEN, RESULT_TOO_LARGE."""
-    task_id, token = command.task_id, command.token
+    """Completes or fails a run. May refuse with NOT_FOUND, STALE_TOKEN or RESULT_TOO_LARGE."""
+    task_id = command.task_id
+    token = command.token
     if command.ok:
         return _complete(state, task_id, token, command.result)
     return _fail(state, task_id, token, command.error, retry=command.retry, delay_ms=None)
 
 
 def task_results(state: State, command: TaskResults) -> BatchReply:
-    """Many outcomes; one bad one does not spoil the others."""
+    """Handles a batch of reports. Each report succeeds or is refused independently."""
     answers: list[list[object]] = []
     members: Any = command.outcomes
-    fields: list[Any]  # as they came
+    fields: list[Any]
     for fields in members:
         if fields[_OK]:
             result = fields[_RESULT] if len(fields) > _RESULT else None
             answer = _complete(state, fields[_TASK_ID], fields[_TOKEN], result)
         else:
             answer = task_result(state, TaskResult(*fields))
-        usual = answer is _COMPLETED
-        answers.append(_COMPLETED_MEMBER if usual else [type(answer) is OutcomeReply, answer])
+        if answer is _COMPLETED:
+            answers.append(_COMPLETED_MEMBER)
+        else:
+            is_accepted = type(answer) is OutcomeReply
+            answers.append([is_accepted, answer])
     return BatchReply(answers)
 
 
 def retry_after(state: State, command: RetryAfter) -> OutcomeReply | Refusal:
-    """Failed, and the worker says when to try again."""
-    task_id, token = command.task_id, command.token
+    """Fails a run, with a retry delay that the worker has chosen."""
+    task_id = command.task_id
+    token = command.token
     return _fail(state, task_id, token, command.error, retry=True, delay_ms=command.delay_ms)
 
 
@@ -96,6 +103,7 @@ def _fail(
         return repeated(state, task_id, token, DID_FAIL)
     task = state.leases.task_of(lease)
     if task.cancel_requested and retry and task.retries < task.max_retries:
+        # The cancellation prevents a retry. A workflow must still be able to compensate.
         begin_if_workflow(state, task)
     end_lease(state, task, lease, DID_FAIL)
     fail_run(state, task, "failed", error, retry=retry, delay_ms=delay_ms)
@@ -106,8 +114,14 @@ def _fail(
 def fail_run(
     state: State, task: Task, outcome: str, error: str, *, retry: bool, delay_ms: int | None = None
 ) -> None:
-    """The run failed (outcome `failed` or `timeout`). The lease has ended; the caller saves.
-    `delay_ms`: the delay before a retry, in place of the backoff."""
+    """Records a failed run, and then schedules a retry or ends the task.
+
+    The lease must already have ended, and the caller must save the task.
+
+    - `outcome`: "failed" or "timeout".
+    - `retry`: whether the error permits a retry.
+    - `delay_ms`: the delay before the retry, or None to use the task's backoff.
+    """
     error = cut(error, ERROR_SIZE_MAX)
     record_failure(state, task, outcome, error)
     if task.cancel_requested:
@@ -123,12 +137,12 @@ def fail_run(
             delay_ms = retry_delay_ms(task)
         wait_until(state, task, RETRYING, BY_ELAPSED, state.elapsed + delay_ms)
         start_ttl(state, task)
-    # What a repeat of this outcome is answered with, whatever becomes of the task.
+    # A duplicate report is answered with this state, even if the task has moved on by then.
     task.outcome_state = task.state
 
 
 def record_failure(state: State, task: Task, outcome: str, error: str) -> None:
-    """Counts and remembers a failed attempt of a task that still counts as leased."""
+    """Counts and stores a failed attempt. The task must still be LEASED."""
     state.counters.failed += 1
     state.queues.by_name[task.queue].failed += 1
     if state.names is not None:
@@ -137,32 +151,32 @@ def record_failure(state: State, task: Task, outcome: str, error: str) -> None:
 
 
 def retry_delay_ms(task: Task) -> int:
-    """Delay before retry number `task.retries` (from 1), in milliseconds of cluster time."""
-    lot = crc32(task.id + task.attempt.to_bytes(8, "big"))
-    return backoff_delay_ms(task.backoff_ms, task.backoff_max_ms, task.retries, lot)
+    """Returns the delay before retry number `task.retries`, which is counted from 1."""
+    jitter_seed = crc32(task.id + task.attempt.to_bytes(8, "big"))
+    return backoff_delay_ms(task.backoff_ms, task.backoff_max_ms, task.retries, jitter_seed)
 
 
 def reply_for(state: State, task: Task) -> OutcomeReply:
-    """The answer to the command that has ended the task's last run."""
+    """Returns the reply to the command that ended the task's latest run."""
     return OutcomeReply(task.outcome_state, unread_signals(state, task))
 
 
 def unread_signals(state: State, task: Task) -> int:
-    """How many signals a task had not read when it ended or died."""
+    """Returns how many signals a workflow had not read when it ended."""
     return state.steps.unread(state, task) if task.steps & ENDED_WITH_SIGNALS else 0
 
 
 def ack(state: State, command: Ack) -> OutcomeReply | Refusal:
-    """Completed without a result."""
+    """Completes a run without a result."""
     return _complete(state, command.task_id, command.token, None)
 
 
-def end_lease(state: State, task: Task, lease: Lease, how: int) -> None:
-    """Ends the run: its token is no longer valid. `how` is remembered for repeats."""
+def end_lease(state: State, task: Task, lease: Lease, outcome: int) -> None:
+    """Ends a lease. `outcome`, such as `DID_FAIL`, is stored to recognize duplicate reports."""
     assert task.state == LEASED, task.state
     assert task.token == lease.token, "two leases of one task"
     state.leases.remove(lease)
-    task.outcome = how
+    task.outcome = outcome
     if state.watch(task):
         state.flow.stopped(state, task)
 
@@ -174,7 +188,7 @@ def _complete(
     if lease is None:
         return repeated(state, task_id, token, DID_COMPLETE)
     task = state.leases.task_of(lease)
-    size = -1 if result is None else len(result)
+    size = -1 if result is None else len(result)  # `Task.result_size` uses -1 for no result
     if size > state.settings.result_size_max:
         text = f"result: {size} bytes exceed result_size_max ({state.settings.result_size_max})"
         return refuse(ErrorCode.RESULT_TOO_LARGE, text)
@@ -196,19 +210,24 @@ def _complete(
         state.tasks.add_result(task, result)
     task.outcome_state = COMPLETED
     state.tasks.save(task)
-    return reply_for(state, task) if task.steps & ENDED_WITH_SIGNALS else _COMPLETED
+    if task.steps & ENDED_WITH_SIGNALS:
+        return reply_for(state, task)
+    return _COMPLETED
 
 
-def repeated(state: State, task_id: bytes, token: int, how: int) -> OutcomeReply | Refusal:
-    """The answer where the token is not valid: the same as before, or that it is stale."""
+def repeated(state: State, task_id: bytes, token: int, outcome: int) -> OutcomeReply | Refusal:
+    """Answers a report whose lease no longer exists.
+
+    A duplicate of the task's latest report gets the original reply. Any other report is refused.
+    """
     task = state.tasks.load(task_id)
-    if task is not None and task.token == token and task.outcome == how:
+    if task is not None and task.token == token and task.outcome == outcome:
         return reply_for(state, task)
     return stale(state, task_id)
 
 
 def stale(state: State, task_id: bytes) -> Refusal:
-    """What a token that is not valid is answered with: NOT_FOUND or STALE_TOKEN."""
+    """Returns the refusal for an invalid token: STALE_TOKEN, or NOT_FOUND if the task is gone."""
     if state.tasks.load(task_id) is None:
         return no_task(task_id)
     text = f"the token for task {shown(task_id)} is stale or invalid; nothing was changed"
@@ -216,12 +235,12 @@ def stale(state: State, task_id: bytes) -> Refusal:
 
 
 def extend_lease(state: State, command: ExtendLease) -> Extended | Refusal:
-    """A longer lease under the same token."""
+    """Extends a lease, and replies with its remaining time. The token stays the same."""
     lease = state.leases.valid(command.task_id, command.token)
     if lease is None:
         return stale(state, command.task_id)
     length = command.lease_ms or lease.lease_ms
     state.workers.touch(state, lease.worker_id)
     state.leases.extend(lease, state.elapsed + length)
-    # A lease whose time is over is valid until an `Advance` takes it: nothing is left of it then.
+    # An overdue lease stays valid until an `Advance` command ends it. Report 0 ms in that case.
     return Extended(max(lease.deadline - state.elapsed, 0), lease.cancel_requested)

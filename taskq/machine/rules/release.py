@@ -1,10 +1,11 @@
-"""Runs that end as if they had not been: their tasks are given back.
+"""Handles releases, in which a worker returns a task without completing or failing it.
 
-    LEASED --release--> READY (its old place)     --with a delay--> SCHEDULED
-           --by a worker that does not know the name--> SCHEDULED, at the tenth time DEAD
+A release uses up no attempt and no retry. The task returns to its former position in the queue,
+either immediately or after a delay.
 
-Releases count as nothing, but for those of the last kind: they are counted in the task's head, so
-that it is the same number whichever workers they came from. Nothing but a redrive takes one back.
+A worker also releases a task whose name it does not know. These releases are counted per task,
+across all workers. Each delays the task, and the tenth makes it a dead letter. Only a redrive
+resets the count.
 """
 
 from __future__ import annotations
@@ -36,9 +37,7 @@ from taskq.results import OutcomeReply
 
 
 def nack(state: State, command: Nack) -> OutcomeReply | Refusal:
-    """Given back: to its place, after `delay_ms` if there is one; or dead, if nobody knows it.
-
-    Refused: NOT_FOUND, STALE_TOKEN."""
+    """Releases a task at its worker's request. May refuse with NOT_FOUND or STALE_TOKEN."""
     lease = state.leases.valid(command.task_id, command.token)
     if lease is None:
         return repeated(state, command.task_id, command.token, DID_RELEASE)
@@ -51,7 +50,7 @@ def nack(state: State, command: Nack) -> OutcomeReply | Refusal:
 
 
 def release_run(state: State, task: Task, lease: Lease, delay_ms: int) -> None:
-    """Ends a run as if it had not been: for Nack and for deregistration. Saves the task."""
+    """Ends a run without counting it as an attempt, and saves the task."""
     end_lease(state, task, lease, DID_RELEASE)
     state.counters.released += 1
     task.attempt -= 1
@@ -72,16 +71,17 @@ def _wait_again(state: State, task: Task, delay_ms: int) -> None:
 
 
 def _release_unknown(state: State, task: Task, lease: Lease, delay_ms: int) -> None:
-    """Ends a run by a worker that does not know the task's name. Saves the task."""
+    """Releases a task whose name the worker does not know, and saves the task."""
     task.unknown_releases += 1
     if task.unknown_releases < UNKNOWN_RELEASES_MAX or task.cancel_requested:
         release_run(state, task, lease, _unknown_delay_ms(task, delay_ms))
         return
     end_lease(state, task, lease, DID_RELEASE)
     state.counters.released += 1
-    # Not `repr`, which depends on the version of Python: every node must write the same.
+    # This text is replicated. Avoid `repr`, whose output depends on the Python version.
     text = f'{task.unknown_releases} times given back by workers that know no task "{task.name}"'
-    if (key_id := task_key_id(task.headers)) and state.runs(levels.KEY_IN_REASON):
+    key_id = task_key_id(task.headers)
+    if key_id and state.runs(levels.KEY_IN_REASON):
         text += f", or lack an encryption key (it was submitted with {key_id})"
     reason = f"{UNKNOWN_TASK}: {text}"
     record_attempt(state, task, "unknown_task", reason)
@@ -91,7 +91,11 @@ def _release_unknown(state: State, task: Task, lease: Lease, delay_ms: int) -> N
 
 
 def _unknown_delay_ms(task: Task, first_ms: int) -> int:
-    """Delay after release number `task.unknown_releases` (from 1): never 0, so that the worker
-    which gave a task back does not get it again at once."""
+    """Returns the delay for a task with an unknown name. It doubles with each release.
+
+    The delay is never 0, because the same worker would otherwise claim the task again immediately.
+    """
     first_ms = first_ms or UNKNOWN_DELAY_MS_DEFAULT
-    return min(first_ms << (task.unknown_releases - 1), max(first_ms, UNKNOWN_DELAY_MS_MAX))
+    delay_ms = first_ms << (task.unknown_releases - 1)
+    delay_max_ms = max(first_ms, UNKNOWN_DELAY_MS_MAX)
+    return min(delay_ms, delay_max_ms)

@@ -1,4 +1,11 @@
-"""Records leave: retention by age and by bytes, and deletion. Ids stay known for a while."""
+"""Deletes ended tasks, either on request or when they exceed a retention limit.
+
+Retention limits both the age and the total size of tasks. It treats dead tasks separately from
+*finished* tasks, which are completed, cancelled or expired. Large tasks have size budgets of their
+own (`live/large_tasks.py`).
+
+The id of a deleted task is remembered for a while, so that a retried submit creates no duplicate.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +28,10 @@ from taskq.results import Done
 
 
 def remove_task(state: State, task: Task) -> None:
-    """Deletes a task that has left its retention index. `forgotten_ids.save` must follow."""
+    """Deletes a task that was already removed from its retention index.
+
+    The caller must call `forgotten_ids.save` afterwards.
+    """
     state.tasks.delete(task, _known_until(state, task))
     _count_out(state, task)
 
@@ -35,41 +45,48 @@ def remove_ended(state: State, task: Task) -> None:
 
 
 def leave_finished(state: State, task: Task) -> None:
-    """Takes a completed, cancelled or expired task out of the order of retention."""
-    # The second time is that of a task which ended at feature level 1.
+    """Removes a finished task from its retention index."""
+    # A task that ended at feature level 1 is indexed by wall time, so try both times.
     times = (state.age_time(task.ended_ms, task.ended_wall), task.ended_wall)
     is_found = any(state.finished.remove(task.id, ended, state.age_now()) for ended in times)
     assert is_found, "an ended task that retention does not know"
 
 
 def leave_dead(state: State, task: Task) -> None:
-    """Takes a dead task out of the order of retention."""
+    """Removes a dead task from its retention index."""
     state.indices[keys.DEAD].remove(_died_at(state, task), task.id)
 
 
 def _died_at(state: State, task: Task) -> int:
-    """The time in a dead task's key."""
-    since_level_2 = state.age_time(task.ended_ms, task.ended_wall)
+    """Returns the time under which a dead task is stored in the retention index."""
+    age_time = state.age_time(task.ended_ms, task.ended_wall)
     if task.is_dead_with_undos:
-        return since_level_2 + SPARED
-    if state.view.get(keys.DEAD + keys.u64(since_level_2) + task.id) is not None:
-        return since_level_2
-    return task.ended_wall  # it died at level 1
+        # This offset keeps retention from deleting a workflow with pending compensation.
+        return age_time + SPARED
+    if state.view.get(keys.DEAD + keys.u64(age_time) + task.id) is not None:
+        return age_time
+    return task.ended_wall  # the task died at feature level 1, which used wall time
 
 
 def _known_until(state: State, task: Task) -> int:
-    """Until when the store recognises the id of a deleted task; 0 if that time is over, or if the
-    id is kept with the task's steps."""
+    """Returns the time until which the task store must remember a deleted task's id.
+
+    Returns 0 if that time has passed. Also returns 0 for a workflow, whose id the steps feature
+    remembers.
+    """
     until = state.window_end(task.ended_ms)
-    return until if until > state.elapsed and not task.steps else 0
+    if until <= state.elapsed or task.steps:
+        return 0
+    return until
 
 
 def _count_out(state: State, task: Task) -> None:
+    """Subtracts a deleted task from all counts, and notifies the features."""
     counters = state.counters
     counters.by_state.add(task.state, -1)
     if task.state == DEAD:
         counters.dead_size -= task.size
-        # To a state that no queue counts: not back to the new ones.
+        # Queues do not report cancelled tasks, so this move only lowers the dead count.
         state.queues.by_name[task.queue].moved(task.priority, DEAD, CANCELLED)
     else:
         assert task.state >= COMPLETED
@@ -79,7 +96,7 @@ def _count_out(state: State, task: Task) -> None:
     state.removed_ended_wall = max(state.removed_ended_wall, task.ended_wall)
     if state.names is not None:
         state.names.removed(task)
-    state.watch(task)  # no hook, but every node must begin to watch at the same moment
+    state.watch(task)  # called for its side effect, which must be the same on every node
     if task.steps:
         state.steps.removed(state, task, state.window_end(task.ended_ms))
     if task.has_output:
@@ -87,31 +104,34 @@ def _count_out(state: State, task: Task) -> None:
 
 
 def finished_size(state: State) -> int:
-    """Bytes of completed, cancelled and expired tasks, with their steps and output."""
+    """Returns the size in bytes of all finished tasks, including their steps and output."""
     output = state.output_counts.sizes[FINISHED]
     return state.counters.finished_size + state.step_counts.finished_size + output
 
 
 def dead_size(state: State) -> int:
-    """Bytes of dead tasks, with their steps and output."""
+    """Returns the size in bytes of all dead tasks, including their steps and output."""
     output = state.output_counts.sizes[DEAD_LETTER]
     return state.counters.dead_size + state.step_counts.dead_size + output
 
 
 def small_finished_size(state: State) -> int:
-    """The part of `finished_size` that is not in the budget of large tasks."""
+    """Returns `finished_size` without the large tasks."""
     return finished_size(state) - state.large.totals.finished_size
 
 
 def small_dead_size(state: State) -> int:
-    """The part of `dead_size` that is not in the budget of large tasks."""
+    """Returns `dead_size` without the large tasks."""
     return dead_size(state) - state.large.totals.dead_size
 
 
 def retain(state: State, command: Retain) -> Done:
-    """Drops what is past its retention, at most `limit` records of each kind, oldest first. While
-    the index or the counts by name are being built, takes more older tasks into them."""
-    limit, tasks = command.limit, state.tasks
+    """Deletes up to `command.limit` tasks of each kind that exceed retention, oldest first.
+
+    This command also continues building any index that an upgrade has introduced.
+    """
+    limit = command.limit
+    tasks = state.tasks
     _drop_large(state, limit)
     tasks.begin_retention()
     _drop_finished(state, limit)
@@ -126,6 +146,7 @@ def retain(state: State, command: Retain) -> Done:
 
 
 def _drop_large(state: State, limit: int) -> None:
+    """Deletes up to `limit` large tasks while their budgets are exceeded."""
     for _ in range(limit):
         task_id = _next_large(state)
         if task_id is None:
@@ -141,33 +162,47 @@ def _drop_large(state: State, limit: int) -> None:
 
 
 def _next_large(state: State) -> bytes | None:
-    """Returns the id of the large task that has to give way next, if any."""
+    """Returns the id of the next large task to evict, or None."""
     large = state.large
     finished = large.next_to_evict(is_dead=False, size_max=state.settings.retention_size_max)
     return finished or large.next_to_evict(is_dead=True, size_max=state.settings.dead_size_max)
 
 
 def _drop_finished(state: State, limit: int) -> None:
-    settings, finished, now = state.settings, state.finished, state.age_now()
+    """Deletes up to `limit` finished tasks, first by total size and then by age."""
+    settings = state.settings
+    finished = state.finished
+    now = state.age_now()
     upcoming = finished.upcoming
-    # One by one while bytes decide: no more is dropped than has to be.
-    while limit > 0 and (excess := small_finished_size(state) - settings.retention_size_max) > 0:
-        ids = finished.take(now, now, 1)
+    # Delete one task at a time, in order to stop as soon as the rest fits.
+    while limit > 0:
+        excess = small_finished_size(state) - settings.retention_size_max
+        if excess <= 0:
+            break
+        ids = finished.take(now, until=now, limit=1)
         if not ids:
             return
-        count = min(limit, 1 + excess // RECORD_SIZE)
-        remove_task(state, state.tasks.load_oldest(ids[0], upcoming, count))
+        prefetch_count = min(limit, 1 + excess // RECORD_SIZE)
+        remove_task(state, state.tasks.load_oldest(ids[0], upcoming, prefetch_count))
         limit -= 1
     if limit > 0:
         _remove(state, finished.take(now, now - settings.retention_ms, limit))
 
 
 def _drop_dead(state: State, limit: int) -> None:
-    settings, now = state.settings, state.age_now()
+    """Deletes up to `limit` dead tasks, first by total size and then by age."""
+    settings = state.settings
+    now = state.age_now()
     while limit > 0:
-        over = small_dead_size(state) > settings.dead_size_max
-        until = now if over else now - settings.dead_retention_ms
-        due = state.indices[keys.DEAD].take(until, 1 if over else limit) if until >= 0 else []
+        if small_dead_size(state) > settings.dead_size_max:
+            until = now
+            count = 1
+        else:
+            until = now - settings.dead_retention_ms
+            count = limit
+        if until < 0:
+            return
+        due = state.indices[keys.DEAD].take(until, count)
         _remove(state, [deadline.rest for deadline in due])
         limit -= len(due)
         if not due:
@@ -175,18 +210,22 @@ def _drop_dead(state: State, limit: int) -> None:
 
 
 def _remove(state: State, ids: list[bytes]) -> None:
-    rest = ids[::-1]
+    """Deletes tasks in the given order, reading them in batches."""
+    stack = ids[::-1]
 
     def upcoming(count: int) -> list[bytes]:
-        return rest[: -count - 1 : -1]
+        return stack[: -count - 1 : -1]  # the next `count` ids that will be popped
 
-    while rest:
-        remove_task(state, state.tasks.load_oldest(rest.pop(), upcoming, len(ids)))
+    while stack:
+        remove_task(state, state.tasks.load_oldest(stack.pop(), upcoming, len(ids)))
 
 
 def next_retention(state: State) -> tuple[int, bool]:
-    """When retention is due next by age (`age_time`), and whether it is due now: by bytes, or
-    because the window of a removed id has ended or older tasks are being indexed or counted."""
+    """Returns when the next `Retain` command is due, as (time, is due now).
+
+    The time is the `State.age_time` at which the next task becomes too old. The flag is true if a
+    size limit is exceeded, a remembered id has expired, or an index is being built.
+    """
     settings = state.settings
     finished = state.finished.next() + settings.retention_ms
     dead = state.indices[keys.DEAD].next() + settings.dead_retention_ms

@@ -1,11 +1,11 @@
-"""Tasks that wait for a time: scheduled (delay, run-at, delayed release) and retrying.
+"""Manages scheduled and retrying tasks, which wait for a due time.
 
-    s <due> <seq>  cluster time (delays, retries)      w <due> <seq>  wall time (run-at)
+There is one deadline index for each clock. Delays and retries use the monotonic cluster time, and
+tasks scheduled for a date use the wall time. The `Advance` command calls `promote` to make due
+tasks ready. An operator can also start a task early (`end_wait`).
 
-`Advance` promotes what is due. A task starts early only if an operator orders it (`end_wait`).
-
-From feature level 4 on, a task that is scheduled far ahead counts as *delayed* until it is ready.
-Such tasks have bounds of their own (`submit.py`).
+From feature level 4 on, a task that is scheduled more than 30 minutes ahead counts as *delayed*
+until it is ready. Delayed tasks have separate capacity limits (see `submit.py`).
 """
 
 from __future__ import annotations
@@ -24,19 +24,23 @@ from taskq.machine.store.task import (
     Task,
 )
 
+# The key prefix of the deadline index for each clock.
 _FAMILY = {BY_ELAPSED: keys.DUE_ELAPSED, BY_WALL: keys.DUE_WALL}
 _FAR_MS = 30 * 60_000
 
 
 def is_far(state: State, delay_ms: int, at_wall_ms: int | None) -> bool:
-    """Whether a task with this delay or date counts as delayed."""
+    """Returns whether a task counts as delayed. A date takes precedence over `delay_ms`."""
     ahead_ms = delay_ms if at_wall_ms is None else at_wall_ms - state.wall
     return ahead_ms > _FAR_MS and state.runs(levels.DELAYED_BOUND)
 
 
 def wait_until(state: State, task: Task, to: int, clock: int, due_ms: int) -> None:
-    """Moves a task to SCHEDULED or RETRYING until `due_ms` of the clock; with `NO_DUE`, until
-    `set_due` gives it a time. The caller saves it."""
+    """Moves a task to SCHEDULED or RETRYING until the time `due_ms` on `clock`.
+
+    If `clock` is `NO_DUE`, the task has no due time until `set_due` is called. The caller must save
+    the task.
+    """
     move(state, task, to)
     if clock != NO_DUE:
         set_due(state, task, clock, due_ms)
@@ -44,45 +48,57 @@ def wait_until(state: State, task: Task, to: int, clock: int, due_ms: int) -> No
 
 
 def set_due(state: State, task: Task, clock: int, due_ms: int) -> None:
-    """Gives a scheduled or retrying task its time, or another one. The caller saves it."""
+    """Sets or changes the due time of a scheduled or retrying task. The caller must save it."""
     _remove_due(state, task)
     state.sequence += 1
-    task.due_clock, task.due_ms, task.due_sequence = clock, due_ms, state.sequence
+    task.due_clock = clock
+    task.due_ms = due_ms
+    task.due_sequence = state.sequence
     state.indices[_FAMILY[clock]].add(due_ms, keys.u64(task.due_sequence), task.id)
-    is_delayed = is_far(state, due_ms - state.elapsed, due_ms if clock == BY_WALL else None)
+    at_wall_ms = due_ms if clock == BY_WALL else None
+    is_delayed = is_far(state, due_ms - state.elapsed, at_wall_ms)
+    # Retries, and workflows that have already begun, never count as delayed.
     is_counted = is_delayed and task.state == SCHEDULED and not task.steps & BEGUN
     _count_delayed(state, task, task.size if is_counted else 0)
 
 
 def _count_delayed(state: State, task: Task, size: int) -> None:
-    state.counters.delayed += bool(size) - bool(task.delayed_size)
+    """Updates a task's share of the delayed counts. A `size` of 0 means that it is not delayed."""
+    if task.delayed_size:
+        state.counters.delayed -= 1
+    if size:
+        state.counters.delayed += 1
     state.counters.delayed_size += size - task.delayed_size
     task.delayed_size = size
 
 
 def leave_schedule(state: State, task: Task) -> None:
-    """Removes a task from the index of what is due."""
+    """Removes a scheduled or retrying task from the indexes of such tasks."""
     _remove_due(state, task)
     _forget_due(state, task)
 
 
 def _remove_due(state: State, task: Task) -> None:
+    """Removes a task from its deadline index, if it has a due time."""
     if task.due_clock != NO_DUE:
         state.indices[_FAMILY[task.due_clock]].remove(task.due_ms, keys.u64(task.due_sequence))
 
 
 def _forget_due(state: State, task: Task) -> None:
+    """Clears a task's due time, and removes it from its queue's list of scheduled tasks."""
     state.view.delete(keys.waiting_prefix(task.queue) + task.id)
-    task.due_clock, task.due_ms, task.due_sequence = NO_DUE, 0, 0
-    _count_delayed(state, task, 0)
+    task.due_clock = NO_DUE
+    task.due_ms = 0
+    task.due_sequence = 0
+    _count_delayed(state, task, size=0)
 
 
 def promote(state: State, limit: int) -> int:
-    """Makes at most `limit` due tasks ready, by both clocks; how many it was."""
+    """Makes up to `limit` due tasks ready, and returns their number."""
     due = state.indices[keys.DUE_ELAPSED].take(state.elapsed, limit)
     due += state.indices[keys.DUE_WALL].take(state.wall, limit - len(due))
     for first in range(0, len(due), HEADS_AT_ONCE):
-        ids = [one.value for one in due[first : first + HEADS_AT_ONCE]]
+        ids = [deadline.value for deadline in due[first : first + HEADS_AT_ONCE]]
         for task in state.tasks.load_many(ids):
             assert task is not None, "a schedule without a task"
             _become_ready(state, task)
@@ -90,7 +106,7 @@ def promote(state: State, limit: int) -> int:
 
 
 def end_wait(state: State, task: Task) -> None:
-    """Makes a task ready before its time, as if that had come. Saves it."""
+    """Makes a task ready before its due time, and saves it."""
     _remove_due(state, task)
     _become_ready(state, task)
 

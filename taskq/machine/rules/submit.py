@@ -1,4 +1,10 @@
-"""Submitting: one id makes one task, however often it is sent."""
+"""Handles the submission of tasks, and enforces the limits on waiting tasks.
+
+Submitting is idempotent: an id creates only one task, however often it is sent.
+
+Each `why_*` function returns a refusal, or None if its check passes. Do not reword the refusals
+about size or capacity. Schedules store these texts in the replicated state.
+"""
 
 from __future__ import annotations
 
@@ -16,40 +22,49 @@ from taskq.machine.store.task import BY_ELAPSED, BY_WALL, SCHEDULED, Draft, Task
 from taskq.results import BatchReply, Submitted
 from taskq.text.refusal_text import queue_cap_text
 
+# How long a client should wait after a QUEUE_FULL refusal.
 RETRY_AFTER_MS = 1_000
-# A cap may be small, and its queue would run empty in a second.
+# The wait is shorter at a queue's own cap, because a small queue could drain within a second.
 CAP_RETRY_AFTER_MS = 200
-# A task that no frame can carry could never be claimed.
+# A task must fit in one frame, or no worker could claim it.
 CONTENT_SIZE_MAX: Final = FRAME_SIZE_MAX - FRAME_MARGIN
 
 
 def submit_task(state: State, command: SubmitTask) -> Submitted | Refusal:
-    """Puts a task into its queue, or finds it there.
+    """Adds a task to its queue. A known id succeeds without any change, even if the queue is full.
 
-    Known ids are answered before any limit is looked at. Refused: INVALID_REQUEST,
-    PAYLOAD_TOO_LARGE, QUEUE_FULL, TOO_MANY_QUEUES.
+    May refuse with INVALID_REQUEST, PAYLOAD_TOO_LARGE, QUEUE_FULL or TOO_MANY_QUEUES.
     """
-    return submit(state, Draft(list(command))) or tuple.__new__(Submitted, (command.id,))
+    refusal = submit(state, Draft(list(command)))
+    if refusal is not None:
+        return refusal
+    return tuple.__new__(Submitted, (command.id,))  # faster than `Submitted(command.id)`
 
 
 def submit_tasks(state: State, command: SubmitTasks) -> BatchReply:
-    """Many submits; one bad task does not spoil the others."""
-    answers: list[list[object]] = []
-    members: list[Any] = command.tasks  # lists, as they came
+    """Submits a batch of tasks. Each task succeeds or is refused independently."""
+    answers: list[list[object]] = []  # each is [whether it succeeded, the reply or refusal]
+    members: list[Any] = command.tasks  # each is a list of the fields of a `SubmitTask`
     for fields in members:
         draft = Draft(fields)
         refusal = submit(state, draft)
-        answers.append([True, (draft.task.id,)] if refusal is None else [False, refusal])
+        if refusal is None:
+            answers.append([True, (draft.task.id,)])
+        else:
+            answers.append([False, refusal])
     return BatchReply(answers)
 
 
 def submit(state: State, draft: Draft) -> Refusal | None:
-    """As `submit_task`; None if the task is there afterwards."""
+    """Checks and adds one task. Returns None if the task was added, or was already known."""
     task = draft.task
     if state.tasks.knows(task.id):
         return None
-    refusal = why_invalid(state, draft) or refuse_at_cap(state, task.queue, 1)
-    refusal = refusal or why_full(state, 1, task.size, is_delayed(state, draft))
+    refusal = (
+        why_invalid(state, draft)
+        or refuse_at_cap(state, task.queue, count=1)
+        or why_full(state, count=1, size=task.size, delayed=is_delayed(state, draft))
+    )
     if refusal is None and state.step_counts.is_used:
         refusal = why_held_back(state, task)
     if refusal is not None:
@@ -62,9 +77,10 @@ def submit(state: State, draft: Draft) -> Refusal | None:
 
 
 def add_task(state: State, draft: Draft, queue: Queue) -> None:
-    """Puts a task that nothing forbids into its queue."""
-    task, run_at_wall_ms = draft.task, draft.run_at_wall_ms
-    task.queue = queue.name  # many tasks in memory share one text
+    """Adds a task to its queue. The task must have passed all checks."""
+    task = draft.task
+    run_at_wall_ms = draft.run_at_wall_ms
+    task.queue = queue.name  # share one string object to save memory
     count_submitted(state, task)
     if run_at_wall_ms is not None and run_at_wall_ms > state.wall:
         wait_until(state, task, SCHEDULED, BY_WALL, run_at_wall_ms)
@@ -77,7 +93,7 @@ def add_task(state: State, draft: Draft, queue: Queue) -> None:
 
 
 def count_submitted(state: State, task: Task) -> None:
-    """The task exists from now on. The caller moves it to its first state and stores it."""
+    """Records a task's submission. The caller must move it to its first state and store it."""
     task.submitted_wall = state.wall
     state.counters.submitted += 1
     if state.watch(task):
@@ -85,21 +101,21 @@ def count_submitted(state: State, task: Task) -> None:
 
 
 def why_invalid(state: State, draft: Draft) -> Refusal | None:
-    """Why a task is always refused, or None. Schedules store the texts about size: keep them."""
+    """Refuses a task that is invalid, regardless of the cluster's load."""
     task = draft.task
     if not task.id:
         return refuse(ErrorCode.INVALID_REQUEST, "id: must be set by the proposing node")
     if draft.delay_ms and draft.run_at_wall_ms is not None:
         text = "delay_ms and run_at_wall_ms: cannot be combined"
         return refuse(ErrorCode.INVALID_REQUEST, text)
-    # The tasks of that queue are signed when they are delivered.
+    # Webhook deliveries get signed, so clients must not be able to submit them.
     if task.queue == WEBHOOK_QUEUE and state.runs(levels.WEBHOOK_QUEUE_RESERVED):
         return refuse(ErrorCode.INVALID_REQUEST, f"queue: {WEBHOOK_QUEUE} is reserved")
     return why_too_large(state, task.payload_size, task.head_size)
 
 
 def why_too_large(state: State, size: int, head_size: int) -> Refusal | None:
-    """Why a task cannot have a payload of this size, or None."""
+    """Refuses a payload that is too large. `head_size` is the size of the rest of the task."""
     settings = state.settings
     if size > settings.payload_size_max:
         text = f"payload: {size} bytes; at most {settings.payload_size_max} (payload_size_max)"
@@ -111,8 +127,9 @@ def why_too_large(state: State, size: int, head_size: int) -> Refusal | None:
 
 
 def why_held_back(state: State, task: Task) -> Refusal | None:
-    """Refuses a new workflow while the cluster has as many as it may."""
-    counts, settings = state.step_counts, state.settings
+    """Refuses a new workflow if the number or total size of workflows is at its limit."""
+    counts = state.step_counts
+    settings = state.settings
     if not counts.is_used:
         return None
     if counts.begun >= settings.suspended_max:
@@ -126,25 +143,28 @@ def why_held_back(state: State, task: Task) -> Refusal | None:
 
 
 def is_delayed(state: State, draft: Draft) -> bool:
-    """Whether a new task will count as delayed."""
+    """Returns whether a new task is due so far ahead that the limits on delayed tasks apply."""
     terms = draft.task.terms
-    delay_ms = draft.delay_ms or (0 if terms is None else terms.debounce_ms)
+    delay_ms = draft.delay_ms
+    if not delay_ms and terms is not None:
+        delay_ms = terms.debounce_ms
     return is_far(state, delay_ms, draft.run_at_wall_ms)
 
 
 def why_capped(state: State, name: str, count: int) -> Refusal | None:
-    """Why `count` more tasks do not fit under the cap of a queue. Schedules store the text."""
+    """Refuses `count` more tasks if they would exceed the queue's cap, `max_waiting`."""
     queue = state.queues.find(name)
     if queue is None or not queue.max_waiting:
         return None
-    if queue.waiting - state.flow.held(state, name)[0] + count <= queue.max_waiting:
+    held_count, _ = state.flow.held(state, name)  # held-back workflows are exempt from the cap
+    if queue.waiting - held_count + count <= queue.max_waiting:
         return None
     text = queue_cap_text(name, queue.max_waiting)
     return refuse(ErrorCode.QUEUE_FULL, text, CAP_RETRY_AFTER_MS)
 
 
 def refuse_at_cap(state: State, name: str, count: int) -> Refusal | None:
-    """`why_capped` for tasks that are being submitted, whose refusal is counted."""
+    """Works like `why_capped`, and also counts a refusal in the metrics."""
     refusal = why_capped(state, name, count)
     if refusal is not None:
         state.queues.count_cap_refusal(name, count)
@@ -152,12 +172,20 @@ def refuse_at_cap(state: State, name: str, count: int) -> Refusal | None:
 
 
 def why_full(state: State, count: int, size: int, delayed: bool = False) -> Refusal | None:
-    """Why `count` more tasks of `size` bytes in all do not fit. Schedules store these texts.
-    Delayed tasks, and workflows that have begun or are held, do not take that room."""
+    """Refuses `count` more tasks, of `size` bytes in total, if the cluster is full.
+
+    Delayed tasks are not counted here, because they have separate limits. The same applies to
+    workflows that have begun. Workflows whose start is held back are also exempt.
+    """
     if delayed:
         return _why_no_delayed(state, count, size)
-    settings, steps, counters = state.settings, state.step_counts, state.counters
-    held, held_size = state.flow.held(state, "") if steps.is_used else (0, 0)
+    settings = state.settings
+    steps = state.step_counts
+    counters = state.counters
+    held = 0
+    held_size = 0
+    if steps.is_used:
+        held, held_size = state.flow.held(state, "")  # "" selects all queues
     waiting = counters.by_state.waiting - steps.begun - counters.delayed - held
     excess = waiting + count - settings.queue_depth_threshold
     if excess > 0 and excess > _waiting_deliveries(state):
@@ -171,7 +199,9 @@ def why_full(state: State, count: int, size: int, delayed: bool = False) -> Refu
 
 
 def _why_no_delayed(state: State, count: int, size: int) -> Refusal | None:
-    settings, counters = state.settings, state.counters
+    """Refuses more delayed tasks if they would exceed the limit on their number or size."""
+    settings = state.settings
+    counters = state.counters
     if counters.delayed + count > settings.delayed_count_max:
         text = f"at most {settings.delayed_count_max} tasks may be delayed for long (delayed_max)"
     elif counters.delayed_size + size > settings.queue_bytes_threshold:
@@ -182,6 +212,11 @@ def _why_no_delayed(state: State, count: int, size: int) -> Refusal | None:
 
 
 def _waiting_deliveries(state: State) -> int:
-    """From feature level 3 on, webhooks have bounds of their own and take no place from tasks."""
+    """Returns how many waiting webhook deliveries are exempt from `queue_depth_threshold`.
+
+    From feature level 3 on, deliveries have their own limits, so all are exempt.
+    """
     queue = state.queues.find(WEBHOOK_QUEUE)
-    return queue.by_state.waiting if queue is not None and state.runs(levels.RECEIVER_LANES) else 0
+    if queue is not None and state.runs(levels.RECEIVER_LANES):
+        return queue.by_state.waiting
+    return 0
