@@ -1,1 +1,1 @@
-"""Questions about the state. They change nothing."""
+"""The handlers of read-only queries about the state."""

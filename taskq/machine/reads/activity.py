@@ -1,7 +1,7 @@
-"""What goes on in a queue, and how far it is behind.
+"""Reports a queue's throughput, and how long its oldest ready task has waited.
 
-Counts of submits, completions and failures by queue are no part of the state: they begin anew with
-each start of a node, and only differences between two looks say something.
+A queue's counts of submits, completions and failures are not replicated. They restart from 0 with
+the node, so only the difference between two samples is meaningful.
 """
 
 from __future__ import annotations
@@ -14,31 +14,34 @@ from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.results import QueuePage
 
-_LAST = (1 << 64) - 1
+# The largest sequence number in a ready task's "place", its sort key of (rank, sequence number).
+_SEQUENCE_MAX = (1 << 64) - 1
 
 
 class Activity(NamedTuple):
-    """Of one queue: tasks that wait for a worker or for their time, and that run, now; and what
-    happened since this node started."""
+    """A sample of one queue's counts."""
 
-    waiting: int
+    waiting: int  # tasks that are waiting for a worker or for their due time
     running: int
+    # Totals since this node started.
     submitted: int
     completed: int
     failed: int
 
 
 def activity_of(queue: Queue) -> Activity:
-    """What goes on in a queue."""
+    """Returns a sample of a queue's counts."""
     counts = queue.by_state
     waiting = counts.waiting - queue.suspended
-    return Activity(waiting, counts.leased, -counts.new, counts.completed, queue.failed)
+    submitted = -counts.new  # each submit decrements `new`
+    return Activity(waiting, counts.leased, submitted, counts.completed, queue.failed)
 
 
 def oldest_ready_ms(state: State, queue: Queue, now: int) -> int:
-    """How long the oldest ready task of a queue has been ready; 0 if there is none."""
+    """Returns how long a queue's oldest ready task has been ready, or 0 if there is none."""
     since = queue.times.oldest(now)
-    if queue.times.count + queue.times.stored < queue.ready:  # some are from before the upgrade
+    if queue.times.count + queue.times.stored < queue.ready:
+        # `queue.times` lacks the tasks that were ready before the upgrade to feature level 4.
         for task in state.tasks.load_many(list(_first_ids(state, queue))):
             assert task is not None, "a place without a task"
             since = min(since, task.moved_wall or task.submitted_wall)
@@ -46,25 +49,43 @@ def oldest_ready_ms(state: State, queue: Queue, now: int) -> int:
 
 
 def aged(page: QueuePage, passed_ms: int) -> QueuePage:
-    """The page so long after the last entry. A cluster without workers may write none for days."""
-    queues = [
-        one._replace(oldest_ready_ms=(one.oldest_ready_ms or 0) + max(passed_ms, 0))
-        if one.ready_high or one.ready_normal or one.ready_low
-        else one
-        for one in page.queues
-    ]
+    """Returns a copy of the page with `passed_ms` added to the age of each oldest ready task.
+
+    The page's ages are as of the last log entry. In a cluster without workers, that entry may be
+    days old.
+    """
+    queues = []
+    for queue in page.queues:
+        if queue.ready_high or queue.ready_normal or queue.ready_low:
+            age_ms = (queue.oldest_ready_ms or 0) + max(passed_ms, 0)
+            queues.append(queue._replace(oldest_ready_ms=age_ms))
+        else:
+            queues.append(queue)
     return page._replace(queues=queues)
 
 
+def _sequence_of(front: bytes) -> int:
+    """Extracts the sequence number from `front`, which is a task's place plus its id."""
+    _, sequence = keys.from_place(front[: keys.PLACE_SIZE])
+    return sequence
+
+
 def _first_ids(state: State, queue: Queue) -> Iterator[bytes]:
-    """The first task of each priority, and the earliest of those that are first in a line."""
-    if fronts := state.flow.fronts(state, queue.name):
-        front = min(fronts, key=lambda one: keys.from_place(one[: keys.PLACE_SIZE])[1])
+    """Yields the ids of the candidates for a queue's oldest ready task.
+
+    One candidate comes from the sub-queues of flow control. The others are the first task of each
+    priority.
+    """
+    fronts = state.flow.fronts(state, queue.name)
+    if fronts:
+        front = min(fronts, key=_sequence_of)
         yield front[keys.PLACE_SIZE :]
-    prefix, place = queue.window.prefix, keys.before(queue.low)
+    prefix = queue.window.prefix
+    place = keys.before(queue.low)
     while found := state.view.scan(prefix, prefix + place, 1):
         key, task_id = found[0]
         yield task_id
-        if queue.ageing_ms:  # all priorities are mixed
+        if queue.ageing_ms:  # with ageing, tasks are not grouped by priority
             return
-        place = keys.place(keys.from_place(key[len(prefix) :])[0], _LAST)
+        rank, _ = keys.from_place(key[len(prefix) :])
+        place = keys.place(rank, _SEQUENCE_MAX)  # skip the other tasks of this priority

@@ -1,14 +1,17 @@
-"""Questions: why tasks wait. Each has one cause: a code, and what belongs to it.
+"""Explains why a task, or the next task of a queue, has not finished yet.
 
-    scheduled, retrying      its time has not come                (`until_wall_ms`)
-    suspended                it waits for one of its steps        (`note`)
-    ready   queue paused     PAUSED
-            held back        by a feature: a block, a limit, its lane
-            nobody serves it NO_WORKER
-            else             QUEUED: so many are before it, so many workers are busy
-    leased                   RUNNING                              (`since_wall_ms`)
+The explanation is a `Cause`, which has a code and details:
 
-What only the node knows (nobody leads, the disk is full) it fills in.
+- A scheduled or retrying task is not due yet.
+- A suspended workflow waits for one of its steps.
+- A ready task may be in a paused queue (PAUSED), be held back by flow control, or have no worker
+  (NO_WORKER). Otherwise it waits for its turn (QUEUED).
+- A leased task is RUNNING.
+
+The node adds the causes that the state does not show, such as a missing leader or a full disk.
+
+Ready tasks are sorted by their *place*. They wait either in their queue or in a *line*, a sub-queue
+of flow control. A `scope` limits the answer to what the client's API key may see.
 """
 
 from __future__ import annotations
@@ -37,23 +40,24 @@ from taskq.machine.store.task import (
 from taskq.results import Cause, Explained, WaitCode
 from taskq.text.error_text import summary
 
-# Ready tasks that one question counts, over all its queues: before a task further behind there are
-# "at least" so many. A thousand take 2 ms.
+# The maximum number of ready tasks that one query counts across all queues, which takes 2 ms.
+# For a task further back, the number of tasks ahead is reported as a lower bound.
 AHEAD_COUNT_MAX = 1_000
-# Of these each queue gets so many at least, and so many are read at once.
+# The minimum share of that number for each queue.
 _AHEAD_COUNT_MIN = 10
+# The number of places that one scan reads.
 _SCAN_COUNT = 100
-# Workers that one question looks at to see how many are busy.
+# The maximum number of workers that one query examines to count the busy workers.
 WORKERS_SEEN_MAX = 10_000
-# Delayed tasks among which one question looks for unknown names. Such tasks are due within about a
-# minute, so they are among the first.
+# The number of delayed tasks that one query searches for names that workers do not know.
+# Such tasks are due within about a minute, so they are near the front of the deadline index.
 DELAYED_SEEN_MAX = 200
 
 NOTHING = Cause(WaitCode.NONE.value)
 
 
 def explain_tasks(state: State, command: ExplainTasks, scope: KeyScope | None = None) -> Explained:
-    """Why tasks wait, in the order in which they were named."""
+    """Returns the cause for each requested task, in the order of the request."""
     tasks = [state.tasks.load(task_id) for task_id in command.task_ids]
     known = [task if task and covers(scope, task.queue) else None for task in tasks]
     return Explained(causes_of(state, known, scope, AHEAD_COUNT_MAX), state.wall)
@@ -62,71 +66,84 @@ def explain_tasks(state: State, command: ExplainTasks, scope: KeyScope | None = 
 def explain_queues(
     state: State, command: ExplainQueues, scope: KeyScope | None = None
 ) -> Explained:
-    """Why the next tasks of queues wait, in the order in which these were named."""
-    look = _Look(state, scope)
+    """Returns the cause for the next task of each queue, in the order of the request."""
+    context = _QueryContext(state, scope)
     causes = []
     for name in command.queues:
         queue = state.queues.find(name)
-        causes.append(_of_queue(look, queue) if queue and covers(scope, name) else NOTHING)
+        if queue is not None and covers(scope, name):
+            causes.append(_of_queue(context, queue))
+        else:
+            causes.append(NOTHING)
     return Explained(causes, state.wall)
 
 
 def causes_of(
     state: State, tasks: list[Task | None], scope: KeyScope | None, ahead_max: int
 ) -> list[Cause]:
-    """Of each task why it waits; `NOTHING` for those that have ended, or are none. Counts at most
-    `ahead_max` ready tasks."""
-    look = _Look(state, scope)
+    """Returns the cause for each task. An ended task, or None, gives `NOTHING`.
+
+    `ahead_max` limits how many ready tasks are counted to find the tasks' positions in their
+    queues.
+    """
+    context = _QueryContext(state, scope)
     ready = [task for task in tasks if task is not None and task.state == READY]
-    look.count_ahead(ready, ahead_max)
-    stuck = state.flow.deadlocked(state, list(filter(None, tasks)))
-    causes = [NOTHING if task is None else _of_task(look, task) for task in tasks]
-    cycles = state.steps.cycles(state, list(filter(None, tasks)), scope)
+    context.count_ahead(ready, ahead_max)
+    existing = [task for task in tasks if task is not None]
+    deadlocked_ids = state.flow.deadlocked(state, existing)
+    causes = [NOTHING if task is None else _of_task(context, task) for task in tasks]
+    cycles = state.steps.cycles(state, existing, scope)
     for index, task in enumerate(tasks):
-        if task is not None and task.id in cycles:
+        if task is None:
+            continue
+        if task.id in cycles:
             causes[index] = causes[index]._replace(cycle=cycles[task.id])
-    return [
-        cause._replace(deadlock=True) if task is not None and task.id in stuck else cause
-        for task, cause in zip(tasks, causes, strict=True)
-    ]
+        if task.id in deadlocked_ids:
+            causes[index] = causes[index]._replace(deadlock=True)
+    return causes
 
 
-class _Look:
-    """What the causes of one question have in common, and how much it has looked at."""
+class _QueryContext:
+    """The caches and the work budget that all causes of one query share."""
 
     def __init__(self, state: State, scope: KeyScope | None) -> None:
         self.state = state
         self.scope = scope
-        self._queues: dict[str, Cause] = {}
-        self._ahead: dict[tuple[str, int], list[bytes]] = {}  # by queue and line
+        self._queues: dict[str, Cause] = {}  # the cached results of `of_queue`
+        self._ahead: dict[tuple[str, int], list[bytes]] = {}  # the first places, by (queue, line)
         self._workers_left = WORKERS_SEEN_MAX
 
     @cached_property
     def unknown_names(self) -> dict[str, Cause]:
-        """By queue, the cause of a task that workers gave back because they do not know it."""
+        """The cause for each queue with a task whose name the workers did not know."""
         state = self.state
         first = keys.DUE_ELAPSED + keys.u64(state.indices[keys.DUE_ELAPSED].low)
         delayed = state.view.scan(keys.DUE_ELAPSED, first, DELAYED_SEEN_MAX)
+        # In reverse order, so that the earliest task of each queue ends up in the result.
         tasks = (state.tasks.load(task_id) for _, task_id in reversed(delayed))
         causes = (_of_task(self, task) for task in tasks if task and task.unknown_releases)
         return {cause.queue: cause for cause in causes if cause.code == WaitCode.UNKNOWN_NAME}
 
     def count_ahead(self, tasks: list[Task], count_max: int) -> None:
-        """Reads the first places of the queues in which these ready tasks are."""
-        last: dict[tuple[str, int], bytes] = {}
+        """Reads the places in front of these ready tasks, in preparation for `ahead`."""
+        last_places: dict[tuple[str, int], bytes] = {}
         for task in tasks:
-            last[task.queue, task.line] = max(task.place, last.get((task.queue, task.line), b""))
-        count_max = max(count_max // max(len(last), 1), _AHEAD_COUNT_MIN)
-        for (name, line), place in last.items():
+            key = (task.queue, task.line)
+            last_places[key] = max(task.place, last_places.get(key, b""))
+        # Divide the budget evenly among the queues and lines.
+        count_max = max(count_max // max(len(last_places), 1), _AHEAD_COUNT_MIN)
+        for (name, line), place in last_places.items():
             queue = self.state.queues.by_name[name]
             if self.of_queue(queue).code == WaitCode.QUEUED:
                 self._ahead[name, line] = self._first_places(queue, line, place, count_max)
 
     def _first_places(self, queue: Queue, line: int, until: bytes, count_max: int) -> list[bytes]:
-        """The places of the first ready tasks of a queue or line: up to one, at most so many."""
+        """Returns up to `count_max` first places of a queue or line. Stops once it has `until`."""
         prefix = keys.ready_prefix(queue.name, line)
-        low = self.state.flow.front(self.state, line)[: keys.PLACE_SIZE] if line else queue.low
-        places = [keys.before(low)]
+        low = queue.low
+        if line:
+            low = self.state.flow.front(self.state, line)[: keys.PLACE_SIZE]
+        places = [keys.before(low)]  # this first item is only the start of the scan
         while len(places) <= count_max and places[-1] < until:
             count = min(_SCAN_COUNT, count_max + 1 - len(places))
             found = self.state.view.scan(prefix, prefix + places[-1], count)
@@ -136,13 +153,16 @@ class _Look:
         return places[1:]
 
     def ahead(self, task: Task) -> tuple[int, bool]:
-        """How many ready tasks are claimed before this one, and whether there are more."""
+        """Returns the number of ready tasks ahead of a task, and whether that is a lower bound."""
         places = self._ahead[task.queue, task.line]
         position = bisect_left(places, task.place)
         return position, position == len(places)
 
     def held_back(self, task: Task) -> Cause | None:
-        """What a feature says of a ready task. The cause of a limit may name another's task."""
+        """Returns why a feature holds a ready task back, or None.
+
+        References to tasks outside the client's scope are removed.
+        """
         cause: Cause | None = self.state.ask("cause", task)
         if cause is not None and cause.tasks_ahead and self.scope is not None:
             return cause._replace(tasks_ahead=list(filter(self._may_see, cause.tasks_ahead)))
@@ -155,25 +175,32 @@ class _Look:
         return task is not None and covers(self.scope, task.queue)
 
     def of_queue(self, queue: Queue) -> Cause:
-        """Why a ready task of this queue is not running, whichever it is."""
+        """Returns the cause that applies to all ready tasks of a queue."""
         found = self._queues.get(queue.name)
         if found is None:
-            found = self._queues[queue.name] = self._of_queue(queue)
+            found = self._of_queue(queue)
+            self._queues[queue.name] = found
         return found
 
     def _unheard_gateways(self) -> int:
+        """Counts the gateways' internal workers whose queues are not known."""
         workers = self.state.workers
-        return sum(not workers.serving.queues_of(one) for one in workers.gateway_ids())
+        return sum(not workers.serving.queues_of(worker_id) for worker_id in workers.gateway_ids())
 
     def _of_queue(self, queue: Queue) -> Cause:
         workers = self.state.workers
         serving = workers.serving.workers_of(queue.name)
-        unheard = len(workers) - len(workers.serving) > self._unheard_gateways()
+        # A new leader does not know a worker's queues until that worker's next claim.
+        unheard_count = len(workers) - len(workers.serving)
+        unheard = unheard_count > self._unheard_gateways()
         busy = None
         if len(serving) <= self._workers_left:
             self._workers_left -= len(serving)
-            known = (workers.find(worker_id) for worker_id in serving)
-            busy = sum(one is not None and one.leased >= one.concurrency for one in known)
+            busy = 0
+            for worker_id in serving:
+                worker = workers.find(worker_id)
+                if worker is not None and worker.leased >= worker.concurrency:
+                    busy += 1
         code = WaitCode.QUEUED
         if queue.paused:
             code = WaitCode.PAUSED
@@ -189,33 +216,36 @@ class _Look:
         )
 
 
-def _of_task(look: _Look, task: Task) -> Cause:
-    cause = _of_state(look, task)
+def _of_task(context: _QueryContext, task: Task) -> Cause:
+    """Returns a task's cause, with a note if the task is being cancelled."""
+    cause = _of_state(context, task)
     if cause.code and task.steps & CANCEL_STORED:
-        return cause._replace(cancel_note=look.state.steps.cancel_note(look.state, task))
+        return cause._replace(cancel_note=context.state.steps.cancel_note(context.state, task))
     return cause
 
 
-def _of_state(look: _Look, task: Task) -> Cause:
-    state = look.state
+def _of_state(context: _QueryContext, task: Task) -> Cause:
+    """Returns the cause that follows from a task's state."""
+    state = context.state
     if task.state == READY:
-        cause = look.of_queue(state.queues.by_name[task.queue])
+        cause = context.of_queue(state.queues.by_name[task.queue])
         if cause.code != WaitCode.PAUSED:
-            cause = look.held_back(task) or cause
+            cause = context.held_back(task) or cause
         if cause.code == WaitCode.QUEUED:
-            ahead, more = look.ahead(task)
+            ahead, more = context.ahead(task)
             cause = cause._replace(ahead=ahead, more_ahead=more)
             if task.terms is not None:
                 cause = cause._replace(held_by=task.terms.lane)
         return cause._replace(unknown_releases=task.unknown_releases)
     if task.state == LEASED:
-        return _running(look, task)
+        return _running(context, task)
     if task.state == RETRYING:
+        _, error = attempt_end(state, task, task.attempt)
         return Cause(
             WaitCode.RETRYING.value,
             task.queue,
             until_wall_ms=due_wall_ms(state, task),
-            error=summary(attempt_end(state, task, task.attempt)[1]),
+            error=summary(error),
         )
     if task.state == SCHEDULED:
         if task.due_clock == NO_DUE or task.steps & SUSPENDED:
@@ -232,39 +262,44 @@ def _of_state(look: _Look, task: Task) -> Cause:
     return NOTHING
 
 
-def _running(look: _Look, task: Task) -> Cause:
+def _running(context: _QueryContext, task: Task) -> Cause:
+    worker_name, _ = context.state.workers.identify(task.worker, context.scope)
     return Cause(
         WaitCode.RUNNING.value,
         task.queue,
         since_wall_ms=task.started_wall,
         worker=task.worker.hex(),
-        worker_name=look.state.workers.identify(task.worker, look.scope)[0],
+        worker_name=worker_name,
     )
 
 
-def _of_queue(look: _Look, queue: Queue) -> Cause:
-    """Why the next task of a queue waits, and since when it is there."""
+def _of_queue(context: _QueryContext, queue: Queue) -> Cause:
+    """Returns why the next task of a queue is waiting, and when that task was submitted."""
     if not queue.ready:
-        if queue.by_state.scheduled and queue.name in look.unknown_names:
-            return look.unknown_names[queue.name]
-        later = queue.by_state.scheduled + queue.by_state.retrying
-        code = WaitCode.SUSPENDED if later == queue.suspended else WaitCode.SCHEDULED
-        return Cause(code.value, queue.name) if later else NOTHING
-    cause = look.of_queue(queue)
+        if queue.by_state.scheduled and queue.name in context.unknown_names:
+            return context.unknown_names[queue.name]
+        not_due_count = queue.by_state.scheduled + queue.by_state.retrying
+        code = WaitCode.SUSPENDED if not_due_count == queue.suspended else WaitCode.SCHEDULED
+        return Cause(code.value, queue.name) if not_due_count else NOTHING
+    cause = context.of_queue(queue)
     prefix = queue.window.prefix
-    found = look.state.view.scan(prefix, prefix + keys.before(queue.low), 1)
+    found = context.state.view.scan(prefix, prefix + keys.before(queue.low), 1)
+    # Each front is a place followed by a task id, so the smallest front is the next task.
     fronts = [key[len(prefix) :] + task_id for key, task_id in found]
-    fronts += look.state.flow.fronts(look.state, queue.name)
-    first = look.state.tasks.load(min(fronts)[keys.PLACE_SIZE :]) if fronts else None
+    fronts += context.state.flow.fronts(context.state, queue.name)
+    if not fronts:
+        return cause
+    first_id = min(fronts)[keys.PLACE_SIZE :]
+    first = context.state.tasks.load(first_id)
     if first is None:
         return cause
-    if not queue.paused and not look.state.flow.startable_count(look.state, queue):
-        cause = look.held_back(first) or cause
+    if not queue.paused and not context.state.flow.startable_count(context.state, queue):
+        cause = context.held_back(first) or cause
     return cause._replace(since_wall_ms=first.submitted_wall, ready=queue.ready)
 
 
 def due_wall_ms(state: State, task: Task) -> int:
-    """When a scheduled or retrying task becomes ready; 0 for others."""
+    """Returns the wall time at which a task becomes ready, or 0 if it has no due time."""
     if task.due_clock == NO_DUE:
         return 0
     if task.due_clock == BY_WALL:
@@ -273,9 +308,13 @@ def due_wall_ms(state: State, task: Task) -> int:
 
 
 def attempt_end(state: State, task: Task, number: int) -> tuple[int, str]:
-    """When an attempt ended, and its error or else its outcome. Without its record (0, "")."""
+    """Returns the (end time, error text) of an attempt, or (0, "") if it is not stored.
+
+    If the attempt has no error text, its outcome, such as "lease_expired", is returned instead.
+    """
     record = state.view.get(keys.attempt_key(task.id, number))
     if record is None:
         return 0, ""
     _, _, ended_wall, outcome, error = unpack(record)
-    return ended_wall, error if error.strip() else outcome
+    text = error if error.strip() else outcome
+    return ended_wall, text

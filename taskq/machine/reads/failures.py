@@ -1,9 +1,8 @@
-"""What failed, grouped: by the task's name, the type of the exception and where it was raised.
+"""Lists failed tasks, grouped by task name, exception type and the location of the error.
 
-    RETRYING tasks, by id, then dead ones, those that died last first
-    --at most FAILURE_SCAN_MAX of them--> groups of this page, and where to go on
-
-The asker adds up the groups of several pages (`taskq/text/failure_groups.py`).
+The listing first covers the retrying tasks in the order of their ids. It then covers the dead
+tasks, most recent first. Each page examines at most `FAILURE_SCAN_MAX` tasks, and returns their
+groups and a cursor. The client merges the groups of all pages (`taskq/text/failure_groups.py`).
 """
 
 from __future__ import annotations
@@ -27,39 +26,44 @@ from taskq.results import FailurePage
 from taskq.text.error_text import ErrorCause, cause_of, tells_cause
 from taskq.text.failure_groups import FailureGroups, group_of_one
 
-# A page ends once it has looked at so many bytes of heads and errors.
+# A page ends after reading this many bytes of tasks and error texts.
 _SIZE_MAX = 8 * MIB
-# The read of an earlier attempt counts as so many bytes more.
+# Each read of an earlier attempt is charged this many extra bytes.
 _READ_SIZE = 4 * KIB
 
-# In which part of the walk a cursor is: its first byte.
-_IN_RETRYING, _IN_DEAD = b"r", b"d"
+# The first byte of a cursor says which part of the listing it is in.
+# The rest is a "place", the sort key of the last task examined, which ends in the task's id.
+_IN_RETRYING = b"r"
+_IN_DEAD = b"d"
 
 
 def last_failure(state: State, task: Task) -> tuple[int, ErrorCause]:
-    """When and why a dead or retrying task failed last."""
+    """Returns the time and the cause of a dead or retrying task's latest failure."""
     if task.state == RETRYING:
         when, error = attempt_end(state, task, task.attempt)
         return when, cause_of(error)
-    error = "" if tells_cause(task.reason) else attempt_end(state, task, task.attempt)[1]
+    error = ""
+    if not tells_cause(task.reason):
+        _, error = attempt_end(state, task, task.attempt)
     return task.ended_wall, cause_of(error, task.reason)
 
 
 def list_failures(
     state: State, command: ListFailures, scope: KeyScope | None = None
 ) -> FailurePage:
-    """A page of failures, grouped."""
+    """Returns one page of failure groups. `scope` limits it to the queues of an API key."""
     queue = asked_queue(command.queue, scope)
     page = _Groups(state, command.since_wall_ms, scope)
     after = command.after or _IN_RETRYING
     if after[:1] == _IN_RETRYING:
-        wanted = RETRYING
+        wanted_state = RETRYING
         found = state.tasks.find(Wanted(RETRYING, queue, None), after[1:], HEADS_AT_ONCE)
     elif queue is not None and not has_dead(state, queue):
-        return page.end(None)
+        return page.end(after=None)
     else:
-        wanted, found = DEAD, _dead(state, command.since_wall_ms, after[1:])
-    for places in _by_heads(islice(found, FAILURE_SCAN_MAX)):
+        wanted_state = DEAD
+        found = _dead_places(state, command.since_wall_ms, after[1:])
+    for places in _in_batches(islice(found, FAILURE_SCAN_MAX)):
         tasks = state.tasks.load_many([place[-ID_SIZE:] for place in places])
         for place, task in zip(places, tasks, strict=True):
             after = after[:1] + place
@@ -67,60 +71,73 @@ def list_failures(
             if task is None or not covers(scope, task.queue):
                 continue
             page.seen += 1
-            if task.state == wanted and queue in (None, task.queue):
+            if task.state == wanted_state and queue in (None, task.queue):
                 page.add(task)
             if page.size > _SIZE_MAX:
                 return page.end(after)
     if page.count == FAILURE_SCAN_MAX:
         return page.end(after)
-    return page.end(_IN_DEAD if after[:1] == _IN_RETRYING else None)
+    if after[:1] == _IN_RETRYING:
+        return page.end(_IN_DEAD)
+    return page.end(after=None)
 
 
-def _dead(state: State, since_wall_ms: int, before: bytes) -> Iterator[bytes]:
-    """The ends of the keys of tasks that died since then, the last first."""
-    since = max(state.age_now() - max(state.wall - since_wall_ms, 0), 0)
+def _dead_places(state: State, since_wall_ms: int, before: bytes) -> Iterator[bytes]:
+    """Yields the places of the tasks that died since `since_wall_ms`, in descending order.
+
+    Tasks that retention must keep have `SPARED` added to their time, so they come first. `before`
+    is the place to continue from, or empty.
+    """
+    ago_ms = max(state.wall - since_wall_ms, 0)
+    since = max(state.age_now() - ago_ms, 0)  # the same moment on the clock that the keys use
     first = keys.DEAD + keys.u64(since)
     spared = keys.DEAD + keys.u64(SPARED)
     first_spared = keys.DEAD + keys.u64(SPARED + since)
-    edge = keys.DEAD + before if before else None
-    while found := state.view.scan_back(keys.DEAD, edge, HEADS_AT_ONCE):
+    cursor = keys.DEAD + before if before else None
+    while found := state.view.scan_back(keys.DEAD, cursor, HEADS_AT_ONCE):
         for key, _ in found:
             if key < first:
                 return
-            if spared <= key < first_spared:  # The other spared ones are older still.
-                edge = spared
+            if spared <= key < first_spared:
+                # The remaining spared tasks are too old, so skip to the ordinary tasks.
+                cursor = spared
                 break
             yield key[1:]
-            edge = key
+            cursor = key
 
 
-def _by_heads(places: Iterator[bytes]) -> Iterator[list[bytes]]:
-    while some := list(islice(places, HEADS_AT_ONCE)):
-        yield some
+def _in_batches(places: Iterator[bytes]) -> Iterator[list[bytes]]:
+    """Splits places into batches that `TaskStore.load_many` can read."""
+    while batch := list(islice(places, HEADS_AT_ONCE)):
+        yield batch
 
 
 class _Groups:
-    """Groups, and how much was looked at for them."""
+    """Collects the failure groups of one page, and tracks the work done for it."""
 
     def __init__(self, state: State, since_wall_ms: int, scope: KeyScope | None) -> None:
-        self.count = self.size = 0
-        self.seen = 0  # of `count`, those that the asker may know of
+        self.count = 0  # the number of tasks examined
+        self.size = 0  # an estimate of the bytes read
+        self.seen = 0  # the number of examined tasks that the client may see
         self._state = state
         self._since = since_wall_ms
         self._groups = FailureGroups()
         self._identify = cache(lambda worker: state.workers.identify(worker, scope))
 
     def add(self, task: Task) -> None:
-        """Counts in a task that is dead or retrying."""
-        self.size += task.head_size + task.history_size // max(task.attempt, 1)
+        """Adds a dead or retrying task to its group."""
+        attempt_size = task.history_size // max(task.attempt, 1)  # an average
+        self.size += task.head_size + attempt_size
         when, cause = last_failure(self._state, task)
         if task.state == RETRYING and when < self._since:
             return
-        times, worker = (self._began(task, cause) or when, when), self._identify(task.worker)
+        first_failed = self._first_failed(task, cause) or when
+        times = (first_failed, when)
+        worker = self._identify(task.worker)
         self._groups.add(group_of_one(task.id, task.name, task.state, cause, times, worker))
 
-    def _began(self, task: Task, cause: ErrorCause) -> int:
-        """When an earlier attempt first failed in the same way; 0 if none did."""
+    def _first_failed(self, task: Task, cause: ErrorCause) -> int:
+        """Returns when an earlier attempt first failed with the same cause, or 0 if none did."""
         for number in range(max(1, task.attempt - ATTEMPT_HISTORY_MAX + 1), task.attempt):
             when, error = attempt_end(self._state, task, number)
             self.size += len(error) + _READ_SIZE
@@ -129,5 +146,5 @@ class _Groups:
         return 0
 
     def end(self, after: bytes | None) -> FailurePage:
-        """The page; `after` as in its cursor."""
+        """Returns the finished page. `after` is the next cursor, or None on the last page."""
         return FailurePage(self._groups.all(), after, self.seen)

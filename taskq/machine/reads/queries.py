@@ -1,7 +1,10 @@
-"""Questions: what is known of tasks, queues, workers and counts. They change nothing.
+"""Answers the read-only queries about tasks, queues, workers and statistics.
 
-`scope` says of which queues and workers the asker may know; None: of all. What belongs to others is
-answered as what is not there.
+Each handler takes a `scope`, which names the queues and workers that the client's API key may see.
+None means no restriction. Anything outside the scope is treated as if it did not exist.
+
+A listing does a bounded amount of work, and returns a cursor. A short page is therefore not
+necessarily the last page.
 """
 
 from __future__ import annotations
@@ -76,63 +79,80 @@ from taskq.results import (
     WorkerView,
 )
 
-# A page ends with the task that exceeds this: error texts and headers can make one task 1.6 MiB.
+# A page ends once its size exceeds this. The margin is for the last task, which can have 1.6 MiB.
 _PAGE_SIZE = FRAME_SIZE_MAX - 4 * MIB
-# Records read at once: a node does nothing else meanwhile, and 32 headers make one 256 KiB.
+# The number of records in one scan. A scan blocks the node, and a record can have 256 KiB.
 _SCAN_COUNT = 500
-# Ids that a listing passes without reading their tasks, in the time in which it reads one task.
+# Reading one task takes as long as skipping this many ids.
 _PASSED_COUNT = 8
-# A listing hands back a cursor once it has looked at so much.
+# A listing returns a cursor after reading this many bytes.
 _SCAN_SIZE_MAX = 8 * MIB
-# Tasks that are looked at for an id that was shortened, and that are named at most.
-_FIND_SCAN_COUNT, _FOUND_COUNT_MAX = 100, 10
-# Of a task's view, what its sizes do not count: the reason, ids in hex, numbers.
+# The maximum numbers of tasks that `find_tasks` examines and returns.
+_FIND_SCAN_COUNT = 100
+_FOUND_COUNT_MAX = 10
+# The size allowed for the parts of a `TaskView` that the task's sizes omit, such as its reason.
 _VIEW_SIZE = 5_000
-# Tasks that are counted before a ready one, for a question about one task: programs repeat it.
+# `describe_task` counts at most this many tasks ahead in the queue, because programs poll it.
 _AHEAD_COUNT_MAX = 100
+# The size of the time at the start of a dead task's sort key.
+_TIME_SIZE = 8
 _NO_OUTPUT = OutputStatus()
 
 
 def query_status(
     state: State, command: QueryStatus, scope: KeyScope | None = None
 ) -> TaskView | Refusal:
-    """All that is known of a task. Refused: NOT_FOUND."""
+    """Returns a task's status and, if requested, its result. May refuse with NOT_FOUND."""
     task = state.tasks.load(command.task_id)
     if task is None or not covers(scope, task.queue):
         return no_task(command.task_id)
-    has_result = command.with_result and task.result_size >= 0
-    return _whole_view(state, task, state.tasks.result_of(task) if has_result else None, scope)
+    result = None
+    if command.with_result and task.result_size >= 0:
+        result = state.tasks.result_of(task)
+    return _whole_view(state, task, result, scope)
 
 
 def describe_task(
     state: State, command: DescribeTask, scope: KeyScope | None = None
 ) -> TaskDetails | Refusal:
-    """All that is known of a task, but for its result. Refused: NOT_FOUND."""
+    """Returns all details of a task except its result. May refuse with NOT_FOUND."""
     task = state.tasks.load(command.task_id)
     if task is None or not covers(scope, task.queue):
         return no_task(command.task_id)
     hidden = HIDE_ARGS_HEADER in task.headers
     payload = shown_payload(state, task) if command.payload_size_max else None
-    payload = payload and payload[: command.payload_size_max]
+    if payload:
+        payload = payload[: command.payload_size_max]
     causes = causes_of(state, [task], scope, _AHEAD_COUNT_MAX)
     terms = task.terms or NO_TERMS
-    if hidden and terms.unique:  # it may be made of the arguments
+    if hidden and terms.unique:  # the unique key may be derived from the hidden arguments
         terms = terms._replace(unique="(hidden)")
     view = _whole_view(state, task, None, scope)
     output = state.output.status(state, task) if task.has_output else _NO_OUTPUT
-    links = task.parent or None, task.steps > 0, output.has_output, output.has_log
-    return TaskDetails([view], causes, state.wall, payload, hidden, write_terms(terms), *links)
+    has_steps = task.steps > 0
+    return TaskDetails(
+        [view],
+        causes,
+        state.wall,
+        payload,
+        hidden,
+        write_terms(terms),
+        task.parent or None,
+        has_steps,
+        output.has_output,
+        output.has_log,
+    )
 
 
 def shown_payload(state: State, task: Task) -> bytes | None:
-    """The payload of a task; None if it is hidden, or was deleted when the task ended."""
+    """Returns a task's payload, or None if it is hidden or was deleted when the task ended."""
     if HIDE_ARGS_HEADER in task.headers or (task.state in ENDED_STATES and not task.keeps_payload):
         return None
     return state.tasks.payload_of(task)
 
 
 def _whole_view(state: State, task: Task, result: bytes | None, scope: KeyScope | None) -> TaskView:
-    """The view of a single task, with what would cost too much in a listing."""
+    """Returns a task's status, including workflow details that are too costly for listings."""
     view = _view(state, task, result, scope)
     if task.steps & BEGUN:
         workflow = state.steps.status(state, task)
@@ -143,9 +163,10 @@ def _whole_view(state: State, task: Task, result: bytes | None, scope: KeyScope 
 
 
 def _view(state: State, task: Task, result: bytes | None, scope: KeyScope | None) -> TaskView:
+    """Returns a task's status as listings show it."""
     due = due_wall_ms(state, task)
     output = state.output.status(state, task) if task.has_output else _NO_OUTPUT
-    # In the order of `TaskView`: with keywords a read costs a third more.
+    # The arguments are positional because keywords would make a status query a third slower.
     return TaskView(
         task.id,
         task.state,
@@ -177,20 +198,21 @@ def _view(state: State, task: Task, result: bytes | None, scope: KeyScope | None
 
 
 def is_stopping(task: Task) -> bool:
-    """Whether a task that has not ended was asked to stop."""
+    """Returns whether an unfinished task has been asked to stop."""
     if task.steps & CANCEL_STORED:
         return task.state < COMPLETED
     return task.cancel_requested and task.state == LEASED
 
 
 def has_given_up(task: Task) -> bool:
-    """Whether a task that has not ended will do no further work, except to undo it."""
+    """Returns whether an unfinished task will do no more work, apart from compensation."""
     return is_stopping(task) or (bool(task.steps & ROLLS_BACK) and task.state < COMPLETED)
 
 
 def ended_attempts(state: State, task: Task) -> list[Attempt]:
-    """The last runs of a task that have ended without completing it."""
+    """Returns the stored unsuccessful attempts of a task, oldest first."""
     attempts = []
+    # Skip the reads if the first attempt is still running or has succeeded.
     if task.attempt > 1 or task.state not in (COMPLETED, LEASED):
         for number in range(max(1, task.attempt - ATTEMPT_HISTORY_MAX), task.attempt + 1):
             record = state.view.get(keys.attempt_key(task.id, number))
@@ -201,43 +223,58 @@ def ended_attempts(state: State, task: Task) -> list[Attempt]:
 
 
 def _attempts(state: State, task: Task, scope: KeyScope | None) -> list[Attempt]:
-    """The kept runs, with the names of their workers."""
-    attempts, identify = ended_attempts(state, task), state.workers.identify
-    for at, one in enumerate(attempts):
-        name, release = identify(bytes.fromhex(one.worker), scope)
-        attempts[at] = one._replace(worker_name=name, release=release)
-    if task.state == LEASED or (task.state == COMPLETED and task.outcome == DID_COMPLETE):
-        end = (0, "running") if task.state == LEASED else (task.ended_wall, "completed")
-        run = task.attempt, task.worker.hex(), task.started_wall
-        attempts.append(Attempt(*run, *end, "", *identify(task.worker, scope)))
+    """Returns a task's attempts with worker names, including a running or successful attempt."""
+    attempts = ended_attempts(state, task)
+    for index, attempt in enumerate(attempts):
+        name, release = state.workers.identify(bytes.fromhex(attempt.worker), scope)
+        attempts[index] = attempt._replace(worker_name=name, release=release)
+
+    # A running or successful attempt has no record, so it is derived from the task.
+    if task.state == LEASED:
+        ended_wall = 0
+        outcome = "running"
+    elif task.state == COMPLETED and task.outcome == DID_COMPLETE:
+        ended_wall = task.ended_wall
+        outcome = "completed"
+    else:
+        return attempts
+    name, release = state.workers.identify(task.worker, scope)
+    worker = task.worker.hex()
+    error = ""
+    attempts.append(
+        Attempt(task.attempt, worker, task.started_wall, ended_wall, outcome, error, name, release)
+    )
     return attempts
 
 
 def list_tasks(state: State, command: ListTasks, scope: KeyScope | None = None) -> TaskPage:
-    """Tasks in the order of their ids, or with `newest` the greatest id first."""
+    """Returns a page of tasks sorted by id, in descending order if `command.newest` is set."""
     wanted = Wanted(stored_state(command.state), asked_queue(command.queue, scope), command.name)
     index = state.tasks.index
     if index is None or not index.complete:
-        return _look_through(state, command, wanted, scope)
+        return _list_by_scan(state, command, wanted, scope)
     page = _Page(state, command.limit, scope)
-    room, steps = _SCAN_SIZE_MAX, LIST_SCAN_MAX * _PASSED_COUNT
-    for task_id, may_fit in _candidates(state, command, wanted):
-        if not may_fit:
-            steps -= 1
+    bytes_left = _SCAN_SIZE_MAX
+    work_left = LIST_SCAN_MAX * _PASSED_COUNT
+    for task_id, may_match in _candidates(state, command, wanted):
+        if not may_match:
+            work_left -= 1
         else:
             task = state.tasks.load(task_id)
             assert task is not None, "an index with a task that is not there"
-            room, steps = room - task.head_size, steps - _PASSED_COUNT
+            bytes_left -= task.head_size
+            work_left -= _PASSED_COUNT
             if _is_listed(task, command, wanted, scope):
                 page.add(task)
-        if page.is_full or room < 0 or steps <= 0:
+        if page.is_full or bytes_left < 0 or work_left <= 0:
             return TaskPage(page.tasks, task_id)
     return TaskPage(page.tasks, None)
 
 
 def _candidates(state: State, command: ListTasks, wanted: Wanted) -> Iterator[tuple[bytes, bool]]:
-    """Ids from the index, each with whether its task has to be read."""
-    after, tasks = command.after or b"", state.tasks
+    """Iterates over (id, may match) pairs from an index. Only a possible match has to be read."""
+    after = command.after or b""
+    tasks = state.tasks
     if command.state == ONLY_SUSPENDED and state.knows_waits:
         waiting = state.waits.by_id(after, newest=command.newest)
         return ((task_id, wanted.queue in (None, queue)) for task_id, queue in waiting)
@@ -251,16 +288,20 @@ def _candidates(state: State, command: ListTasks, wanted: Wanted) -> Iterator[tu
 
 
 def list_waits(state: State, command: ListWaits, scope: KeyScope | None = None) -> WaitPage:
-    """Counts of suspended workflows, in the order of their queues."""
+    """Returns a page of counts of suspended workflows by what they wait for, sorted by queue."""
     queue = asked_queue(command.queue, scope)
     prefix = prefix_of(scope) if queue is None else f"{queue}\0"
     found = state.waits.counts(prefix, command.after or b"", command.limit)
-    rows = [WaitCount(*fields) for _, fields in found if covers(scope, fields[0])]
-    return WaitPage(rows, found[-1][0] if len(found) == command.limit else None, state.knows_waits)
+    counts = [WaitCount(*fields) for _, fields in found]
+    rows = [count for count in counts if covers(scope, count.queue)]
+    cursor = None
+    if len(found) == command.limit:
+        cursor, _ = found[-1]
+    return WaitPage(rows, cursor, state.knows_waits)
 
 
 def stored_state(asked: int | None) -> int | None:
-    """The state of the tasks that a filter asks for."""
+    """Converts a filter's state to a stored state. Suspended workflows are stored as SCHEDULED."""
     return SCHEDULED if asked == ONLY_SUSPENDED else asked
 
 
@@ -271,129 +312,141 @@ def _is_listed(task: Task, command: ListTasks, wanted: Wanted, scope: KeyScope |
 
 
 def find_tasks(state: State, command: FindTasks, scope: KeyScope | None = None) -> FoundTasks:
-    """Tasks whose ids lie between two."""
+    """Returns the task ids in an inclusive range. Clients use this to resolve a shortened id."""
+    # The search starts after an id, so compute the id just before `command.first`.
     first = int.from_bytes(command.first)
     after = (first - 1).to_bytes(ID_SIZE) if first else b""
     ids: list[bytes] = []
-    wanted = Wanted(None, asked_queue(None, scope), None)
+    wanted = Wanted(state=None, queue=asked_queue(None, scope), name=None)
     for count, task_id in enumerate(state.tasks.find(wanted, after, _FIND_SCAN_COUNT), 1):
         if task_id > command.last:
-            return FoundTasks(ids, False)
+            return FoundTasks(ids, more=False)
         if len(ids) == _FOUND_COUNT_MAX:
-            return FoundTasks(ids, True)
+            return FoundTasks(ids, more=True)
         task = state.tasks.load(task_id)
         if task is not None and covers(scope, task.queue):
             ids.append(task_id)
         if count == _FIND_SCAN_COUNT:
-            return FoundTasks(ids, True)
-    return FoundTasks(ids, False)
+            return FoundTasks(ids, more=True)
+    return FoundTasks(ids, more=False)
 
 
 def _running(state: State, wanted: Wanted, after: bytes, *, newest: bool) -> Iterable[bytes]:
-    """Ids of running tasks, in order, and maybe of a few others."""
+    """Returns the sorted ids of running tasks. The caller must still apply the filter."""
     if wanted.queue is not None:
         queue = state.queues.find(wanted.queue)
         if queue is None or not queue.leased:
             return ()
     ids = state.leases.task_ids()
-    return ids.descending(after or None) if newest else ids.ascending(after + b"\0")
+    if newest:
+        return ids.descending(after or None)
+    return ids.ascending(after + b"\0")  # the extra byte excludes `after` itself
 
 
-def _look_through(
+def _list_by_scan(
     state: State, command: ListTasks, wanted: Wanted, scope: KeyScope | None
 ) -> TaskPage:
-    """Lists tasks by looking at all of them, while there is no complete index."""
-    page, after, room = _Page(state, command.limit, scope), command.after, _SCAN_SIZE_MAX
+    """Lists tasks by scanning all of them. This is used while the index is incomplete."""
+    page = _Page(state, command.limit, scope)
+    after = command.after
+    bytes_left = _SCAN_SIZE_MAX
     for _ in range(LIST_SCAN_MAX // _SCAN_COUNT):
         count = 0
         for task, size in state.tasks.scan(after, _SCAN_COUNT, back=command.newest):
-            after, room, count = task.id, room - size, count + 1
+            after = task.id
+            bytes_left -= size
+            count += 1
             if _is_listed(task, command, wanted, scope):
                 page.add(task)
                 if page.is_full:
                     return TaskPage(page.tasks, after)
         if count < _SCAN_COUNT:
             return TaskPage(page.tasks, None)
-        if room < 0:
+        if bytes_left < 0:
             break
     return TaskPage(page.tasks, after)
 
 
 class _Page:
-    """Tasks that are shown together: as many as were asked for, and as fit a frame."""
+    """Collects the tasks of one page, up to a maximum count and the size of a frame."""
 
     def __init__(self, state: State, count_max: int, scope: KeyScope | None) -> None:
         self._scope = scope
         self.tasks: list[TaskView] = []
         self._state = state
         self._count_max = count_max
-        self._room = _PAGE_SIZE
+        self._free_size = _PAGE_SIZE
 
     def add(self, task: Task) -> None:
-        """Shows a task; the page may be full then."""
+        """Adds a task. The caller must check `is_full` afterwards."""
         self.tasks.append(_view(self._state, task, None, self._scope))
-        self._room -= task.head_size + task.history_size + _VIEW_SIZE
+        self._free_size -= task.head_size + task.history_size + _VIEW_SIZE
 
     @property
     def is_full(self) -> bool:
-        """Whether it takes no more tasks."""
-        return len(self.tasks) == self._count_max or self._room < 0
+        """Whether the page has reached its maximum count or size."""
+        return len(self.tasks) == self._count_max or self._free_size < 0
 
 
 def list_dead(state: State, command: ListDead, scope: KeyScope | None = None) -> TaskPage:
-    """Dead tasks, those that died first first."""
+    """Returns a page of dead tasks in the order in which they died."""
     name = asked_queue(command.queue, scope)
     if name is not None and not has_dead(state, name):
         return TaskPage([], None)
     page = _Page(state, command.limit, scope)
-    room = _SCAN_SIZE_MAX
+    bytes_left = _SCAN_SIZE_MAX
     for count, place in enumerate(_dead_after(state, command.after or b"", command.limit), 1):
         task = state.tasks.load(place[-ID_SIZE:])
         assert task is not None, "a retention index without a task"
-        room -= task.head_size
+        bytes_left -= task.head_size
         if name in (None, task.queue) and covers(scope, task.queue):
             page.add(task)
-        if page.is_full or room < 0 or count == LIST_SCAN_MAX:
+        if page.is_full or bytes_left < 0 or count == LIST_SCAN_MAX:
             return TaskPage(page.tasks, place)
     return TaskPage(page.tasks, None)
 
 
 def has_dead(state: State, name: str) -> bool:
-    """Whether there is a queue of this name with dead tasks."""
+    """Returns whether the named queue exists and has dead tasks."""
     queue = state.queues.find(name)
     return queue is not None and queue.by_state.dead > 0
 
 
 def _dead_after(state: State, after: bytes, count: int) -> Iterator[bytes]:
-    """Returns the places of dead tasks in the order of their deaths. Streams of events rely on
-    that order, so those that retention spares are merged in under their real times."""
-    died = int.from_bytes(after[:8].ljust(8, b"\0"))
+    """Iterates over the sort keys ("places") of dead tasks: the time of death, and then the id.
+
+    Tasks that retention must keep are stored with `SPARED` added to their time. They are merged in
+    under their real time, because event streams rely on that order.
+    """
+    died = int.from_bytes(after[:_TIME_SIZE].ljust(_TIME_SIZE, b"\0"))
     if died >= SPARED:
         return iter(())
     first_spared = keys.u64(SPARED)
     ordinary = takewhile(lambda place: place < first_spared, _dead_keys_after(state, after, count))
-    spared = _dead_keys_after(state, keys.u64(died + SPARED) + after[8:], count)
+    spared = _dead_keys_after(state, keys.u64(died + SPARED) + after[_TIME_SIZE:], count)
     return heapq.merge(ordinary, map(_real_place, spared))
 
 
 def _real_place(spared_place: bytes) -> bytes:
-    return keys.u64(int.from_bytes(spared_place[:8]) - SPARED) + spared_place[8:]
+    """Subtracts `SPARED` from the time in a place."""
+    return keys.u64(int.from_bytes(spared_place[:_TIME_SIZE]) - SPARED) + spared_place[_TIME_SIZE:]
 
 
 def _dead_keys_after(state: State, after: bytes, count: int) -> Iterator[bytes]:
-    """The ends of the keys of dead tasks. It reads `count` at first, then more at once."""
+    """Yields the stored places of dead tasks. The scan size starts at `count`, and doubles."""
     while True:
         count = min(count, _SCAN_COUNT)
         found = [key[1:] for key, _ in state.view.scan(keys.DEAD, keys.DEAD + after, count)]
         yield from found
         if len(found) < count:
             return
-        after, count = found[-1], 2 * count
+        after = found[-1]
+        count = 2 * count
 
 
 def list_queues(state: State, command: ListQueues, scope: KeyScope | None = None) -> QueuePage:
-    """Queues in the order of their names."""
-    # Names are ASCII: sorted as text and as bytes alike.
+    """Returns a page of queues sorted by name."""
+    # Queue names are ASCII, so they sort the same as text and as bytes.
     after = "" if command.after is None else command.after.decode("utf-8", "replace")
     names = list(islice(covered_names(state.queues.names(), after, scope), command.limit + 1))
     views = []
@@ -408,13 +461,14 @@ def list_queues(state: State, command: ListQueues, scope: KeyScope | None = None
 
 
 def list_workers(state: State, command: ListWorkers, scope: KeyScope | None = None) -> WorkerPage:
-    """Workers in the order of their ids."""
-    known = state.workers.ids()
+    """Returns a page of workers sorted by id, without the gateways' internal workers."""
+    all_ids = state.workers.ids()
     start, stop = _workers_of(state, scope)
-    start = max(start, bisect_right(known, command.after or b""))
+    start = max(start, bisect_right(all_ids, command.after or b""))
     hidden = set(state.workers.gateway_ids())
-    ids = known[start : min(start + command.limit + 1 + len(hidden), stop)]
-    ids = [one for one in ids if one not in hidden]
+    # Take enough ids to fill the page after filtering, and one more to detect a further page.
+    ids = all_ids[start : min(start + command.limit + 1 + len(hidden), stop)]
+    ids = [worker_id for worker_id in ids if worker_id not in hidden]
     views = []
     for worker_id in ids[: command.limit]:
         worker = state.workers.find(worker_id)
@@ -441,13 +495,14 @@ def list_workers(state: State, command: ListWorkers, scope: KeyScope | None = No
 
 
 def _workers_of(state: State, scope: KeyScope | None) -> tuple[int, int]:
-    """Where the workers that the asker may know of begin and end among all."""
-    known, mark = state.workers.ids(), b"" if scope is None else scope.mark
-    return bisect_left(known, mark), bisect_right(known, mark.ljust(ID_SIZE, b"\xff"))
+    """Returns the (start, stop) indexes of a scope's workers in the sorted list of worker ids."""
+    all_ids = state.workers.ids()
+    id_prefix = b"" if scope is None else scope.mark
+    return bisect_left(all_ids, id_prefix), bisect_right(all_ids, id_prefix.ljust(ID_SIZE, b"\xff"))
 
 
 def _tasks_of(state: State, worker: Worker) -> list[WorkerTask]:
-    """The first tasks that a worker holds, by the numbers of its claims."""
+    """Returns the first few tasks that a worker holds, in the order of its claims."""
     claims = nsmallest(WORKER_TASKS_SHOWN, worker.holding)
     leases = (lease for number in claims for lease in worker.holding[number].leases.values())
     tasks = map(state.leases.task_of, islice(leases, WORKER_TASKS_SHOWN))
@@ -455,39 +510,64 @@ def _tasks_of(state: State, worker: Worker) -> list[WorkerTask]:
 
 
 def get_stats(state: State, _: GetStats, scope: KeyScope | None = None) -> Stats:
-    """Counts; what concerns the node (id, leader, term, index) is filled in by the node. With a
-    `scope` only what is counted by queue and by worker; the rest is empty or 0."""
+    """Returns the cluster's statistics. The node fills in its own id and Raft status later."""
     if scope is not None:
         return _stats_of(state, scope)
     counters = state.counters
     counts = counters.states
-    states = {s.name.lower(): counts[s.value] for s in TaskState}
+    states = {task_state.name.lower(): counts[task_state.value] for task_state in TaskState}
     steps = state.step_counts
-    sizes = (counters.waiting_size - steps.begun_size, finished_size(state), dead_size(state))
-    totals = counters.totals() | (steps.totals() if steps.is_used else {})
-    workers = len(state.workers) - len(state.workers.gateway_ids())
-    known = (len(state.queues), workers, state.elapsed, state.wall)
-    durations = (list(counters.durations), counters.duration_sum_ms)
-    workflows = steps.suspended, steps.live_size
-    return Stats(states, totals, *durations, *sizes, *known, "", "", 0, 0, *workflows)
+    totals = counters.totals()
+    if steps.is_used:
+        totals.update(steps.totals())
+    return Stats(
+        states=states,
+        totals=totals,
+        durations=list(counters.durations),
+        duration_sum_ms=counters.duration_sum_ms,
+        waiting_size=counters.waiting_size - steps.begun_size,
+        finished_size=finished_size(state),
+        dead_size=dead_size(state),
+        queues=len(state.queues),
+        workers=len(state.workers) - len(state.workers.gateway_ids()),
+        elapsed_ms=state.elapsed,
+        wall_ms=state.wall,
+        node_id="",
+        leader="",
+        term=0,
+        applied_index=0,
+        suspended=steps.suspended,
+        step_size=steps.live_size,
+    )
 
 
 def _stats_of(state: State, scope: KeyScope) -> Stats:
+    """Returns the statistics of a scope's queues and workers. All other counts are empty."""
     names = covered_names(state.queues.names(), "", scope)
     covered = [state.queues.by_name[name] for name in names]
-    queues = [queue.counts for queue in covered]
-    high, normal, low, scheduled, retrying, leased, dead = map(
-        sum, zip([0] * 7, *queues, strict=True)
-    )
     states = {
-        TaskState.SCHEDULED: scheduled,
-        TaskState.READY: high + normal + low,
-        TaskState.LEASED: leased,
-        TaskState.RETRYING: retrying,
-        TaskState.DEAD: dead,
+        "scheduled": sum(queue.by_state.scheduled for queue in covered),
+        "ready": sum(queue.by_state.ready for queue in covered),
+        "leased": sum(queue.by_state.leased for queue in covered),
+        "retrying": sum(queue.by_state.retrying for queue in covered),
+        "dead": sum(queue.by_state.dead for queue in covered),
     }
-    named = {known.name.lower(): count for known, count in states.items()}
     start, stop = _workers_of(state, scope)
-    known = (len(queues), stop - start, state.elapsed, state.wall)
-    suspended = sum(queue.suspended for queue in covered)
-    return Stats(named, {}, [], 0, 0, 0, 0, *known, "", "", 0, 0, suspended)
+    return Stats(
+        states=states,
+        totals={},
+        durations=[],
+        duration_sum_ms=0,
+        waiting_size=0,
+        finished_size=0,
+        dead_size=0,
+        queues=len(covered),
+        workers=stop - start,
+        elapsed_ms=state.elapsed,
+        wall_ms=state.wall,
+        node_id="",
+        leader="",
+        term=0,
+        applied_index=0,
+        suspended=sum(queue.suspended for queue in covered),
+    )

@@ -1,7 +1,7 @@
-"""How far back the cluster still knows every task that has ended.
+"""Computes how far back the cluster's history of ended tasks is complete.
 
-A sender that repeats an old submit needs this: an id that the cluster does not know was either
-never submitted, or belongs to a task that has been removed.
+A client needs this before it repeats an old submit. If the cluster does not know the id, the task
+was either never submitted, or has ended and been deleted by retention.
 """
 
 from __future__ import annotations
@@ -15,14 +15,16 @@ from taskq.machine.records.due import NEVER, SPARED
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.rules.removal import small_dead_size, small_finished_size
 
-# Retention by bytes stops as soon as the rest fits, so it frees at most one task's size too much.
-# With this many bytes free, it has not been at work.
+# Retention by size stops as soon as the remaining tasks fit, so it leaves at most one task's size
+# free. If this many bytes are free, we conclude that it has not deleted anything.
 _FREE_SIZE_MIN: Final = 64 * MIB
 
 
 def kept_since_wall_ms(state: State) -> int:
-    """A wall time such that all tasks which ended later are still kept. It may differ between
-    nodes, so it is for answers only."""
+    """Returns a wall time such that all tasks that ended later are still stored.
+
+    The result may differ between nodes, so it must never affect the replicated state.
+    """
     settings = state.settings
     finished_free = settings.retention_size_max - small_finished_size(state)
     dead_free = settings.dead_size_max - small_dead_size(state)
@@ -31,16 +33,20 @@ def kept_since_wall_ms(state: State) -> int:
         _kept_since(state, _oldest_dead(state), settings.dead_retention_ms, dead_free),
         state.removed_ended_wall,
         state.large.totals.evicted_wall,
-        1,  # 0 stands for "unknown"
+        1,  # never return 0, which clients read as "unknown"
     )
 
 
 def _kept_since(state: State, oldest_id: bytes | None, retention_ms: int, free_size: int) -> int:
-    """The same for one kind of ended tasks. Retention removes them in the order of their ends."""
+    """Returns the start of the complete history for either finished or dead tasks.
+
+    `oldest_id` is the oldest stored task of that kind, and `free_size` is the unused part of the
+    size limit.
+    """
     since = state.wall
     if free_size >= _FREE_SIZE_MIN or not state.counters.removed:
         since -= retention_ms
-    # Tasks do not age while the cluster is down, so the oldest can be from before that time.
+    # Tasks do not age while the cluster is down, so the oldest task may have ended even earlier.
     oldest = None if oldest_id is None else state.tasks.load(oldest_id)
     if oldest is not None:
         since = min(since, oldest.ended_wall)
@@ -48,12 +54,14 @@ def _kept_since(state: State, oldest_id: bytes | None, retention_ms: int, free_s
 
 
 def _oldest_finished(state: State) -> bytes | None:
+    """Returns the id of the oldest completed, cancelled or expired task, or None."""
     if state.finished.next() == NEVER:
         return None
     return state.finished.upcoming(1)[0]
 
 
 def _oldest_dead(state: State) -> bytes | None:
+    """Returns the id of the oldest dead task that retention may delete, or None."""
     died = state.indices[keys.DEAD].next()
     if died >= SPARED:
         return None

@@ -1,4 +1,9 @@
-"""Answers `ListTaskNames`: adds up the rows of each name over the queues that the asker may see."""
+"""Answers `ListTaskNames`, which reports task counts and run times for each task name.
+
+The state has one `Row` of statistics for each name in each queue (`live/names.py`). This module
+adds up a name's rows over the queues that the client may see. Tasks beyond the limit on rows are in
+overflow rows (`rests`), and are reported as `unlisted`.
+"""
 
 from __future__ import annotations
 
@@ -9,20 +14,23 @@ from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import DURATION_BUCKETS_MS
 from taskq.machine.live.names import NO_QUEUE, Row
-from taskq.machine.live.scope import KeyScope
+from taskq.machine.live.scope import KeyScope, asked_queue
 from taskq.machine.live.state import State
 from taskq.messages.actions import ListTaskNames, TaskNamePage, TaskNameView
 from taskq.results import TaskState
 from taskq.text.refusal_text import RAISE_LEVEL_ADVICE
 
-# A page has no more names than this: each takes some microseconds to work out.
+# The maximum number of names in a page. Each takes a few microseconds to compute.
 _NAME_COUNT_MAX = 500
 
 
 def list_task_names(
     state: State, question: ListTaskNames, scope: KeyScope | None = None
 ) -> TaskNamePage | Refusal:
-    """A page of names. The work is bounded by the number of rows. Refused: UNKNOWN_MESSAGE."""
+    """Returns a page of task names. The work is bounded by the number of rows.
+
+    Refuses with UNKNOWN_MESSAGE if the cluster's feature level is too low.
+    """
     names = state.names
     if names is None:
         text = (
@@ -36,15 +44,17 @@ def list_task_names(
         return is_covered and question.queue in (None, queue)
 
     rows: dict[str, list[Row]] = {}
-    only = question.queue or (None if scope is None else scope.only)
-    for queue in filter(is_wanted, names.rows if only is None else [only]):
+    only_queue = asked_queue(question.queue or None, scope)
+    queues = names.rows if only_queue is None else [only_queue]
+    for queue in filter(is_wanted, queues):
         for name, row in names.rows.get(queue, {}).items():
             if question.after is None or name > question.after:
                 rows.setdefault(name, []).append(row)
     shown = nsmallest(min(question.limit, _NAME_COUNT_MAX), rows)
     unlisted = sum(row.task_count for queue, row in names.rests.items() if is_wanted(queue))
     if NO_QUEUE in names.rests:
-        unlisted = max(unlisted, 1)  # of which queues its tasks are is not known
+        # The cluster-wide overflow row may contain tasks of the requested queues.
+        unlisted = max(unlisted, 1)
     return TaskNamePage(
         names=[view_of(name, rows[name]) for name in shown],
         after=shown[-1] if len(shown) < len(rows) else None,
@@ -55,10 +65,11 @@ def list_task_names(
 
 
 def view_of(name: str, rows: Sequence[Row]) -> TaskNameView:
-    """The sum of the rows of one name."""
-    states = [sum(column) for column in zip(*[row.states for row in rows], strict=True)]
-    durations = [sum(column) for column in zip(*[row.durations for row in rows], strict=True)]
-    count, max_ms = sum(durations), max(row.max_ms for row in rows)
+    """Combines the rows of one name into its statistics."""
+    states = _column_sums([row.states for row in rows])
+    durations = _column_sums([row.durations for row in rows])
+    count = sum(durations)
+    max_ms = max(row.max_ms for row in rows)
     return TaskNameView(
         name=name,
         **{state.name.lower(): states[state] for state in TaskState},
@@ -74,11 +85,21 @@ def view_of(name: str, rows: Sequence[Row]) -> TaskNameView:
     )
 
 
+def _column_sums(table: list[list[int]]) -> list[int]:
+    return [sum(column) for column in zip(*table, strict=True)]
+
+
 def _percentile_ms(durations: list[int], percent: int, max_ms: int) -> int:
-    """An estimate that takes the runs of a bucket as evenly spread, up to the longest run."""
-    rank, low = -(-sum(durations) * percent // 100), 0
+    """Estimates a percentile from a histogram, by interpolating linearly within its bucket.
+
+    `max_ms` is the duration of the longest run, and caps the estimate.
+    """
+    rank = (sum(durations) * percent + 99) // 100  # rounded up
+    low = 0
     for count, high in zip(durations, (*DURATION_BUCKETS_MS, max_ms), strict=True):
         if count and rank <= count:
-            return low + (min(high, max_ms) - low) * rank // count
-        rank, low = rank - count, high
+            bucket_width = min(high, max_ms) - low
+            return low + bucket_width * rank // count
+        rank -= count
+        low = high
     return 0
