@@ -1,12 +1,13 @@
-"""Whether a state is whole: its records, taken in the order of their keys, against each other.
+"""Checks that a stored state is consistent, by comparing its records with each other.
 
-A state says a lot about itself. Counts stand in `n` and with each queue, and each task's head says
-which other records belong to the task. So records that are missing, or left over, are found without
-knowing what was there before.
+The state stores task counts for the cluster and for each queue. In addition, each task's main
+record (its *head*) implies which other records the task has. Missing or surplus records can
+therefore be detected without a second copy of the state.
 
-Only sums are kept, for a state may hold millions of tasks: what the heads ask for is added up as
-hashes, and what is there is taken off. Both are the same records if nothing is left in the end. In
-memory are the queues, and the ids of the tasks that run.
+A state may hold millions of tasks, so the check keeps only one sum, a *balance*, for each kind of
+record. It adds the hash of each expected record, and subtracts the hash of each actual record. In a
+consistent state, all balances end at zero. The kind of a record is the first byte of its key, and
+is called its *family*.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ from taskq.machine.store.task import (
 from taskq.machine.store.tasks import CONTENT_SIZE_IN_HEAD, has_payload_record
 from taskq.results import TaskState
 
-# Families whose records belong to tasks, and what to call them.
+# The families whose records belong to tasks, with their names in error messages.
 _OWNED = {
     keys.PAYLOAD: "payloads",
     keys.RESULT: "results",
@@ -58,82 +59,98 @@ _OWNED = {
     keys.WAITS: "waits of workflows",
     keys.FORGOTTEN: "ids of removed tasks",
 }
-# State -> position in a queue's counts, where ready tasks stand by tier in the first three.
+# The index of each state in a queue's counts. Indexes 0 to 2 are for ready tasks, by priority.
 _POSITION = {SCHEDULED: 3, RETRYING: 4, LEASED: 5, DEAD: 6}
+_QUEUE_COUNTS_LENGTH = 7
+# The offset of the id in a key that begins with a family and an 8-byte time.
+_AFTER_TIME = 9
+# Field indexes in the records of `Claim.encode` and `Queue.encode`.
+_CLAIM_IDS = 4
+_QUEUE_COUNTS = 3
+_QUEUE_STORED_TIMES = 9
 
 
 class Account:
-    """Takes all records of a state, and then tells its `mistakes`.
+    """Checks one state. Pass every record to `take`, and then call `mistakes`.
 
-    It also finds out what the state contains. `states`: tasks by state, counted here; `workers`:
-    how many; `elapsed_ms`, `wall_ms`: the state's clocks; `level`: its feature level.
+    The public attributes summarize the contents of the state.
     """
 
     def __init__(self) -> None:
-        self.states = [0] * 9
-        self.queues: dict[str, list[int]] = {}  # the counts that each of them tells
-        self.workers = 0
-        self.elapsed_ms = self.wall_ms = 0
-        self.level = LEVEL_FIRST
-        self.format = 0  # of the records; 0: no entry has been applied yet
-        self._counters = Counters(None)
-        self._counted: dict[str, list[int]] = {}
-        self._leased: set[bytes] = set()
-        self._claimants: set[bytes] = set()
-        self._left = dict.fromkeys(_OWNED, 0)  # what is asked for, less what is there
-        self._sizes = [0, 0, 0]  # waiting, finished, dead
-        self._delayed = [0, 0]  # tasks and bytes
-        self._named = [0] * 9  # tasks by state that the rows of names lack
+        self.states = [0] * (len(TaskState) + 1)  # the number of tasks found, indexed by state
+        self.queues: dict[str, list[int]] = {}  # the counts stored with each queue
+        self.workers = 0  # the number of workers
+        self.elapsed_ms = 0  # the cluster time of the last log entry
+        self.wall_ms = 0  # the wall time of the last log entry
+        self.level = LEVEL_FIRST  # the feature level
+        self.format = 0  # the version of the record format, or 0 if no entry has been applied
+        self._counters = Counters(None)  # the stored counts of the cluster
+        self._counted: dict[str, list[int]] = {}  # the actual counts of each queue
+        self._leased: set[bytes] = set()  # running tasks whose heads have not been seen yet
+        self._claimants: set[bytes] = set()  # workers that have claims, but no record so far
+        self._balances = dict.fromkeys(_OWNED, 0)
+        # The actual values of the attributes of `Counters` that have the same names.
+        self._waiting_size = 0
+        self._finished_size = 0
+        self._dead_size = 0
+        self._delayed = 0
+        self._delayed_size = 0
+        # For each state: the tasks found, minus the stored counts by task name.
+        self._named = [0] * len(self.states)
         self._named_to: bytes | None = b""  # see `TaskNames.counted_to`
-        self._tallies = [(one.families, one.tally()) for one in FEATURES]
+        # Each feature checks its own families.
+        self._tallies = [(feature.families, feature.tally()) for feature in FEATURES]
 
     def take(self, key: bytes, record: bytes) -> None:
-        """The next record; keys ascend. Raises ValueError, LookupError, TypeError or AssertionError
-        for one that no state holds."""
+        """Processes one record. Records must arrive in ascending order of their keys.
+
+        Raises ValueError, LookupError, TypeError or AssertionError if the record is malformed.
+        """
         family = key[:1]
         if family == keys.TASK:
             self._take_task(Task.decode(key[1:], record))
         elif family == keys.BUNDLE:
             self._take_bundle(key[1:], Bundle(record))
         elif family in (keys.READY, keys.DUE_ELAPSED, keys.DUE_WALL, keys.TAGGED):
-            self._left[family] -= hash(key + record)
+            self._balances[family] -= hash(key + record)
         elif family in (keys.WAITING, keys.TTL):
-            self._left[family] -= hash(key)
+            self._balances[family] -= hash(key)
         elif family == keys.DEAD:
-            self._left[family] -= hash(key[9:])
+            self._balances[family] -= hash(key[_AFTER_TIME:])
         elif family in (keys.PAYLOAD, keys.RESULT):
-            self._left[family] -= hash(key) * (len(record) - 1)
+            # Weighting by size also checks the size. The record's first byte is not content.
+            self._balances[family] -= hash(key) * (len(record) - 1)
         elif family == keys.ATTEMPT:
-            self._left[family] -= hash(key[1 : 1 + ID_SIZE]) * len(record)
+            self._balances[family] -= hash(key[1 : 1 + ID_SIZE]) * len(record)
         elif family == keys.FINISHED:
-            self._left[family] -= sum(map(hash, _ids_in(record)))
+            self._balances[family] -= sum(map(hash, _ids_in(record)))
         elif family == keys.FORGET_DUE:
-            self._left[keys.FORGOTTEN] += sum(map(hash, _ids_in(key[9:] + record)))
+            self._balances[keys.FORGOTTEN] += sum(map(hash, _ids_in(key[_AFTER_TIME:] + record)))
         elif family == keys.FORGOTTEN:
-            self._left[family] -= hash(key[1:])
+            self._balances[family] -= hash(key[1:])
         elif family == keys.FORGOTTEN_TOGETHER:
-            self._left[keys.FORGOTTEN] -= sum(map(hash, _ids_in(record)))
+            self._balances[keys.FORGOTTEN] -= sum(map(hash, _ids_in(record)))
         elif family == keys.LARGE:
-            self._left[family] += balance_of_large(key, record)
+            self._balances[family] += balance_of_large(key, record)
         else:
             self._take_other(family, key, record)
 
     def _take_other(self, family: bytes, key: bytes, record: bytes) -> None:
         if family == keys.CLAIM:
-            ids: bytes = unpack(record)[4]
+            ids: bytes = unpack(record)[_CLAIM_IDS]
             self._claimants.add(key[1 : 1 + ID_SIZE])
             self._leased.update(_ids_in(ids))
         elif family == keys.WORKER:
             self.workers += 1
             self._claimants.discard(key[1:])
         elif family == keys.WAITS:
-            self._left[family] += balance_of(key, record)
+            self._balances[family] += balance_of(key, record)
         elif family == keys.READY_TIMES:
-            self._left[family] -= hash(key[1:].partition(b"\0")[0]) * unpack(record)[1]
+            queue_name = key[1:].partition(b"\0")[0]
+            ready_count = unpack(record)[1]
+            self._balances[family] -= hash(queue_name) * ready_count
         elif family == keys.QUEUE:
-            fields = unpack(record)
-            self.queues[key[1:].decode()] = fields[3]
-            self._left[keys.READY_TIMES] += hash(key[1:]) * sum(fields[9:10])  # `times.stored`
+            self._take_queue(key[1:], record)
         elif family == keys.NAME:
             counts = decode_row(record).states
             self._named = [left - count for left, count in zip(self._named, counts, strict=True)]
@@ -152,75 +169,85 @@ class Account:
                 if family in families:
                     tally.take(key, record)
 
+    def _take_queue(self, name: bytes, record: bytes) -> None:
+        fields = unpack(record)
+        self.queues[name.decode()] = fields[_QUEUE_COUNTS]
+        if len(fields) > _QUEUE_STORED_TIMES:
+            self._balances[keys.READY_TIMES] += hash(name) * fields[_QUEUE_STORED_TIMES]
+
     def _take_bundle(self, moment: bytes, bundle: Bundle) -> None:
         for task in bundle.tasks():
             assert task.id.startswith(moment), "a task in the bundle of another millisecond"
             self._take_task(task)
 
     def _take_task(self, task: Task) -> None:
-        """Counts it, and asks for the records that belong to it."""
-        left, task_id, state = self._left, task.id, task.state
+        """Counts a task, and adds its expected records to the balances."""
+        balances = self._balances
+        task_id = task.id
+        state = task.state
+        # A running task's head says READY. Its claim has a smaller key, and was seen earlier.
         if task_id in self._leased:
             assert state == READY, "a leased task whose record is not READY"
             self._leased.remove(task_id)
-            state = task.state = LEASED
+            state = LEASED
+            task.state = LEASED
         self.states[state] += 1
         if self._named_to is None or task_id <= self._named_to:
             self._named[state] += 1
         if task.line or task.terms is not None or task.steps or task.has_output:
             for _, tally in self._tallies:
                 tally.take_task(task)
-            left[keys.TAGGED] += sum(hash(key + value) for key, value in tag_records(task))
+            balances[keys.TAGGED] += sum(hash(key + value) for key, value in tag_records(task))
         if state not in ENDED_STATES:
-            counts = self._counted.setdefault(task.queue, [0] * 7)
-            tier = (task.priority < TIER_HIGH_MIN) + (task.priority < TIER_NORMAL_MIN)
-            counts[tier if state == READY else _POSITION[state]] += 1
+            counts = self._counted.setdefault(task.queue, [0] * _QUEUE_COUNTS_LENGTH)
+            counts[_index_in_counts(task)] += 1
         if has_payload_record(task):
-            left[keys.PAYLOAD] += hash(keys.PAYLOAD + task_id) * task.payload_size
+            balances[keys.PAYLOAD] += hash(keys.PAYLOAD + task_id) * task.payload_size
         if task.history_size:
-            left[keys.ATTEMPT] += hash(task_id) * task.history_size
+            balances[keys.ATTEMPT] += hash(task_id) * task.history_size
         if state in ENDED_STATES:
-            self._sizes[1] += task.size_ended
-            left[keys.FINISHED] += hash(task_id)
+            self._finished_size += task.size_ended
+            balances[keys.FINISHED] += hash(task_id)
             if task.result_size > CONTENT_SIZE_IN_HEAD:
-                left[keys.RESULT] += hash(keys.RESULT + task_id) * task.result_size
+                balances[keys.RESULT] += hash(keys.RESULT + task_id) * task.result_size
         elif state == DEAD:
-            self._sizes[2] += task.size
-            left[keys.DEAD] += hash(task_id)
+            self._dead_size += task.size
+            balances[keys.DEAD] += hash(task_id)
         elif state != LEASED:
-            self._sizes[0] += task.size
-            self._ask_for_places(task)
+            self._waiting_size += task.size
+            self._expect_index_records(task)
 
-    def _ask_for_places(self, task: Task) -> None:
-        """What a task that waits is found by."""
-        left = self._left
+    def _expect_index_records(self, task: Task) -> None:
+        """Adds a waiting task's expected index records to the balances."""
+        balances = self._balances
         if task.state == READY:
-            left[keys.READY] += hash(
+            balances[keys.READY] += hash(
                 keys.ready_prefix(task.queue, task.line) + task.place + task.id
             )
         else:
-            left[keys.WAITING] += hash(keys.waiting_prefix(task.queue) + task.id)
+            balances[keys.WAITING] += hash(keys.waiting_prefix(task.queue) + task.id)
         if task.due_clock != NO_DUE:
             family = keys.DUE_ELAPSED if task.due_clock == BY_ELAPSED else keys.DUE_WALL
             place = keys.u64(task.due_ms) + keys.u64(task.due_sequence)
-            left[family] += hash(family + place + task.id)
+            balances[family] += hash(family + place + task.id)
         if task.delayed_size:
-            self._delayed[0] += 1
-            self._delayed[1] += task.delayed_size
+            self._delayed += 1
+            self._delayed_size += task.delayed_size
         if task.ttl_deadline:
-            left[keys.TTL] += hash(keys.TTL + keys.u64(task.ttl_deadline) + task.id)
+            balances[keys.TTL] += hash(keys.TTL + keys.u64(task.ttl_deadline) + task.id)
 
     def mistakes(self) -> Iterator[str]:
-        """What does not add up, when all records were taken; nothing for a whole state."""
+        """Yields a description of each inconsistency. Call it after the last record."""
         counters = self._counters
         if counters.states != self.states:
             yield f"the state counts {_named(counters.states)}, but contains {_named(self.states)}"
         if counters.submitted != sum(counters.states) + counters.removed:
             yield f"some of the {counters.submitted} submitted tasks are neither stored nor removed"
         sizes = [counters.waiting_size, counters.finished_size, counters.dead_size]
-        if sizes != self._sizes:
-            yield f"waiting, ended and dead tasks take {self._sizes} bytes, but it counts {sizes}"
-        if self._delayed != [counters.delayed, counters.delayed_size]:
+        actual_sizes = [self._waiting_size, self._finished_size, self._dead_size]
+        if sizes != actual_sizes:
+            yield f"waiting, ended and dead tasks take {actual_sizes} bytes, but it counts {sizes}"
+        if self._delayed != counters.delayed or self._delayed_size != counters.delayed_size:
             yield "the counts of delayed tasks do not match its tasks"
         if any(self._named[SCHEDULED:]):
             yield "the counts by task name do not match its tasks"
@@ -228,22 +255,35 @@ class Account:
             yield f"{len(self._leased)} running tasks have no record"
         if self._claimants:
             yield f"{len(self._claimants)} workers that hold tasks have no record"
-        told = {name: counts for name, counts in self.queues.items() if any(counts)}
-        if told != self._counted:
+        stored = {name: counts for name, counts in self.queues.items() if any(counts)}
+        if stored != self._counted:
             wrong = [
-                name for name in told | self._counted if told.get(name) != self._counted.get(name)
+                name
+                for name in stored | self._counted
+                if stored.get(name) != self._counted.get(name)
             ]
             yield f"the task counts of {len(wrong)} queues are wrong, for example of {wrong[0]}"
-        for family, left in self._left.items():
-            if left:
+        for family, balance in self._balances.items():
+            if balance:
                 yield f"the {_OWNED[family]} do not match its tasks"
         for _, tally in self._tallies:
             yield from tally.mistakes()
 
 
+def _index_in_counts(task: Task) -> int:
+    """Returns the index at which a task is counted in `Queue.counts`."""
+    if task.state != READY:
+        return _POSITION[task.state]
+    if task.priority >= TIER_HIGH_MIN:
+        return 0
+    if task.priority >= TIER_NORMAL_MIN:
+        return 1
+    return 2
+
+
 def _ids_in(record: bytes) -> list[bytes]:
-    """Unlike `split_ids` it takes a record that is cut short: the sums then show that."""
-    return [record[at : at + ID_SIZE] for at in range(0, len(record), ID_SIZE)]
+    """Splits a record into ids. A truncated record is accepted, and shows up in the balances."""
+    return [record[offset : offset + ID_SIZE] for offset in range(0, len(record), ID_SIZE)]
 
 
 def _named(states: list[int]) -> dict[str, int]:

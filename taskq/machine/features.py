@@ -1,4 +1,7 @@
-"""The features of the machine, in the order in which they act."""
+"""Lists the features that plug into the state machine, such as schedules and workflow steps.
+
+Each feature stores its records under its own key *families*. A family is the first byte of a key.
+"""
 
 from taskq.machine.catalogue.feature import CATALOGUE
 from taskq.machine.flow.feature import FLOW
@@ -9,14 +12,20 @@ from taskq.machine.records import keys
 from taskq.machine.schedules.feature import SCHEDULES
 from taskq.machine.steps.feature import STEPS
 
-# Steps end tasks at the end of an entry, so they are first. Flow control has to hear of the tasks
-# that those before it submit or end. Output submits and ends none, and counts all ends.
+# The features run in this order at the end of each log entry. STEPS is first because it may end
+# tasks. FLOW must see the tasks that the earlier features have submitted or ended. OUTPUT is last
+# because it needs all ended tasks, and never submits or ends a task itself.
 FEATURES = (STEPS, SCHEDULES, CATALOGUE, MAPS, FLOW, OUTPUT)
 
 
 def families_of(features: tuple[Feature, ...]) -> frozenset[bytes]:
-    """The families of the core and of these features. Raises ValueError for an invalid one."""
-    families = [*keys.FAMILIES, *(family for one in features for family in one.families)]
+    """Returns the key families of the core and of the given features.
+
+    Raises ValueError if a family is declared twice, or is not a single byte.
+    """
+    families = list(keys.FAMILIES)
+    for feature in features:
+        families.extend(feature.families)
     for family in families:
         if len(family) != 1 or families.count(family) > 1:
             raise ValueError(f"the family {family!r} must be one byte, and be declared once")

@@ -1,8 +1,14 @@
-"""The state machine: `apply` is the only way to change the state, `ask` the way to read it.
+"""The replicated state machine that every node runs.
 
-Pure: same view and entry, same results, same next view, byte for byte. It has no clock; entries
-carry the leader's. It never raises for what a client can send: a refusal is a value. An exception
-out of `apply` is a bug, and the node stops.
+`Machine.apply` executes a log entry, and is the only way to change the state. `Machine.ask` answers
+a read-only query, which the code calls a *question*.
+
+The machine is deterministic: the same state and entry always produce the same results and bytes. It
+reads no clock. Instead, the leader stamps each entry with the wall time and with the monotonic
+*cluster time*.
+
+An invalid request produces a `Refusal`, which is returned rather than raised. An unexpected
+exception from `apply` is a bug, and stops the node.
 """
 
 from __future__ import annotations
@@ -102,18 +108,24 @@ QUESTIONS: dict[type, Callable[[State, Any, KeyScope | None], Any]] = {
     search.ListWaits: queries.list_waits,
 }
 
+# The permission checks for API keys that are limited to some queues.
 SCOPE_RULES: dict[type, Callable[[State, Any, KeyScope], Refusal | None]] = {
     actions.StopWorker: by_own_worker
 }
 
+# `small_reply` reads the payloads of a claim only up to this total size.
 # An entry has at most 512 claims, so their small replies together have at most 128 MiB.
 _SMALL_CLAIM_SIZE_MAX: Final = 256 * KIB
 
-_AWAITED = {shape: awaited for one in FEATURES for shape, awaited in one.awaited.items()}
+_AWAITED = {shape: awaited for feature in FEATURES for shape, awaited in feature.awaited.items()}
 
 
 def _watching(handler: Handler) -> Handler:
-    """After this command flow control may have to hear of all tasks."""
+    """Wraps a handler of flow control so that it first turns on `State.watches_all`.
+
+    The command may create a rule that affects any task, so flow control must see all state changes
+    from then on.
+    """
 
     def handle(state: State, command: Any) -> Any:
         state.watches_all = True
@@ -122,6 +134,7 @@ def _watching(handler: Handler) -> Handler:
     return handle
 
 
+# Add the handlers of the features to the tables above.
 for _feature in FEATURES:
     for _shape, _handler in _feature.handlers.items():
         HANDLERS[_shape] = _handler if _feature.flow is None else _watching(_handler)
@@ -130,35 +143,36 @@ for _feature in FEATURES:
 
 
 class Applied(NamedTuple):
-    """What an entry did. `results`: a reply (`Granted` for claims) or a `Refusal` per command.
+    """The effects of one log entry."""
 
-    `readied`: queues in which tasks became ready; `ended`: ids of tasks that reached a final state;
-    `cancels`: running tasks that should stop; `lost`: leases that ended without an outcome;
-    `written`: what changed in maps and output, for questions that wait; `opened`: limits that have
-    opened, each with the queues in which this node had found it closed.
-    """
-
-    results: list[Any]
-    readied: set[str]
-    ended: list[bytes]
-    cancels: list[CancelWanted]
-    lost: list[LeaseLost]
-    written: Collection[bytes] = ()
-    opened: Mapping[str, list[str]] = {}  # never changed
+    results: list[Any]  # for each command: a reply, a `Granted` or a `Refusal`
+    readied: set[str]  # the queues in which tasks became ready
+    ended: list[bytes]  # the ids of tasks that reached a final state
+    cancels: list[CancelWanted]  # the running tasks that should stop
+    lost: list[LeaseLost]  # the leases that ended without an outcome
+    written: Collection[bytes] = ()  # the changes to maps and output, for long-polling queries
+    # The limits that have capacity again, each with the queues in which this node had found the
+    # limit exhausted. The shared default is never modified.
+    opened: Mapping[str, list[str]] = {}
 
 
 class Machine:
-    """The queue's state machine over a view."""
+    """Applies log entries to the state in a `View` (an ordered key-value store)."""
 
     def __init__(self, view: View, level_max: int = levels.LEVEL_MAX) -> None:
-        """Loads the caches from the heads; costs nothing that grows with the backlog. `level_max`:
-        entries above that feature level are refused."""
+        """Loads the state. The cost does not depend on the number of waiting tasks.
+
+        `level_max` is the highest feature level (version of the rules) that an entry may have.
+        """
         self._state = State(view, FEATURES)
         self._level_max = level_max
 
     def apply(self, entry: bytes) -> Applied:
-        """Carries out the commands of a log entry, in order. Raises UnreadableEntry for one that
-        another version must apply; nothing was changed."""
+        """Executes the commands of a log entry in order.
+
+        Raises UnreadableEntry, without changing the state, if the entry needs another version of
+        taskq.
+        """
         elapsed, wall, decoded = decode_entry(entry, self._level_max)
         state = self._state
         state.begin(elapsed, wall)
@@ -175,45 +189,54 @@ class Machine:
         )
 
     def reply(self, result: Any) -> Any:
-        """The reply that goes on the wire for a result; before the next entry is applied."""
+        """Converts a command's result to its wire reply. Call it before applying another entry."""
         if type(result) is Granted:
             return with_payloads(self._state, result)
         return result
 
     def small_reply(self, result: Any) -> Any:
-        """As `reply`, but a claim with large payloads stays a `Granted`. A node calls `reply` for
-        that when it has the memory."""
+        """Works like `reply`, but returns a claim with large payloads unconverted.
+
+        The node passes such a claim to `reply` once it has enough free memory.
+        """
         if type(result) is Granted and result.payload_size <= _SMALL_CLAIM_SIZE_MAX:
             return with_payloads(self._state, result)
         return result
 
     def ask(self, question: Any, scope: KeyScope | None = None) -> Any:
-        """Answers a READ message from the applied state; `scope`: that of the asker's key."""
+        """Answers a read-only query. `scope` limits the answer to what an API key may see."""
         return QUESTIONS[type(question)](self._state, question, scope)
 
     def awaited(self, question: Any) -> list[bytes]:
-        """For a question with `wait_ms`: what must come up in `ended` or `written` of an entry
-        before it has an answer. Empty if it has one now."""
+        """Returns the keys that a long-polling query must wait for.
+
+        Wait until a key appears in `Applied.ended` or `Applied.written`. An empty list means that
+        the query can be answered now.
+        """
         if type(question) is commands.QueryStatus:
-            return [question.task_id] if self.is_final(question.task_id) is False else []
+            is_unfinished = self.is_final(question.task_id) is False  # None means an unknown task
+            return [question.task_id] if is_unfinished else []
         return _AWAITED[type(question)](self._state, question)
 
     def out_of_scope(self, message: Any, scope: KeyScope) -> Refusal | None:
-        """Why a limited key may not send a message of `SCOPE_RULES`, or None."""
+        """Returns a refusal if `SCOPE_RULES` forbids a limited API key to send the message."""
         return SCOPE_RULES[type(message)](self._state, message, scope)
 
     @property
     def state(self) -> State:
-        """For monitors and metrics of features. To be read only."""
+        """The internal state, for monitors and metrics. Callers must not modify it."""
         return self._state
 
     def has_ready(self, queues: Iterable[str]) -> bool:
-        """Whether a claim of these queues would find a task (or one whose TTL just ended)."""
+        """Returns whether any of the queues has a task to claim, without checking TTLs."""
         return any(self.ready_count(name) for name in queues)
 
     def ready_count(self, queue: str) -> int:
-        """Tasks of a queue that a claim could take now; about, if lanes or limits hold some. At
-        least 1 if a claim would make a reservation."""
+        """Returns how many tasks of a queue could be claimed now.
+
+        The count is an estimate if flow control holds tasks back. It is at least 1 if a claim would
+        reserve capacity of a limit.
+        """
         found = self._state.queues.find(queue)
         if found is None or found.paused:
             return 0
@@ -221,109 +244,122 @@ class Machine:
         if not state.watches_all:
             return found.ready
         flow = state.flow
-        return flow.startable_count(state, found) or int(flow.awaits_claim(state, queue))
+        startable_count = flow.startable_count(state, found)
+        if startable_count:
+            return startable_count
+        return 1 if flow.awaits_claim(state, queue) else 0
 
     def room_of(self, limit: str) -> int:
-        """How many runs a limit lets start now."""
+        """Returns how many more runs the named rate or concurrency limit allows now."""
         return self._state.flow.room_of(self._state, limit)
 
     @property
     def makes_room_for_queues(self) -> bool:
-        """Whether empty queues give way to new ones when there are as many as there may be."""
+        """Whether a new queue evicts an unused queue once the maximum number is reached."""
         return self._state.runs(levels.QUEUES_GIVE_WAY)
 
     def lasting_queue_count(self) -> int:
-        """Queues that do not give way to new ones. Looks at all of them."""
+        """Counts the queues that cannot be evicted. This examines every queue."""
         queues = self._state.queues.by_name
         if not self.makes_room_for_queues:
             return len(queues)
         return sum(not queue.is_spare for queue in queues.values())
 
     def has_claim(self, worker_id: bytes, number: int) -> bool:
-        """Whether a claim of this number is answered without taking anything new: it returned tasks
-        before, or the worker has confirmed its answer."""
+        """Returns whether a claim with this number is a duplicate, and would lease no new tasks.
+
+        That is the case if the claim has already returned tasks, or if the worker has confirmed its
+        reply.
+        """
         worker = self._state.workers.find(worker_id)
         return worker is not None and (number < worker.claim_floor or number in worker.claims)
 
     def queue_names(self) -> list[str]:
-        """The names of all queues, sorted. Not to be changed."""
+        """Returns the sorted names of all queues. Callers must not modify the list."""
         return self._state.queues.names()
 
     def activity_of(self, queue: str) -> Activity | None:
-        """What goes on in a queue; None if there is none."""
+        """Returns the activity counts of a queue, or None if the queue does not exist."""
         found = self._state.queues.find(queue)
         return None if found is None else activity_of(found)
 
     def oldest_ready_ms(self, queue: str, wall_ms: int) -> int:
-        """How long the oldest ready task of a queue has been ready; 0 without one."""
+        """Returns how long a queue's oldest ready task has been ready, or 0 if there is none."""
         found = self._state.queues.find(queue)
         return 0 if found is None else oldest_ready_ms(self._state, found, wall_ms)
 
     @property
     def sequence(self) -> int:
-        """Grows with each task that becomes ready or scheduled."""
+        """A counter that increases with each task that becomes ready or scheduled."""
         return self._state.sequence
 
     def note_claim(self, worker_id: bytes, queues: list[str]) -> None:
-        """A known worker claims from these queues, and may wait for a task of them. For the node
-        that leads: questions about workers are answered with it."""
+        """Records which queues a worker polls. The leader uses this to answer queries."""
         workers = self._state.workers
         worker = workers.find(worker_id)
         if worker is not None:
             workers.serving.note(worker_id, [] if worker.stopping else queues)
 
     def refuses_claims_of(self, worker_id: bytes) -> bool:
-        """Whether an operator has stopped the worker."""
+        """Returns whether an operator has stopped the worker."""
         worker = self._state.workers.find(worker_id)
         return worker is not None and worker.stopping
 
     def recall_worker(self, worker_id: bytes) -> Iterable[Any]:
-        """The commands that restore a worker that was taken for dead, once; none if nothing is
-        remembered. For the node that leads, which proposes them."""
+        """Returns the commands that restore a worker that was declared dead, if any are known.
+
+        The leader proposes these commands. They are returned only once.
+        """
         return self._state.workers.lapsed.pop(worker_id, None) or ()
 
     def is_valid(self, token: int) -> bool:
-        """Whether a token is valid: an outcome under any other changes nothing."""
+        """Returns whether a token belongs to a current lease."""
         return token in self._state.leases.by_token
 
     def next_dead_drop_ms(self) -> int:
-        """When the oldest dead letter will be past its age, in `age_ms`; far away if none is."""
+        """Returns when the retention of the oldest dead letter ends, on the clock of `age_ms`.
+
+        If there are no dead letters, the result is in the far future.
+        """
         state = self._state
         return state.indices[keys.DEAD].next() + state.settings.dead_retention_ms
 
     def overdue_leases(self, until_ms: int) -> int:
-        """How many leases ended before `until_ms` (cluster time) and are still held."""
+        """Counts the leases that are still held, but were due before cluster time `until_ms`."""
         return sum(lease.deadline < until_ms for lease in self._state.leases.by_token.values())
 
     def knows(self, task_id: bytes) -> bool:
-        """Whether a submit of this id is a repeat: its task is there, or was removed lately."""
+        """Returns whether a task with this id exists or was removed recently."""
         return self._state.tasks.knows(task_id)
 
     def is_final(self, task_id: bytes) -> bool | None:
-        """Whether a task has ended; None where it is not known."""
+        """Returns whether a task has ended, or None if the task is unknown."""
         task = self._state.tasks.load(task_id)
         return None if task is None else task.state >= COMPLETED
 
     def queue_of(self, task_id: bytes) -> str | None:
-        """The queue of a task, which never changes; None where the task is not known."""
+        """Returns the queue of a task, or None if the task is unknown. The queue never changes."""
         task = self._state.tasks.load(task_id)
         return None if task is None else task.queue
 
     def next_due(self) -> tuple[int, int]:
-        """When an `Advance` is due next: (cluster time, wall time)."""
+        """Returns when the next `Advance` command is due, as (cluster time, wall time)."""
         return next_due(self._state)
 
     def next_retention(self) -> tuple[int, bool]:
-        """When a `Retain` is due next by age (`age_ms`), and whether it is due now (by bytes, or
-        because ids may be forgotten)."""
+        """Returns when the next `Retain` command is due, as (time, is due now).
+
+        The time is on the clock of `age_ms`. The flag reports other work, such as an exceeded size
+        limit.
+        """
         return next_retention(self._state)
 
     def age_ms(self, elapsed_ms: int, wall_ms: int) -> int:
-        """The time by which finished and dead tasks grow old, at a moment that both clocks tell."""
+        """Converts a moment to the clock that retention uses. See `State.age_time`."""
         return self._state.age_time(elapsed_ms, wall_ms)
 
     def claim_size_max(self, count: int) -> int:
-        """An upper bound of the bytes that a claim of `count` waiting tasks returns."""
+        """Returns an upper bound on the size in bytes of `count` claimed tasks."""
         counters = self._state.counters
         return min(counters.waiting_size, count * counters.waiting_size_max)
 
@@ -339,8 +375,7 @@ class Machine:
 
     @property
     def wall_moved(self) -> tuple[int, int] | None:
-        """When the log's wall time moved last by much more or less than cluster time did, as it was
-        afterwards, and by how many ms; None where it never did."""
+        """The last jump of the wall clock as (time after the jump, size in ms), or None."""
         return self._state.wall_moved
 
     @property
@@ -349,7 +384,7 @@ class Machine:
         return self._state.level
 
     def runs(self, level: int) -> bool:
-        """Whether the cluster is at this feature level or above it."""
+        """Returns whether the cluster has reached a feature level."""
         return self._state.runs(level)
 
     @property
@@ -358,5 +393,5 @@ class Machine:
         return self._state.settings
 
     def check(self) -> None:
-        """Asserts the account of tasks (P2)."""
+        """Asserts that every submitted task is accounted for (P2 in `docs/promises.md`)."""
         self._state.counters.check()

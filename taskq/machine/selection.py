@@ -1,9 +1,9 @@
-"""Turns an `ActOnTasks` into log entries that name their tasks.
+"""Resolves a bulk action, such as "cancel all tasks with this tag", to explicit task ids.
 
-    ActOnTasks --ids, or one page of a search--> ActOnIds --applied--> the next piece, or the answer
-
-Which tasks a request means depends on the asker's key, and the log knows nothing of keys. So the
-leader selects the tasks, and the entry skips those that have changed in between.
+A client sends `ActOnTasks` with either ids or a filter. The matching tasks depend on the client's
+API key, but log entries carry no API keys. The leader therefore selects the tasks first, and
+proposes `ActOnIds` commands in batches. These commands skip tasks that have changed since the
+selection.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _NO_FILTER = Filter()
 
 
 def why_invalid(command: ActOnTasks) -> Refusal | None:
-    """Why a request does not say clearly what to do with which tasks, or None."""
+    """Returns a refusal if the action is unknown, or the selection is empty or contradictory."""
     wanted = filter_of(command)
     if command.action not in tuple(Action):
         text = f"action: must be one of {', '.join(Action)}"
@@ -42,9 +42,14 @@ def why_invalid(command: ActOnTasks) -> Refusal | None:
 
 
 class TaskSelection:
-    """One request. Call `step`, and `add` with the result of each entry that it returns.
+    """Tracks the progress of one `ActOnTasks` request.
 
-    `ask` answers a question as the asker would get it; `scope`: what the asker may know of."""
+    Call `step` until it returns a reply or a refusal. Whenever it returns a command, apply the
+    command and pass the result to `add`.
+
+    - `ask`: runs a query with the client's permissions.
+    - `scope`: the queues that the client may access, or None for all queues.
+    """
 
     def __init__(
         self, command: ActOnTasks, ask: Callable[[Any], Any], scope: KeyScope | None
@@ -52,33 +57,38 @@ class TaskSelection:
         self._command = command
         self._ask = ask
         self._scope = scope
-        self._ids = list(dict.fromkeys(command.task_ids))
+        self._ids = list(dict.fromkeys(command.task_ids))  # unprocessed ids, without duplicates
         self._answer: Acted | None = None
-        # Whether an entry was applied: a refusal then no longer means that nothing was done.
+        # Whether a batch has been applied. If so, tasks may have changed despite a later refusal.
         self.has_acted = False
 
     def step(self, machine: Machine) -> ActOnIds | Acted | Refusal:
-        """The next entry to propose, or the answer to the request."""
+        """Returns the next command to propose, or the final reply to the request."""
         command = self._command
         if self._answer is None:
-            if (refusal := why_invalid(command)) is not None:
+            refusal = why_invalid(command)
+            if refusal is not None:
                 return refusal
             as_of = command.as_of_wall_ms or machine.wall_ms
-            self._answer = Acted(0, [], len(self._ids), None, as_of)
+            self._answer = Acted(
+                done=0, skipped=[], seen=len(self._ids), after=None, as_of_wall_ms=as_of
+            )
             if not self._ids:
                 return self._search(machine, self._answer)
         while self._ids:
-            piece, self._ids = self._ids[:ACT_COUNT_MAX], self._ids[ACT_COUNT_MAX:]
-            covered = self._covered(machine, piece, self._answer)
+            batch = self._ids[:ACT_COUNT_MAX]
+            self._ids = self._ids[ACT_COUNT_MAX:]
+            covered = self._covered(machine, batch, self._answer)
             if covered:
                 return self._entry(covered, self._versions(machine, covered))
-        # In the order of the request: it must not show which of the missing tasks belong to others.
-        places = {task_id: place for place, task_id in enumerate(command.task_ids)}
-        self._answer.skipped.sort(key=lambda one: places.get(one.task_id, 0))
+        # Use the order of the request, so that the reply does not reveal which of the "missing"
+        # tasks exist in queues that the client may not access.
+        positions = {task_id: position for position, task_id in enumerate(command.task_ids)}
+        self._answer.skipped.sort(key=lambda skipped: positions.get(skipped.task_id, 0))
         return self._answer
 
     def add(self, acted: Acted) -> None:
-        """Takes the result of the entry that `step` returned."""
+        """Adds the result of one batch to the reply."""
         assert self._answer is not None, "a result without an entry"
         self.has_acted = True
         self._answer = self._answer._replace(
@@ -88,7 +98,7 @@ class TaskSelection:
         )
 
     def _covered(self, machine: Machine, ids: list[bytes], answer: Acted) -> list[bytes]:
-        """The ids that the asker may act on. The others are skipped as if they did not exist."""
+        """Returns the ids that the client may act on, and reports the others as not found."""
         if self._scope is None:
             return ids
         covered = []
@@ -101,7 +111,7 @@ class TaskSelection:
         return covered
 
     def _versions(self, machine: Machine, ids: list[bytes]) -> list[int]:
-        """What each task must be for `if_state`. The entry skips one that is in another state."""
+        """Returns the version that each task must have to satisfy `if_state`, if that is set."""
         wanted = self._command.if_state
         if wanted is None:
             return []
@@ -109,6 +119,7 @@ class TaskSelection:
         return [version_of(wanted, 0 if task is None else task.attempt) for task in tasks]
 
     def _search(self, machine: Machine, answer: Acted) -> ActOnIds | Acted | Refusal:
+        """Returns a command for one page of matching tasks, or the reply if no task matches."""
         command = self._command
         wanted = filter_of(command)._asdict()
         page = self._ask(
@@ -117,7 +128,8 @@ class TaskSelection:
         if isinstance(page, Refusal):
             return page
         self._answer = answer._replace(seen=page.seen, after=page.after)
-        as_of, now = command.as_of_wall_ms, machine.wall_ms
+        as_of = command.as_of_wall_ms
+        now = machine.wall_ms
         rows = [row for row in page.tasks if not is_later(row.submitted_wall_ms, as_of, now)]
         if not rows:
             return self._answer
@@ -130,9 +142,20 @@ class TaskSelection:
 
     @property
     def _by_state(self) -> bool:
-        """Whether a task is no longer meant once its state has changed. Cancelling all tasks with a
-        tag also means those that have begun to run since."""
+        """Whether to skip a task whose state has changed since it was selected.
+
+        This is false when cancelling by tag, for example, because tasks that have started since
+        must be cancelled too.
+        """
         command = self._command
-        conditions = (command.state, command.if_state, command.error, command.message, command.text)
-        is_repeatable = command.action in (Action.CANCEL, Action.DELETE)
-        return not is_repeatable or any(one is not None for one in (*conditions, command.waits_for))
+        if command.action not in (Action.CANCEL, Action.DELETE):
+            return True  # the other actions are not safe to repeat
+        state_filters = (
+            command.state,
+            command.if_state,
+            command.error,
+            command.message,
+            command.text,
+            command.waits_for,
+        )
+        return any(value is not None for value in state_filters)

@@ -1,7 +1,8 @@
-"""Limits that an operator sets and that the machine's outcome depends on.
+"""The configurable limits that affect the results of the state machine.
 
-They are part of the replicated state: the leader proposes its own (`Configure`) when they differ,
-so that every node applies every entry with the same limits, whatever its own file says.
+The limits are part of the replicated state. When the leader's configuration differs from them, the
+leader proposes a `Configure` command. All nodes therefore apply an entry with the same limits, even
+if their configuration files differ.
 """
 
 from __future__ import annotations
@@ -13,46 +14,50 @@ from taskq import limits
 from taskq.machine.records.record import unpack
 
 _DAY_MS = 86_400_000
+_GIB = limits.KIB * limits.MIB
 
 
 @dataclass(frozen=True)
 class Settings:
-    """Sizes in bytes, times in milliseconds; all in cluster time.
+    """The limits, with sizes in bytes and durations in milliseconds.
 
-    The defaults hold for a state that has no record of them, so changing one would change what old
-    entries do. The configuration has defaults of its own.
+    Never change these defaults. They apply until the first `Configure`, so a change would alter the
+    effect of old log entries. The node's configuration has separate defaults.
     """
 
-    queue_depth_threshold: int = 100_000
-    queue_bytes_threshold: int = limits.KIB * limits.MIB
+    queue_depth_threshold: int = 100_000  # the maximum number of waiting tasks in the cluster
+    queue_bytes_threshold: int = _GIB  # the maximum total size of waiting tasks
     lease_ms: int = limits.LEASE_MS_DEFAULT
-    max_lease_expiries: int = 5
-    max_batch_claim: int = 10
+    max_lease_expiries: int = 5  # a task dies if it loses more leases than this
+    max_batch_claim: int = 10  # the maximum number of tasks in one claim
     payload_size_max: int = limits.MIB
     result_size_max: int = limits.MIB
+    # The maximum age and total size of completed, cancelled and expired tasks.
     retention_ms: int = 7 * _DAY_MS
-    retention_size_max: int = limits.KIB * limits.MIB
+    retention_size_max: int = _GIB
+    # The maximum age and total size of dead tasks.
     dead_retention_ms: int = 30 * _DAY_MS
-    dead_size_max: int = limits.KIB * limits.MIB
-    dedup_window_ms: int = limits.DEDUP_WINDOW_MS_DEFAULT
-    suspended_max: int = 2_000_000
-    steps_size_max: int = 2 * limits.KIB * limits.MIB
-    output_size_max: int = limits.KIB * limits.MIB
-    delayed_max: int = 0
+    dead_size_max: int = _GIB
+    dedup_window_ms: int = limits.DEDUP_WINDOW_MS_DEFAULT  # how long an ended task's id stays known
+    suspended_max: int = 2_000_000  # the maximum number of workflows that wait to resume
+    steps_size_max: int = 2 * _GIB  # the maximum total size of unfinished workflows
+    output_size_max: int = _GIB
+    delayed_max: int = 0  # see `delayed_count_max`; 0 selects `queue_depth_threshold`
 
     @property
     def delayed_count_max(self) -> int:
-        """`delayed_max`, or its default."""
+        """The maximum number of tasks that may be scheduled far ahead."""
         return self.delayed_max or self.queue_depth_threshold
 
     def as_map(self) -> dict[str, int]:
-        """For `Configure`."""
+        """Returns the settings in the form that a `Configure` command carries."""
         return asdict(self)
 
 
 def load_settings(record: bytes | None) -> Settings:
-    """The settings in the state; the defaults for a new state."""
+    """Decodes the stored settings, or returns the defaults if there is no record."""
     if record is None:
         return Settings()
     stored: dict[str, Any] = dict(unpack(record)[0])
-    return Settings(**{f.name: stored[f.name] for f in fields(Settings) if f.name in stored})
+    names = [field.name for field in fields(Settings)]
+    return Settings(**{name: stored[name] for name in names if name in stored})
