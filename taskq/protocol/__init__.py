@@ -1,1 +1,4 @@
-"""The wire: frames, codec and sans-I/O connections. Knows neither the machine nor a socket."""
+"""Implements the binary protocol between clients and nodes: frames, messages and the handshake.
+
+This package performs no I/O, and does not depend on the state machine.
+"""

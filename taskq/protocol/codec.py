@@ -1,12 +1,17 @@
-"""Converts messages to payloads and back. Payloads are msgpack arrays that begin with the format.
+"""Encodes messages as frames, and decodes and validates received frames.
+
+A frame has a type and a payload. The payload is a msgpack array that begins with the format
+version, which is 1:
 
     request   [1, request id, deadline_ms, fields]     type: the message's code
     reply     [1, request id, fields]                  type: code | 0x80
     refusal   [1, request id, fields of Refusal]       type: 0xFF
     push      [1, fields]                              type: the message's code
 
-Pure; everything is derived from the registry. `deadline_ms`: how long the sender waits; 0 is the
-default. The client chooses the request ids: 1..2^63-1, unique among unanswered requests.
+`deadline_ms` is how long the sender waits for the reply, and 0 selects the default. The client
+chooses each request id from 1 to 2^63-1. The id must be unique among its unanswered requests.
+
+The codes and fields of all messages come from `taskq.registry`. This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -52,49 +57,52 @@ REQUEST_ID_MAX = (1 << 63) - 1
 
 Pack = Callable[[Any], bytes]
 
-# An answer is an array of three: the format, the request id, fields. In msgpack, ids below 0x80 are
-# one byte; others have 1, 2, 4 or 8 behind a byte that says so.
+# These constants let a node replace the request id in an encoded reply that it forwards. A reply
+# begins with 0x93, which is msgpack's marker for an array of three, and the format version.
 _REPLY_HEAD = bytes((0x93, FORMAT))
-_FIRST_LONG_ID = 0xCC
+# msgpack encodes an integer below 0x80 as a single byte. A larger integer has one of the markers
+# 0xCC to 0xCF, followed by 1, 2, 4 or 8 bytes respectively.
+_UINT8_MARKER = 0xCC
 _SMALL_IDS = [bytes((number,)) for number in range(0x80)]
 
-# By message type, so that the hot path needs one look-up.
+# The messages that clients may send, by code. Filtering them here saves a check per request.
 _REQUESTS = {
-    code: row for code, row in MESSAGES.items() if row.sort not in (Sort.INTERNAL, Sort.PUSH)
+    code: message
+    for code, message in MESSAGES.items()
+    if message.sort not in (Sort.INTERNAL, Sort.PUSH)
 }
-_PUSHES = {code: row for code, row in MESSAGES.items() if row.sort is Sort.PUSH}
+_PUSHES = {code: message for code, message in MESSAGES.items() if message.sort is Sort.PUSH}
 # The options of a submit follow its id, queue, name and payload.
-_OPTIONS_AT: Final[int] = SHORT_COUNT
-_NO_OPTIONS: Final = SubmitTask(None, "")[_OPTIONS_AT:]
+_OPTIONS_START: Final[int] = SHORT_COUNT
+_DEFAULT_OPTIONS: Final = SubmitTask(None, "")[_OPTIONS_START:]
 
-# A decoded request takes more memory than its bytes on the wire. Small values grow most: a header
-# of two empty texts is two bytes there and 200 here. This spread is added to the size of a request,
-# so that the limit on bytes in flight limits memory.
+# A decoded request takes more memory than its encoded form. For example, an empty header grows from
+# 2 bytes to 200. This overhead is added to the size of a request, so that a node's limit on bytes
+# in flight really limits its memory. The following constants estimate the overhead in bytes.
 #
-# A member of a batch: its list, its numbers, its place among the answers.
+# An item of a batch needs a list, some integers and an entry in the reply.
 MEMBER_COST = 256
-# Two texts and their place in a dictionary.
+# A header needs two strings and a dictionary entry.
 HEADER_COST = 256
-# An integer and its place in a list.
+# A lease token needs an integer and a list entry.
 TOKEN_COST = 48
-# A task id and its place in a list.
+# A task id needs a bytes object and a list entry.
 ID_COST = 64
-# The text, and the claim's place in the line of those that wait for this queue.
+# Each queue of a claim needs a string, and an entry among the claims that wait for that queue.
 QUEUE_COST = KIB
 
-_HEADERS = SubmitTask._fields.index("headers")
+_HEADERS_INDEX = SubmitTask._fields.index("headers")
 
 
 class Request(NamedTuple):
-    """A received request. `size`: about how much memory it takes, for the limit on bytes in flight.
-    `scope`: the queues that the sender's key covers, set by the node."""
+    """A received request that has passed validation."""
 
     request_id: int
-    message: Message
-    command: Any
+    message: Message  # The registry's entry for this type of request.
+    command: Any  # An instance of the message's class.
     deadline_ms: int
-    size: int
-    scope: Any = None
+    size: int  # The estimated memory use, for the limit on bytes in flight.
+    scope: Any = None  # The queues that the sender's API key covers. The node sets this later.
 
 
 class Rejected(NamedTuple):
@@ -105,7 +113,7 @@ class Rejected(NamedTuple):
 
 
 class Reply(NamedTuple):
-    """A received answer: an instance of the message's reply shape, or a `Refusal`."""
+    """A received reply. `value` is an instance of the request's reply class, or a `Refusal`."""
 
     request_id: int
     value: Any
@@ -118,107 +126,134 @@ class Push(NamedTuple):
 
 
 def make_pack() -> Pack:
-    """A new packer. Use each packer in one thread only, because all its calls share a buffer."""
+    """Returns a new msgpack encoder. It reuses a buffer, so only one thread may use it."""
     pack: Pack = msgpack.Packer(use_bin_type=True, autoreset=True).pack
     return pack
 
 
 def encode_request(pack: Pack, command: Any, request_id: int, deadline_ms: int = 0) -> bytes:
-    """The frame of a request. Raises ProtocolError if it is too large."""
-    row = MESSAGE_OF[type(command)]
-    fields = command if row.shape not in GROWN else _said(command)
+    """Returns the frame for a request. Raises ProtocolError if the request is too large."""
+    message = MESSAGE_OF[type(command)]
+    fields = command
+    if message.shape in GROWN:
+        fields = _without_unused_new_fields(command)
     if type(command) is SubmitTasks:
-        fields = ([_brief(task) for task in command.tasks],)
-    return pack_frame(row.code, pack((FORMAT, request_id, deadline_ms, fields)))
+        fields = ([_without_default_options(task) for task in command.tasks],)
+    return pack_frame(message.code, pack((FORMAT, request_id, deadline_ms, fields)))
 
 
-def _said(command: Any) -> tuple[Any, ...]:
-    """The fields of a request, without newer fields at its end that have their default values."""
+def _without_unused_new_fields(command: Any) -> tuple[Any, ...]:
+    """Returns a request's fields, omitting newer trailing fields that have their default values.
+
+    Older nodes would refuse the request if it contained those fields.
+    """
     count = len(command)
     defaults = command._field_defaults
-    while (
-        count > GROWN[type(command)] and command[count - 1] == defaults[command._fields[count - 1]]
-    ):
+    original_count = GROWN[type(command)]
+    while count > original_count:
+        last_name = command._fields[count - 1]
+        if command[count - 1] != defaults[last_name]:
+            break
         count -= 1
     return tuple(command[:count])
 
 
-def _brief(task: Any) -> Any:
-    """A submit of a batch, without its options if they are the defaults: the leader would check
-    them, and every node unpack them."""
-    is_plain = type(task) is SubmitTask and task[_OPTIONS_AT:] == _NO_OPTIONS
-    return task[:_OPTIONS_AT] if is_plain else task
+def _without_default_options(task: Any) -> Any:
+    """Returns a task of a batch, omitting its options if they all have their default values.
+
+    This saves the leader from validating the options, and every node from decoding them.
+    """
+    is_plain = type(task) is SubmitTask and task[_OPTIONS_START:] == _DEFAULT_OPTIONS
+    return task[:_OPTIONS_START] if is_plain else task
 
 
 @cache
-def _array_count(kind: int) -> int:
-    """The longest array to take in a frame of this type. Not made for all types at import: short
-    commands start sooner so."""
-    row = _REQUESTS.get(kind)
-    return ARRAY_COUNT_LEAST if row is None else array_count_max(row.shape)
+def _array_count(frame_type: int) -> int:
+    """Returns the maximum length of an array in a frame of this type.
 
-
-def decode_request(kind: int, payload: bytes) -> Request | Rejected:
-    """A request frame, checked field by field.
-
-    Raises ProtocolError if it has no valid request id, because then it cannot be answered.
+    It is computed on demand, which keeps the import of this module fast.
     """
-    array_count = _array_count(kind)
-    head = unpack(payload, array_count, REQUEST_VALUE_COUNT_MAX)
-    if type(head) is not list or len(head) < 2:
+    message = _REQUESTS.get(frame_type)
+    return ARRAY_COUNT_LEAST if message is None else array_count_max(message.shape)
+
+
+def decode_request(frame_type: int, payload: bytes) -> Request | Rejected:
+    """Decodes and validates a request. Returns `Rejected` if the request is invalid.
+
+    Raises ProtocolError if the frame has no valid request id, because it then cannot be answered.
+    """
+    array_count = _array_count(frame_type)
+    envelope = unpack(payload, array_count, REQUEST_VALUE_COUNT_MAX)
+    if type(envelope) is not list or len(envelope) < 2:
         raise ProtocolError("a request must be an array [format, request id, deadline_ms, fields]")
-    version, request_id = head[0], head[1]
+    version = envelope[0]
+    request_id = envelope[1]
     if type(request_id) is not int or not 0 < request_id <= REQUEST_ID_MAX:
         raise ProtocolError("a request id must be an integer from 1 to 2^63-1")
     if version != FORMAT or type(version) is not int:
         text = f"format {shown(version)}; this node reads {FORMAT}"
         return Rejected(request_id, refuse(ErrorCode.UNSUPPORTED_VERSION, text))
-    row = _REQUESTS.get(kind)
-    if row is None:
-        return Rejected(request_id, refuse(ErrorCode.UNKNOWN_MESSAGE, unknown_type_text(kind)))
-    if len(head) != 4 or type(head[2]) is not int or not 0 <= head[2] <= DURATION_MS_MAX:
+    message = _REQUESTS.get(frame_type)
+    if message is None:
+        return Rejected(
+            request_id, refuse(ErrorCode.UNKNOWN_MESSAGE, unknown_type_text(frame_type))
+        )
+    deadline_ms: Any = envelope[2] if len(envelope) == 4 else None
+    if type(deadline_ms) is not int or not 0 <= deadline_ms <= DURATION_MS_MAX:
         text = "expected [format, request id, deadline_ms, fields]"
         return Rejected(request_id, refuse(ErrorCode.INVALID_REQUEST, text))
     try:
-        command = row.parse(head[3])
+        command = message.parse(envelope[3])
     except ValueError as error:
-        text = f"{row.name}: {error}"
+        text = f"{message.name}: {error}"
         return Rejected(request_id, refuse(ErrorCode.INVALID_REQUEST, text))
-    spread = _SPREAD.get(row.shape)
-    size = len(payload) if spread is None else len(payload) + spread(command)
-    # The call of a `NamedTuple` takes twice as long.
-    return tuple.__new__(Request, (request_id, row, command, head[2], size, None))
+    size = len(payload)
+    estimate_overhead = _OVERHEAD_ESTIMATORS.get(message.shape)
+    if estimate_overhead is not None:
+        size += estimate_overhead(command)
+    # This is twice as fast as calling `Request(...)`.
+    return tuple.__new__(Request, (request_id, message, command, deadline_ms, size, None))
 
 
 def encode_reply(pack: Pack, code: int, request_id: int, value: Any) -> bytes:
-    """The frame that answers a request of type `code`: with a reply or with a `Refusal`."""
-    kind = REFUSAL_TYPE if type(value) is Refusal else code | REPLY_BIT
-    return pack_frame(kind, pack((FORMAT, request_id, value)))
+    """Returns the frame that answers a request of type `code`. `value` may be a `Refusal`."""
+    frame_type = REFUSAL_TYPE if type(value) is Refusal else code | REPLY_BIT
+    return pack_frame(frame_type, pack((FORMAT, request_id, value)))
 
 
 def split_reply(payload: bytes) -> tuple[int, bytes]:
-    """(request id, what follows it) of an answer that was packed by `encode_reply`, undecoded."""
-    first = payload[2]
-    if first < _FIRST_LONG_ID:
-        return first, payload[3:]
-    end = 3 + (1 << (first - _FIRST_LONG_ID))
+    """Splits the payload of a reply into its request id and its body, which stays encoded.
+
+    The payload must come from `encode_reply`, so that the id begins at its third byte.
+    """
+    marker = payload[2]
+    if marker < _UINT8_MARKER:
+        return marker, payload[3:]
+    id_size = 1 << (marker - _UINT8_MARKER)
+    end = 3 + id_size
     return int.from_bytes(payload[3:end]), payload[end:]
 
 
-def join_reply(kind: int, request_id: int, body: bytes) -> bytes:
-    """The frame that passes on the result of `split_reply` under another request id."""
-    return pack_frame(kind, _REPLY_HEAD + _pack_id(request_id) + body)
+def join_reply(frame_type: int, request_id: int, body: bytes) -> bytes:
+    """Returns a reply frame with a new request id, and a body from `split_reply`."""
+    return pack_frame(frame_type, _REPLY_HEAD + _pack_id(request_id) + body)
 
 
 def _pack_id(number: int) -> bytes:
+    """Encodes a request id as a msgpack integer."""
     if number < 0x80:
         return _SMALL_IDS[number]
-    power = (number > 0xFF) + (number > 0xFFFF) + (number > 0xFFFFFFFF)
-    return (_FIRST_LONG_ID + power).to_bytes() + number.to_bytes(1 << power)
+    if number <= 0xFF:
+        return b"\xcc" + number.to_bytes(1)
+    if number <= 0xFFFF:
+        return b"\xcd" + number.to_bytes(2)
+    if number <= 0xFFFFFFFF:
+        return b"\xce" + number.to_bytes(4)
+    return b"\xcf" + number.to_bytes(8)
 
 
 def decode_refusal(body: bytes) -> Refusal:
-    """The refusal in the body that `split_reply` returned. Raises ProtocolError."""
+    """Decodes a body from `split_reply` as a refusal. Raises ProtocolError if it is invalid."""
     try:
         refusal: Refusal = revive(Refusal, unpack(body))
     except ValueError as error:
@@ -227,85 +262,102 @@ def decode_refusal(body: bytes) -> Refusal:
 
 
 def encode_push(pack: Pack, command: Any) -> bytes:
-    """The frame of a message that answers no request."""
+    """Returns the frame for a message that a node sends without a request."""
     return pack_frame(MESSAGE_OF[type(command)].code, pack((FORMAT, command)))
 
 
-def decode_answer(kind: int, payload: bytes) -> Reply | Push:
-    """A frame that a client received. Raises ProtocolError."""
-    head = unpack(payload)
-    if type(head) is not list or not head or head[0] != FORMAT or type(head[0]) is not int:
+def decode_answer(frame_type: int, payload: bytes) -> Reply | Push:
+    """Decodes a frame that a client has received. Raises ProtocolError if it is invalid."""
+    envelope = unpack(payload)
+    if (
+        type(envelope) is not list
+        or not envelope
+        or envelope[0] != FORMAT
+        or type(envelope[0]) is not int
+    ):
         raise ProtocolError(f"a frame of a format other than {FORMAT}")
     try:
-        if kind & REPLY_BIT:
-            return _decode_reply(kind, head)
-        row = _PUSHES.get(kind)
-        if row is None or len(head) != 2:
-            raise ProtocolError(f"a frame of type {kind:#04x} is neither an answer nor a push")
-        return Push(row.parse(head[1]))
+        if frame_type & REPLY_BIT:
+            return _decode_reply(frame_type, envelope)
+        message = _PUSHES.get(frame_type)
+        if message is None or len(envelope) != 2:
+            raise ProtocolError(
+                f"a frame of type {frame_type:#04x} is neither an answer nor a push"
+            )
+        return Push(message.parse(envelope[1]))
     except ValueError as error:
-        raise ProtocolError(f"a frame of type {kind:#04x} is malformed: {error}") from error
+        raise ProtocolError(f"a frame of type {frame_type:#04x} is malformed: {error}") from error
 
 
-def _decode_reply(kind: int, head: list[Any]) -> Reply:
-    if len(head) != 3 or type(head[1]) is not int or not 0 <= head[1] <= REQUEST_ID_MAX:
+def _decode_reply(frame_type: int, envelope: list[Any]) -> Reply:
+    request_id: Any = envelope[1] if len(envelope) == 3 else None
+    if type(request_id) is not int or not 0 <= request_id <= REQUEST_ID_MAX:
         raise ProtocolError("an answer must be an array [format, request id, fields]")
-    if kind == REFUSAL_TYPE:
-        return Reply(head[1], revive(Refusal, head[2]))
-    row = _REQUESTS.get(kind & ~REPLY_BIT)
-    if row is None or row.reply is None:
-        raise ProtocolError(f"an answer of type {kind:#04x} to a request that does not exist")
-    value = revive(row.reply, head[2])
-    if row.member is not None:
-        _check_members(row.member, value)
-    return tuple.__new__(Reply, (head[1], value))
+    fields = envelope[2]
+    if frame_type == REFUSAL_TYPE:
+        return Reply(request_id, revive(Refusal, fields))
+    message = _REQUESTS.get(frame_type & ~REPLY_BIT)
+    if message is None or message.reply is None:
+        raise ProtocolError(f"an answer of type {frame_type:#04x} to a request that does not exist")
+    value = revive(message.reply, fields)
+    if message.member is not None:
+        _check_members(message.member, value)
+    return tuple.__new__(Reply, (request_id, value))
 
 
 @cache
 def _each_check(member: type) -> Callable[[Any], bool]:
+    """Returns a function that tests whether all items of a list are valid `member` records."""
     return compile_each(Record(member))
 
 
 def _check_members(member: type, batch: BatchReply) -> None:
-    """Checks the answers in a batch. They stay lists: there may be thousands, and most are only
-    counted."""
-    accepted_ones = [answer[1] for answer in batch.answers if answer[0]]
-    if len(accepted_ones) == len(batch.answers) and _each_check(member)(accepted_ones):
+    """Validates the answers in a batch. Raises ValueError if one is invalid.
+
+    Each answer is a pair `[accepted, fields]`. The fields belong to the class `member` if the item
+    was accepted, and to `Refusal` otherwise. They remain lists, because there may be thousands of
+    answers, and most are only counted.
+    """
+    successes = [answer[1] for answer in batch.answers if answer[0]]
+    if len(successes) == len(batch.answers) and _each_check(member)(successes):
         return
-    good, bad = compile_check(member), compile_check(Refusal)
+    check_success = compile_check(member)
+    check_refusal = compile_check(Refusal)
     for position, (accepted, fields) in enumerate(batch.answers):
-        check = good if accepted else bad
+        check = check_success if accepted else check_refusal
         if check(fields):
             continue
+        # A newer node may have sent additional fields. Remove them, and check again.
         shape = member if accepted else Refusal
         fields[:] = trimmed(shape, fields)
         if not check(fields):
             raise ValueError(explain(shape, fields, f"answers[{position}]"))
 
 
-def _spread_of_submits(command: SubmitTasks | Enqueue) -> int:
-    tasks: list[Any] = command.tasks  # lists, as they came
-    headers = sum([len(task[_HEADERS]) for task in tasks if len(task) > _HEADERS])
-    return MEMBER_COST * len(tasks) + HEADER_COST * headers
+def _overhead_of_submits(command: SubmitTasks | Enqueue) -> int:
+    tasks: list[Any] = command.tasks  # Each task is still a plain list of fields.
+    header_count = sum([len(task[_HEADERS_INDEX]) for task in tasks if len(task) > _HEADERS_INDEX])
+    return MEMBER_COST * len(tasks) + HEADER_COST * header_count
 
 
-def _spread_of_enqueued(command: Enqueue) -> int:
+def _overhead_of_enqueue(command: Enqueue) -> int:
     tasks: list[Any] = command.tasks
-    return _spread_of_submits(command) + HEADER_COST * sum([len(terms_in(task)) for task in tasks])
+    option_count = sum([len(terms_in(task)) for task in tasks])
+    return _overhead_of_submits(command) + HEADER_COST * option_count
 
 
-def _spread_of_ids(command: RedriveDead | DeleteDead) -> int:
+def _overhead_of_ids(command: RedriveDead | DeleteDead) -> int:
     return (MEMBER_COST + ID_COST) * len(command.task_ids)
 
 
-# Estimates the spread of those messages whose fields may be many.
-_SPREAD: dict[type, Callable[[Any], int]] = {
+# Functions that estimate the memory overhead, for the requests that can contain many values.
+_OVERHEAD_ESTIMATORS: dict[type, Callable[[Any], int]] = {
     SubmitTask: lambda command: HEADER_COST * len(command.headers),
-    SubmitTasks: _spread_of_submits,
-    Enqueue: _spread_of_enqueued,
+    SubmitTasks: _overhead_of_submits,
+    Enqueue: _overhead_of_enqueue,
     TaskResults: lambda command: MEMBER_COST * len(command.outcomes),
     ClaimTask: lambda command: QUEUE_COST * len(command.queues),
     Heartbeat: lambda command: TOKEN_COST * len(command.tokens),
-    RedriveDead: _spread_of_ids,
-    DeleteDead: _spread_of_ids,
+    RedriveDead: _overhead_of_ids,
+    DeleteDead: _overhead_of_ids,
 }

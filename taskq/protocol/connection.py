@@ -1,10 +1,12 @@
-"""The two ends of a connection without any I/O: bytes in, events out; values in, bytes out.
+"""Implements the protocol state of both ends of a connection, without performing any I/O.
 
-    server:  NEW --Hello--> OPEN       anything else first: ProtocolError
-    client:  NEW --HelloReply--> OPEN  a refusal to Hello: the session does not open
+Both classes turn received bytes into messages, and outgoing messages into bytes.
 
-The shells (`cluster/server`, `taskq/client`) own sockets, clocks and limits; after a
-ProtocolError they close the connection.
+A connection begins with a handshake. The client sends `Hello`, and waits. The node either opens the
+session with `HelloReply`, or sends a refusal. Any other first message is a ProtocolError.
+
+The callers in `cluster/server` and `taskq/client` manage the sockets, timeouts and limits. They
+must close the connection after a ProtocolError.
 """
 
 from __future__ import annotations
@@ -37,43 +39,47 @@ from taskq.results import HelloReply
 HELLO_SIZE_MAX = 4 * KIB
 
 _HELLO = MESSAGE_OF[Hello].code
-# The type of the first frame; empty before it has arrived.
-_HELLO_OR_LESS = (b"", bytes((_HELLO,)))
+# The valid values of the first frame's type byte. It is empty if it has not arrived yet.
+_VALID_FIRST_TYPES = (b"", bytes((_HELLO,)))
 
-# All connections of a node share one packer: with one each, every connection would keep a buffer as
-# large as its largest reply. A client may have a loop in each thread, so its connections have their
-# own.
+# All connections of a node share one encoder. Otherwise, each would keep a buffer as large as its
+# largest reply. Client connections cannot share an encoder, because they may run in several
+# threads.
 _NODE_PACK: Final = make_pack()
 
 
 class ServerConnection:
-    """The node's end of one connection. `beginning`: its first bytes, until they are a frame."""
+    """The node's end of one connection."""
 
     __slots__ = ("_frames", "_greeted", "_pack", "beginning", "opened")
 
     def __init__(self, pack: Pack = _NODE_PACK) -> None:
         self._pack = pack
+        # The first bytes received, kept until Hello is complete. They can identify a client that
+        # speaks another protocol (`foreign.py`).
         self.beginning = b""
         self._frames = FrameReader(HELLO_SIZE_MAX)
-        self._greeted = False
-        self.opened = False
+        self._greeted = False  # Whether Hello has arrived.
+        self.opened = False  # Whether the node has accepted Hello.
 
     @property
     def pending(self) -> int:
-        """Bytes of an incomplete frame held."""
+        """The number of buffered bytes that belong to an incomplete frame."""
         return self._frames.pending
 
     @property
     def arriving_size(self) -> int:
-        """The full size of that frame; 0 if there is none."""
+        """The full size of the incomplete frame, or 0 if there is none."""
         return self._frames.arriving_size
 
     def receive(self, data: bytes) -> list[Request | Rejected]:
-        """The requests that `data` completes. The first one is Hello, and the client has to wait
-        for its answer: a byte that arrives between Hello and `accept` ends the connection.
+        """Consumes received bytes, and returns the requests that are now complete.
 
-        Raises ProtocolError. Then send `goodbye`, and close the connection. Requests that arrived
-        together with the invalid bytes are dropped.
+        The first request must be Hello. The client must send nothing more until `accept` is called.
+
+        Raises ProtocolError if the client violates the protocol. The caller should then send
+        `goodbye`, and close the connection. Requests that arrived together with the invalid bytes
+        are dropped.
         """
         if not self._greeted and len(self.beginning) < BEGINNING_SIZE:
             self.beginning += data[:BEGINNING_SIZE]
@@ -81,18 +87,22 @@ class ServerConnection:
         if not self.opened:
             self._check_greeting(frames)
         requests = []
-        for kind, payload in frames:
-            if kind == _HELLO and self.opened:
+        for frame_type, payload in frames:
+            if frame_type == _HELLO and self.opened:
                 raise ProtocolError("a second Hello")
-            requests.append(decode_request(kind, payload))
+            requests.append(decode_request(frame_type, payload))
         return requests
 
     def _check_greeting(self, frames: list[Frame]) -> None:
-        if not self._greeted and self.beginning[HEAD_SIZE - 1 : HEAD_SIZE] not in _HELLO_OR_LESS:
-            raise ProtocolError("the first frame must be Hello")
-        if not frames and not self._greeted:
-            return  # the first frame is incomplete
-        if len(frames) > (0 if self._greeted else 1) or self._frames.pending:
+        """Raises ProtocolError if the client has sent anything but a single Hello."""
+        if not self._greeted:
+            type_byte = self.beginning[HEAD_SIZE - 1 : HEAD_SIZE]
+            if type_byte not in _VALID_FIRST_TYPES:
+                raise ProtocolError("the first frame must be Hello")
+            if not frames:
+                return  # The first frame is incomplete.
+        allowed_frame_count = 0 if self._greeted else 1
+        if len(frames) > allowed_frame_count or self._frames.pending:
             raise ProtocolError("the client must wait for the answer to Hello")
         self._greeted = True
         self.beginning = b""
@@ -104,8 +114,7 @@ class ServerConnection:
         return encode_reply(_NODE_PACK, _HELLO, request_id, reply)
 
     def reply(self, code: int, request_id: int, value: Any) -> bytes:
-        """The frame that answers a request. If a reply is too large for a frame, it is a
-        refusal."""
+        """Returns the frame that answers a request. An oversized reply becomes a refusal."""
         try:
             return encode_reply(self._pack, code, request_id, value)
         except ProtocolError as error:
@@ -113,21 +122,21 @@ class ServerConnection:
             return encode_reply(_NODE_PACK, code, request_id, refusal)
 
     def push(self, command: Any) -> bytes:
-        """The frame of a message that answers no request."""
+        """Returns the frame for a message that the node sends without a request."""
         return encode_push(_NODE_PACK, command)
 
     def goodbye(self, refusal: Refusal) -> bytes:
-        """The frame that says why the node is about to close the connection."""
-        return encode_reply(_NODE_PACK, 0, NO_REQUEST, refusal)
+        """Returns the frame that tells the client why the node is closing the connection."""
+        return encode_reply(_NODE_PACK, code=0, request_id=NO_REQUEST, value=refusal)
 
 
 def announcement(reply: HelloReply) -> bytes:
-    """The frame that names a new leader to open sessions: an answer to Hello without a request."""
+    """Returns an unsolicited `HelloReply` frame, which tells clients about a new leader."""
     return encode_reply(_NODE_PACK, _HELLO, NO_REQUEST, reply)
 
 
 class ClientConnection:
-    """The client's end of one connection; numbers requests."""
+    """The client's end of one connection. It assigns the request ids."""
 
     __slots__ = ("_frames", "_last_request_id", "_pack", "hello", "opened")
 
@@ -135,8 +144,8 @@ class ClientConnection:
         self._pack: Pack = make_pack()
         self._frames = FrameReader()
         self._last_request_id = 0
-        self.opened = False
-        self.hello: HelloReply | None = None
+        self.opened = False  # Whether the node has accepted Hello.
+        self.hello: HelloReply | None = None  # The reply with which the node accepted it.
 
     @property
     def arriving_size(self) -> int:
@@ -144,33 +153,39 @@ class ClientConnection:
         return self._frames.arriving_size
 
     def greet(self, client: str, key: str | None) -> bytes:
-        """The first frame to send."""
+        """Returns the Hello frame, with the client's name and API key. It must be sent first."""
         _, frame = self.request(Hello([PROTOCOL_VERSION], client, key))
         return frame
 
     def request(self, command: Any, deadline_ms: int = 0) -> tuple[int, bytes]:
-        """A new request id and the frame to send. Raises ProtocolError if it is too large."""
+        """Returns a new request id and the frame to send.
+
+        Raises ProtocolError if the request is too large.
+        """
         request_id = self._last_request_id + 1
         frame = encode_request(self._pack, command, request_id, deadline_ms)
         self._last_request_id = request_id
         return request_id, frame
 
     def receive(self, data: bytes) -> list[Reply | Push]:
-        """The answers that `data` completes. The answer to Hello sets `opened` and `hello`.
+        """Consumes received bytes, and returns the messages that are now complete.
 
-        Raises ProtocolError. Then close the connection.
+        The reply to Hello sets `opened` and `hello`. Raises ProtocolError if the bytes are invalid.
+        The caller must then close the connection.
         """
         events = []
-        for kind, payload in self._frames.feed(data):
-            event = decode_answer(kind, payload)
+        for frame_type, payload in self._frames.feed(data):
+            event = decode_answer(frame_type, payload)
             if not self.opened:
                 self._check_first(event)
             events.append(event)
         return events
 
     def _check_first(self, event: Reply | Push) -> None:
+        """Handles the node's first message, which must accept or refuse Hello."""
         value = event.value if isinstance(event, Reply) else None
         if isinstance(value, HelloReply):
-            self.opened, self.hello = True, value
+            self.opened = True
+            self.hello = value
         elif not isinstance(value, Refusal):
             raise ProtocolError("the first answer must be the one to Hello")

@@ -1,7 +1,7 @@
 """Recognises clients of other protocols, and answers them with an error that their users can read.
 
-6379 is also the port of Redis, so a Redis client is often the first to meet a node. Pure. It is
-called for a connection whose first bytes are not a taskq frame.
+A node uses this module if the first bytes of a connection are not a taskq frame. That often happens
+with Redis clients, because taskq and Redis both use port 6379 by default.
 """
 
 from __future__ import annotations
@@ -11,12 +11,13 @@ from enum import Enum
 
 from taskq.errors import ErrorCode
 
-_NODE = "this is a taskq node, which has its own protocol: use a taskq client"
-# Bytes of the beginning that are looked at: a request line of HTTP up to its version mostly fits.
+_DEFAULT_TEXT = "this is a taskq node, which has its own protocol: use a taskq client"
+# The number of initial bytes that are examined. Most HTTP request lines fit into this size.
 BEGINNING_SIZE = 256
 
-# The reverse: a client of taskq that meets a Redis. That is silent after Hello, because it waits
-# for the end of a line. It refuses this line, which a node takes for an incomplete frame.
+# The following constants serve the opposite case, in which a taskq client reaches the wrong server.
+# Redis does not respond to taskq's handshake, because it waits for the end of a line. The client
+# therefore sends this probe. Redis replies with an error, while a node sees an incomplete frame.
 REDIS_PROBE = b"?\r\n"
 REDIS_REFUSALS = (b"-ERR ", b"-NOAUTH ", b"-DENIED ")
 MET_REDIS = (
@@ -39,7 +40,7 @@ class Foreign(Enum):
 
 
 _HTTP = re.compile(rb"[A-Z]{3,7} [^\r\n]* HTTP/|(?:GET|HEAD|POST|PUT|DELETE|OPTIONS|PATCH) [/*]")
-# A command as an array, or as a line of its own.
+# Matches a Redis command in either of its forms: a RESP array, or an inline command.
 _REDIS = re.compile(
     rb"\*\d+\r|(?:PING|AUTH|HELLO|INFO|COMMAND|CLIENT|SELECT|GET|SET|QUIT|ECHO)\b", re.IGNORECASE
 )
@@ -47,7 +48,7 @@ _TEXT = re.compile(rb"[\t\r\n\x20-\x7e]+")
 
 
 def recognise(beginning: bytes) -> Foreign | None:
-    """The protocol that begins with these bytes, or None if it is unknown."""
+    """Returns the protocol that a connection's first bytes belong to, or None if it is unknown."""
     if _HTTP.match(beginning):
         return Foreign.HTTP
     if beginning.startswith(b"AMQP"):
@@ -57,8 +58,8 @@ def recognise(beginning: bytes) -> Foreign | None:
     return Foreign.TEXT if _TEXT.fullmatch(beginning) else None
 
 
-def foreign_answer(foreign: Foreign, text: str = _NODE) -> bytes:
-    """The bytes to send before closing: `text`, one line of ASCII, as an error of that protocol."""
+def foreign_answer(foreign: Foreign, text: str = _DEFAULT_TEXT) -> bytes:
+    """Returns an error response in the client's protocol. `text` must be one line of ASCII."""
     line = f"{ErrorCode.INVALID_REQUEST.value}: {text}".encode("ascii")
     if foreign is Foreign.REDIS:
         return b"-ERR " + line + b"\r\n"

@@ -1,16 +1,21 @@
-"""Frames: a 4-byte big-endian length, a type byte, a payload. Pure; knows nothing of messages.
+"""Builds frames, and splits a stream of bytes into frames.
 
-The length counts the type byte and the payload, so that it is at least 1; at most
-`FRAME_SIZE_MAX` + 1. Called by `connection.py` on both sides.
+A frame consists of a 4-byte big-endian length, a type byte and a payload. The length includes the
+type byte, so it ranges from 1 to `FRAME_SIZE_MAX` + 1.
+
+Clients and nodes both use this module through `connection.py`. It does not interpret payloads.
 """
 
 from __future__ import annotations
 
 from struct import Struct
+from typing import Final
 
 from taskq.errors import ProtocolError
 from taskq.limits import FRAME_SIZE_MAX
 
+_LENGTH_SIZE: Final = 4
+# The header of a frame: its length and its type.
 _HEAD = Struct(">IB")
 HEAD_SIZE = _HEAD.size
 
@@ -18,63 +23,73 @@ HEAD_SIZE = _HEAD.size
 Frame = tuple[int, bytes]
 
 
-def pack_frame(kind: int, payload: bytes) -> bytes:
-    """The bytes of one frame. Raises ProtocolError if the payload exceeds `FRAME_SIZE_MAX`."""
+def pack_frame(frame_type: int, payload: bytes) -> bytes:
+    """Returns an encoded frame. Raises ProtocolError if the payload exceeds `FRAME_SIZE_MAX`."""
     if len(payload) > FRAME_SIZE_MAX:
         raise ProtocolError(f"a frame holds at most {FRAME_SIZE_MAX} bytes, not {len(payload)}")
-    return _HEAD.pack(len(payload) + 1, kind) + payload
+    return _HEAD.pack(len(payload) + 1, frame_type) + payload
 
 
 class FrameReader:
-    """Cuts a stream of bytes into frames. The bytes may arrive in pieces of any size."""
+    """Splits a stream of bytes into frames. The bytes may arrive in pieces of any size."""
 
-    __slots__ = ("_rest", "_size_max", "_wanted")
+    __slots__ = ("_buffer", "_needed_size", "_size_max")
 
     def __init__(self, size_max: int = FRAME_SIZE_MAX) -> None:
-        self._rest = bytearray()
+        self._buffer = bytearray()  # The beginning of an incomplete frame.
         self._size_max = size_max
-        self._wanted = HEAD_SIZE  # how many bytes `_rest` needs before a frame can be complete
+        self._needed_size = HEAD_SIZE  # Parsing resumes when the buffer reaches this size.
 
     @property
     def pending(self) -> int:
-        """Bytes of an incomplete frame held."""
-        return len(self._rest)
+        """The number of buffered bytes that belong to an incomplete frame."""
+        return len(self._buffer)
 
     @property
     def arriving_size(self) -> int:
-        """The full size of that frame, as far as it is known yet; 0 if there is none."""
-        return self._wanted if self._rest else 0
+        """The full size of the incomplete frame as far as it is known, or 0 if there is none."""
+        return self._needed_size if self._buffer else 0
 
     def allow(self, size_max: int) -> None:
-        """Changes the largest payload that is accepted: small before Hello, full after."""
+        """Sets the maximum payload size. A node raises this limit after the handshake."""
         self._size_max = size_max
 
     def feed(self, data: bytes) -> list[Frame]:
-        """Frames completed by `data`, in order. Raises ProtocolError on an illegal length."""
-        rest = self._rest
-        if rest:
-            rest += data
-            if len(rest) < self._wanted:
+        """Consumes received bytes, and returns the frames that are now complete, in order.
+
+        Raises ProtocolError if a frame has an invalid length.
+        """
+        buffer = self._buffer
+        if buffer:
+            buffer += data
+            if len(buffer) < self._needed_size:
                 return []
-            data = bytes(rest)
-            rest.clear()
-        frames, used, self._wanted = self._cut(data)
-        if used < len(data):
-            rest += data[used:] if used else data
+            data = bytes(buffer)
+            buffer.clear()
+        frames, consumed, self._needed_size = self._split(data)
+        if consumed < len(data):
+            buffer += data[consumed:] if consumed else data
         return frames
 
-    def _cut(self, data: bytes) -> tuple[list[Frame], int, int]:
+    def _split(self, data: bytes) -> tuple[list[Frame], int, int]:
+        """Parses all complete frames in `data`.
+
+        Returns the frames, the number of bytes consumed, and the size of the next frame. If the
+        next header is incomplete, the last value is the size of a header.
+        """
         frames: list[Frame] = []
-        position, end, unpack = 0, len(data), _HEAD.unpack_from
+        position = 0
+        end = len(data)
+        unpack_header = _HEAD.unpack_from
         while end - position >= HEAD_SIZE:
-            length, kind = unpack(data, position)
+            length, frame_type = unpack_header(data, position)
             if not 1 <= length <= self._size_max + 1:
                 raise ProtocolError(
                     f"a frame of {length} bytes; the length must be 1..{self._size_max + 1}"
                 )
-            after = position + 4 + length
-            if after > end:
-                return frames, position, 4 + length
-            frames.append((kind, data[position + HEAD_SIZE : after]))
-            position = after
+            frame_end = position + _LENGTH_SIZE + length
+            if frame_end > end:
+                return frames, position, _LENGTH_SIZE + length
+            frames.append((frame_type, data[position + HEAD_SIZE : frame_end]))
+            position = frame_end
         return frames, position, HEAD_SIZE

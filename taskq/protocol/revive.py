@@ -1,8 +1,11 @@
-"""Makes replies (`results.py`) from received arrays. Pure; called by the client's codec.
+"""Converts the arrays that a client receives into reply objects.
 
-Replies are checked like requests, so that every field has the type that `results.py` says. A node
-of a later version may send more fields at the end. They are ignored, so that old clients work with
-new nodes while a cluster is upgraded.
+A reply is a `NamedTuple`, whose class is called its *shape* (see `taskq/results.py`). On the wire,
+it is an array of its fields. Replies are validated like requests, so every field has its declared
+type.
+
+A newer node may append additional fields. These are ignored, so that old clients keep working while
+a cluster is upgraded.
 """
 
 from __future__ import annotations
@@ -17,12 +20,14 @@ from taskq.primitives.shaped import shaped
 
 
 def revive(shape: type, body: Any) -> Any:
-    """An instance of `shape` from its array. Nested records become instances, too.
+    """Returns an instance of `shape`, built from the array `body`.
 
-    Raises ValueError naming the first wrong field. Changes `body` if it holds records.
+    Nested records are converted too, which modifies `body` in place. Raises ValueError, which names
+    the first invalid field.
     """
     value = _reviver(shape)(body)
     if value is None:
+        # The array may only be invalid because a newer node has appended fields.
         value = _reviver(shape)(trimmed(shape, body))
     if value is None:
         raise ValueError(explain(shape, body))
@@ -30,7 +35,7 @@ def revive(shape: type, body: Any) -> Any:
 
 
 def trimmed(shape: type, body: Any) -> Any:
-    """A copy of the array without fields that a later version added to `shape` or its records."""
+    """Returns a copy of an array without unknown trailing fields, also in its nested records."""
     if type(body) is not list:
         return body
     kept = body[: len(kinds_of(shape))]
@@ -42,43 +47,47 @@ def trimmed(shape: type, body: Any) -> Any:
 
 @cache
 def _reviver(shape: type) -> Callable[[Any], Any]:
-    """A function that makes an instance from a received array, or returns None if it is invalid."""
+    """Returns a function that converts an array to an instance, or to None if it is invalid."""
     if _nested(shape):
-        check, build = compile_check(shape), _builder(shape)
+        check = compile_check(shape)
+        build = _builder(shape)
         return lambda body: build(body) if check(body) else None
     make = compile_make(shape)
-    least, most = counts_of(shape)
+    count_min, count_max = counts_of(shape)
 
     def revive_flat(body: Any) -> Any:
-        return make(*body) if type(body) is list and least <= len(body) <= most else None
+        if type(body) is list and count_min <= len(body) <= count_max:
+            return make(*body)
+        return None
 
     return revive_flat
 
 
 @cache
 def _builder(shape: type) -> Callable[[list[Any]], Any]:
-    """A function that makes an instance from a checked array."""
-    nested, count = _nested(shape), len(kinds_of(shape))
+    """Returns a function that converts an already validated array to an instance."""
+    nested = _nested(shape)
+    field_count = len(kinds_of(shape))
 
     def build(body: list[Any]) -> Any:
         for position, build_record in nested:
             if position < len(body):
                 body[position] = list(map(build_record, body[position]))
-        return shaped(shape, count, body)
+        return shaped(shape, field_count, body)
 
     if nested:
         return build
-    return lambda body: shaped(shape, count, body)
+    return lambda body: shaped(shape, field_count, body)
 
 
 def _nested(shape: type) -> list[tuple[int, Callable[[list[Any]], Any]]]:
-    """Positions of the fields that are lists of records, with a builder for each."""
+    """Returns the position and a record builder for each field that is a list of records."""
     return [(position, _builder(inner)) for position, inner in _records(shape)]
 
 
 @cache
 def _records(shape: type) -> list[tuple[int, type]]:
-    """Positions of the fields that are lists of records, with the shape of each."""
+    """Returns the position and the record shape for each field that is a list of records."""
     return [
         (position, kind.inner.shape)
         for position, kind in enumerate(kinds_of(shape).values())

@@ -1,8 +1,11 @@
-"""Decodes a msgpack value from an untrusted sender, with limits on memory and time. Pure.
+"""Decodes msgpack data from an untrusted sender, with limits on memory and time.
 
-One byte on the wire can become 72 bytes of memory (an empty array), and a length can announce data
-that never comes. So the lengths of arrays and maps are limited. In a large payload, which may hold
-a few large byte strings or many small records, the values are counted as well.
+Decoding can take far more memory than the data itself. An empty array is one byte on the wire, but
+72 bytes in memory. The decoder also allocates an array at its announced length before reading any
+items, and arrays can be nested a thousand deep.
+
+The lengths of arrays and maps are therefore always limited. In large payloads, the total number of
+values is limited as well.
 """
 
 from __future__ import annotations
@@ -12,27 +15,28 @@ from typing import Any
 import msgpack
 
 from taskq.errors import ProtocolError
-from taskq.fields import Kind, ListOf, Maybe, Record, kinds_of
+from taskq.fields import ListOf, Maybe, Record, kinds_of
 from taskq.limits import BATCH_COUNT_MAX, HEARTBEAT_TOKEN_COUNT_MAX, KIB, MIB
 
-# Twice the longest array of any message (tokens of a heartbeat) and twice the largest map (counts
-# of Stats), so that what is just too long is still refused by the name of its field.
+# These limits are twice the longest valid array (a heartbeat's tokens) and map (the counts in
+# `Stats`). A value that is slightly too long thus reaches validation, whose error names the field.
 ARRAY_COUNT_MAX = 2 * HEARTBEAT_TOKEN_COUNT_MAX
 MAP_COUNT_MAX = 2 * 100
-# No message is held to shorter arrays than these: the frame of a message is an array, too.
+# Arrays of this length are allowed in every message, because the message itself is an array.
 ARRAY_COUNT_LEAST = 64
-# Up to here a payload is decoded without counting: at worst it becomes 18 MiB. Heartbeats and
-# their answers, 10,000 tokens of nine bytes twice, fit.
+# Payloads up to this size are decoded without counting values, and take at most 18 MiB of memory.
+# This covers the largest heartbeat reply, which has two lists of 10,000 nine-byte tokens.
 PLAIN_SIZE_MAX = 256 * KIB
-# Values are counted only when their array ends, and a thousand arrays may be open. Up to here the
-# payload's size bounds their members, and output fits; beyond, batches have the longest arrays.
+# The items of an array are only counted at its end, so unfinished nested arrays escape the count.
+# Payloads above this size therefore get the lower limit `LARGE_ARRAY_COUNT_MAX`, which suffices for
+# batches. Task output needs longer arrays, but stays below this size.
 LONG_ARRAYS_SIZE_MAX = 2 * MIB
 LARGE_ARRAY_COUNT_MAX = 2 * BATCH_COUNT_MAX
-# Values in a larger payload: the largest legal one, a page of 1,000 tasks with their attempts and
-# headers, holds fewer than 800,000.
+# The maximum number of values in a payload. The largest valid payload is a page of 1,000 tasks with
+# their attempts and headers, which has fewer than 800,000 values.
 VALUE_COUNT_MAX = 1_000_000
-# The same for requests, whose largest is 1,000 submits of 13 fields and 32 headers: 46,000. Each
-# costs a node a quarter of a microsecond in which it does nothing else.
+# The maximum number of values in a request. The largest valid request has about 46,000: it submits
+# 1,000 tasks with 32 headers each. Each value blocks the node for a quarter of a microsecond.
 REQUEST_VALUE_COUNT_MAX = 100_000
 
 
@@ -41,10 +45,13 @@ def _no_extension(code: int, data: bytes) -> Any:
 
 
 def array_count_max(shape: type) -> int:
-    """The longest array to take in a message of this shape: twice what is legal."""
-    longest, kinds = 0, list(kinds_of(shape).values())
+    """Returns the decoder's array limit for a message class: twice its longest valid list."""
+    longest = 0
+    kinds = list(kinds_of(shape).values())  # The field types that remain to be visited.
     while kinds:
-        kind = _within(kinds.pop())
+        kind = kinds.pop()
+        if isinstance(kind, Maybe):
+            kind = kind.inner
         if isinstance(kind, ListOf):
             longest = max(longest, kind.count_max)
             kinds.append(kind.inner)
@@ -53,21 +60,19 @@ def array_count_max(shape: type) -> int:
     return max(2 * longest, ARRAY_COUNT_LEAST)
 
 
-def _within(kind: Kind) -> Kind:
-    return kind.inner if isinstance(kind, Maybe) else kind
-
-
 def unpack(
     payload: bytes, array_count: int = ARRAY_COUNT_MAX, value_count: int | None = None
 ) -> Any:
-    """One msgpack value with arrays of at most `array_count`, and `value_count` values, about.
+    """Decodes one msgpack value.
 
-    An array takes its announced memory before its members come, and there may be a thousand within
-    each other. Raises ProtocolError for anything that is not such a value, however malformed.
+    `array_count` is the maximum length of an array. `value_count` is the approximate maximum number
+    of values in a large payload, and defaults to `VALUE_COUNT_MAX`.
+
+    Raises ProtocolError if the payload is malformed or exceeds a limit.
     """
     try:
         if len(payload) <= PLAIN_SIZE_MAX:
-            # Written out: a call with these names in place costs less than one through a partial.
+            # `_unpack_counted` repeats these options, because sharing a `partial` is slower.
             return msgpack.unpackb(
                 payload,
                 raw=False,
@@ -86,12 +91,13 @@ def unpack(
 
 
 def _unpack_counted(payload: bytes, array_count: int, value_count: int) -> Any:
-    left = value_count
+    """Decodes a payload. Raises ValueError once it has seen more than `value_count` values."""
+    remaining = value_count
 
     def count(container: Any) -> Any:
-        nonlocal left
-        left -= 1 + len(container)
-        if left < 0:
+        nonlocal remaining
+        remaining -= 1 + len(container)
+        if remaining < 0:
             raise ValueError(f"more than {value_count} values")
         return container
 
