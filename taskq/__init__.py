@@ -10,34 +10,39 @@
 
     add.submit(1, 2).result(timeout=30)     # `taskq worker module:app` runs it
 
-Delivery is at least once: a function may run twice; one completion is accepted.
+Tasks are delivered at least once. A function may run twice, but only one completion is accepted.
+
+The exported names are listed in `taskq/public/`, and `loading.py` copies them into this package.
 """
 
 # ruff: noqa: E402
 from taskq.primitives.interrupts import keep_interrupts as _keep_interrupts
 
-_restore_hook = _keep_interrupts()  # for the imports below
+# Python can swallow a Ctrl-C that arrives during an import. Prevent that for the imports below.
+_restore_hook = _keep_interrupts()
 
 import sys as _sys
 from typing import TYPE_CHECKING
 
-from taskq import compiled as compiled  # first: it decides which build later imports find
+# `compiled` comes first, because it decides whether later imports load compiled or pure modules.
+from taskq import compiled as compiled
 from taskq import loading as _loading
 
 if TYPE_CHECKING:
     from taskq import messages as messages
     from taskq.public.core import *  # noqa: F403
     from taskq.public.deferred import *  # noqa: F403
-else:  # with `__getattr__`, type checkers would allow every name
+else:
+    # Hidden from type checkers, which accept any attribute of a module that has `__getattr__`.
     __getattr__ = _loading.find_attribute
     __dir__ = _loading.list_attributes
 
-# Pickles look for `chain` and `group` in the module that had them in 0.3.0.
+# Pickles refer to `chain` and `group` by their module path in version 0.3.0. Keep it importable.
 _sys.modules["taskq.workflows.graphs"] = _sys.modules[__name__]
 _sys.modules["taskq.workflows.graphs.building"] = _sys.modules[__name__]
 
-# The core is not left to its first use. That could be in a running event loop, after a web server
-# has forked, or in a test that has replaced `datetime`.
+# Load the core names now. Loading them lazily could happen at a bad moment: in a running event
+# loop, after a web server has forked, or in a test that has patched `datetime`.
 if not _loading.is_help_command():
     _loading.load_core()
 

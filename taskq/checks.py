@@ -1,15 +1,16 @@
-"""What is checked and filled in before a command enters the log.
+"""Validates and completes commands before they enter the replicated log.
 
-The state machine refuses most invalid commands by itself. But it must give the same result on every
-node and in every version, so it cannot make a random id, read a table of time zones, or change its
-opinion of a URL. Such things are settled here, once, and the log gets the result.
+The state machine refuses most invalid commands by itself. However, it must give the same result on
+every node and in every version. It therefore cannot generate random ids, read the time zone
+database, or apply rules for URLs that may change. This module does that work once, and the log
+stores the resulting command.
 
-A node's dispatcher and the broker in memory both call these functions, so that a test meets the
-refusals that production would. Add a new check here, unless it depends on the settings of a node,
-such as its API keys or its disk. Fields are checked earlier, by the codec. Claims, which take a way
-of their own, have `why_no_claim`.
+Both real nodes and the in-memory test broker call these functions, so tests get the same refusals
+as production. Add new checks here, unless they depend on a node's settings, such as its API keys or
+its disk.
 
-Each function that takes a command returns the command to go on with, or its `Refusal`.
+Two kinds of checks are elsewhere. The codec validates individual fields, and `why_no_claim`
+validates the claims of workers.
 """
 
 from __future__ import annotations
@@ -25,16 +26,16 @@ from taskq.messages.flow import Enqueue, terms_in
 from taskq.messages.mailbox import Deliver, DeliverFromRun
 from taskq.messages.steps import PutSteps, Wait
 
-# Says why a task may not notify a URL, or returns None. A node's answer follows its settings. The
-# broker in memory has none, and uses `taskq.messages.webhook_url.why_never_called`.
+# A function that returns why a webhook URL is not allowed, or None if it is allowed. A node decides
+# by its settings. The test broker uses `taskq.messages.webhook_url.why_never_called`.
 WhyNotNotify = Callable[[str], str | None]
 
-# The tasks in a batch, and children, are plain lists of fields, as the codec has read them.
+# The position of a task's id. The codec leaves tasks inside a command as plain lists of fields.
 _ID: Final[int] = SubmitTask._fields.index("id")
 
 
 def why_no_session(hello: Hello) -> Refusal | None:
-    """Refuses a client that does not speak this version of the protocol."""
+    """Returns a refusal if the client does not support this protocol version, or else None."""
     if PROTOCOL_VERSION in hello.versions:
         return None
     text = f"this node supports protocol version {PROTOCOL_VERSION}, not {hello.versions}"
@@ -42,16 +43,22 @@ def why_no_session(hello: Hello) -> Refusal | None:
 
 
 def check_tasks(command: Any, new_id: Callable[[], bytes], why_not_notify: WhyNotNotify) -> Any:
-    """Gives an id to each new task that has none, and checks its webhook. Any node can do that.
+    """Generates missing ids for the new tasks in a command, and validates their webhook URLs.
 
-    One invalid URL refuses a whole `Enqueue`. An invalid child only fails its own step, so the
-    reason is written into the `Child`. Lists of fields are changed in place.
+    Returns the completed command, or a `Refusal`. Nested tasks are modified in place. This check
+    can run on any node.
+
+    One invalid URL causes a whole `Enqueue` to be refused. If a workflow's child task has an
+    invalid URL, only that child's step fails, so the reason is stored in the `Child` record.
     """
     shape = type(command)
     if shape is SubmitTask:
         return command._replace(id=new_id()) if command.id is None else command
     if shape is Deliver or shape is DeliverFromRun:
-        checked = command.start and check_tasks(Enqueue([command.start]), new_id, why_not_notify)
+        # A signal can carry a task in `start`, which starts the receiving workflow.
+        if not command.start:
+            return command
+        checked = check_tasks(Enqueue([command.start]), new_id, why_not_notify)
         return checked if type(checked) is Refusal else command
     if shape is Enqueue:
         for fields in command.tasks:
@@ -63,18 +70,22 @@ def check_tasks(command: Any, new_id: Callable[[], bytes], why_not_notify: WhyNo
                 fields[_ID] = new_id()
     elif shape is PutSteps or shape is Wait:
         for child in command.children:
-            fields = child[1]
+            fields = child[1]  # `Child.task`
             if fields[_ID] is None:
                 fields[_ID] = new_id()
             if terms := terms_in(fields):
                 refusal = _refused_webhook(terms, why_not_notify)
-                child[2:] = refusal.message if refusal else "", ""  # `invalid` and `denied`
+                reason = refusal.message if refusal else ""
+                child[2:] = (reason, "")  # Sets `Child.invalid`, and clears `Child.denied`.
     return command
 
 
 def check_schedules(command: Any, state: State, wall_ms: int, why_not_notify: WhyNotNotify) -> Any:
-    """Checks the webhooks and timings of schedules, and rewrites cron lines so that every version
-    reads them. Only the leader can do that, because its tables of time zones are those that count.
+    """Validates the webhooks and timings of the schedules in a command.
+
+    Returns the command or a `Refusal`. Cron expressions are rewritten into a form that every
+    version can read. Only the leader may run this check, because its time zone database is the
+    authoritative one.
     """
     if type(command) not in WITH_TIMINGS:
         return command
@@ -85,6 +96,11 @@ def check_schedules(command: Any, state: State, wall_ms: int, why_not_notify: Wh
 
 
 def _refused_webhook(terms: Mapping[str, str], why_not_notify: WhyNotNotify) -> Refusal | None:
+    """Returns a refusal if a task's options (`terms`) have a webhook URL that is not allowed."""
     url = terms.get("notify")
-    why = why_not_notify(url) if url else None
-    return refuse(ErrorCode.INVALID_REQUEST, f"notify: {why}") if why else None
+    if not url:
+        return None
+    reason = why_not_notify(url)
+    if not reason:
+        return None
+    return refuse(ErrorCode.INVALID_REQUEST, f"notify: {reason}")

@@ -1,8 +1,16 @@
-"""The core messages: code, fields, reply, who may send each, and its routes in REST.
+"""Declares the core requests of the protocol, for sessions, tasks, queues and the cluster.
 
-Fields travel as an array in the order written here; trailing fields with a default may be left
-out. A message is a `NamedTuple`: immutable, cheap to make for every task, and its own wire form.
-Codes are never reused. Handlers: `taskq/machine` for commands and reads, the server for sessions.
+Each message is a `NamedTuple`, which is immutable, cheap to create, and directly serializable. Its
+fields are sent as an array, in the order of their declaration. Trailing fields with defaults may be
+omitted. In the descriptions of fields, "nil" is msgpack's name for None.
+
+`@message` declares a message's code, its reply, and who may send it. `@route` declares a REST
+endpoint (see `registry.py`). Codes are never reused. The handlers of commands and queries are in
+`taskq/machine`, and the server handles session messages itself.
+
+A worker *claims* a task, and then holds it under a *lease*, which a *token* identifies. A *run* is
+one execution of a task. A *dead* task has failed permanently. *Cluster time* is a monotonic clock
+that the leader advances.
 """
 
 from __future__ import annotations
@@ -84,7 +92,7 @@ Lease = Annotated[int | None, Maybe(Duration(limits.LEASE_MS_MIN, limits.LEASE_M
 Wait = Annotated[int, Duration(0, limits.WAIT_MS_MAX)]
 Number = Annotated[int, Int(1, U63)]
 Error = Annotated[str, Text(limits.FRAME_SIZE_MAX), "error text; at most 64 KiB are kept"]
-ListLimit = Annotated[int, Int(1, limits.LIST_LIMIT_MAX), "most entries in the answer"]
+ListLimit = Annotated[int, Int(1, limits.LIST_LIMIT_MAX), "maximum number of entries"]
 MaybeQueue = Annotated[str | None, Maybe(NAME), "only those of this queue; nil: of all queues"]
 MaybeName = Annotated[str | None, Maybe(Text(limits.TASK_NAME_SIZE_MAX))]
 Stale = Annotated[Flag, "true: any node answers from its own state, which may lag behind"]
@@ -95,12 +103,12 @@ RepeatId = Annotated[bytes | None, Maybe(Id(repeatable=True))]
 NewId = Annotated[RepeatId, JsonName("task_id"), "a UUIDv7 for the task; nil: the node makes one"]
 Target = Annotated[QueueName, "name of the queue; a submit creates it if it is missing"]
 NewPayload = Annotated[bytes, Payload(limits.FRAME_SIZE_MAX), "data for the worker"]
-Delay = Annotated[DurationMs, "not before this much cluster time has passed"]
+Delay = Annotated[DurationMs, "delay before the task may start, in cluster time"]
 RunAt = Annotated[
     int | None,
     Maybe(Time(0, limits.WALL_MS_MAX)),
     JsonName("run_at"),
-    "not before this time; nil: now",
+    "earliest start time; nil: now",
 ]
 Ttl = Annotated[MaybeDuration, "expires after waiting this long from its due time; nil: never"]
 Retries = Annotated[int, Int(0, limits.RETRIES_MAX), "retries after the first run"]
@@ -111,7 +119,7 @@ KeepResult = Annotated[Flag, "false: the result is dropped at completion"]
 
 # --- sessions ------------------------------------------------------------------------------------
 
-# `Hello.client` begins with this if the client can do without the connection.
+# `Hello.client` begins with this prefix if a full node may close the connection to admit others.
 SPARE_PREFIX = "(spare) "
 
 
@@ -126,13 +134,16 @@ class Hello(NamedTuple):
 
 @message(0x02, Sort.SESSION, reply=PingReply, scope=By.ANSWER)
 class Ping(NamedTuple):
-    """Keeps the connection open. Send it after a third of the idle time-out without a request."""
+    """Keeps the connection open. Send it after being idle for a third of the idle timeout."""
 
 
 @message(0x03, Sort.SESSION, reply=Done, scope=By.ANSWER)
 class Withdraw(NamedTuple):
-    """Ends the wait of a request on this connection. Unless its answer is on its way, that request
-    is refused with DEADLINE_EXCEEDED. Version 0.2.0 does not know this message."""
+    """Cancels a waiting request on this connection.
+
+    That request is refused with DEADLINE_EXCEEDED, unless its reply is already on the way. Version
+    0.2.0 does not support this message.
+    """
 
     request_id: Annotated[Number, "id of a request with `wait_ms`"]
 
@@ -143,8 +154,10 @@ class Withdraw(NamedTuple):
 @route("POST /v1/queues/{queue}/tasks", "Submit a task, or up to 1000 as `tasks`", Way.SUBMIT)
 @message(0x10, Sort.COMMAND, role=Role.PRODUCER, reply=Submitted, scope=By.QUEUE, weight=1)
 class SubmitTask(NamedTuple):
-    """Puts a task into a queue. A repeat with the same `id` gets the same answer and creates no
-    second task. Without an `id`, it does create one.
+    """Adds a task to a queue.
+
+    Repeating the request with the same `id` returns the same reply, and creates no second task.
+    Without an `id`, every request creates a task.
 
     Give at most one of `delay_ms` and `run_at_wall_ms`. `ttl_ms` counts only while the task is not
     running. The delay before retry n is `backoff_ms` * 2^(n-1), at most `backoff_max_ms`, +-20 %.
@@ -176,7 +189,7 @@ class SubmitTask(NamedTuple):
     weight=count_of("tasks"),
 )
 class SubmitTasks(NamedTuple):
-    """Many submits in one frame, answered one by one in order."""
+    """Submits several tasks. The reply has one answer for each task, in the same order."""
 
     tasks: Annotated[list[SubmitTask], ListOf(Record(SubmitTask), limits.BATCH_COUNT_MAX, 1)]
 
@@ -193,15 +206,15 @@ class SubmitTasks(NamedTuple):
 class ClaimTask(NamedTuple):
     """Takes the next ready tasks of the queues under a lease.
 
-    The same `claim_number` again returns those of its tasks whose token is still valid. Claims
-    below `lowest_unanswered` are forgotten.
+    Repeating a `claim_number` returns the same tasks again, as far as their leases are still valid.
+    The cluster forgets claims whose numbers are below `lowest_unanswered`.
     """
 
     worker_id: WorkerId
     claim_number: Annotated[Number, "grows by one with each new claim of this worker"]
     lowest_unanswered: Unanswered
     queues: Annotated[list[str], ListOf(NAME, limits.CLAIM_QUEUE_COUNT_MAX, 1), "tried in order"]
-    max_tasks: Annotated[Number, "most tasks to claim"] = 1
+    max_tasks: Annotated[Number, "maximum number of tasks to claim"] = 1
     wait_ms: Annotated[Wait, "how long to wait for a task to become ready"] = 0
     lease_ms: Annotated[Lease, "length of the lease; nil: that of the queue"] = None
 
@@ -233,7 +246,7 @@ class TaskResult(NamedTuple):
     weight=count_of("outcomes"),
 )
 class TaskResults(NamedTuple):
-    """Many outcomes in one frame, answered one by one in order."""
+    """Ends several runs. The reply has one answer for each run, in the same order."""
 
     outcomes: Annotated[list[TaskResult], ListOf(Record(TaskResult), limits.BATCH_COUNT_MAX, 1)]
 
@@ -249,11 +262,11 @@ class Ack(NamedTuple):
 @route("POST /v1/claims/{claim}/release", "Release a task", Way.LEASE)
 @message(0x16, Sort.COMMAND, role=Role.WORKER, reply=OutcomeReply, scope=By.TASK, weight=1)
 class Nack(NamedTuple):
-    """Releases a task. It keeps its place in the queue, and does not use up a retry.
+    """Releases a claimed task. The task keeps its place in the queue, and does not use up a retry.
 
-    With `unknown_task` the release counts: the tenth makes the task dead, with `UNKNOWN_TASK` as
-    its reason. Until then it always waits, `delay_ms` the first time (0: 1 s) and twice as long
-    each time, up to 64 s.
+    Releases with `unknown_task` are counted. The tenth makes the task dead, with the reason
+    `UNKNOWN_TASK`. Each earlier one delays the task. The first delay is `delay_ms`, or 1 s if that
+    is 0. The delay then doubles each time, up to 64 s.
     """
 
     task_id: TaskId
@@ -279,7 +292,8 @@ class ExtendLease(NamedTuple):
     role=Role.WORKER,
     reply=HeartbeatReply,
     scope=By.WORKER,
-    weight=lambda command: 1 + len(command.tokens) // 8,  # a lease is extended in memory
+    # Extending a lease is cheap, because it only changes memory.
+    weight=lambda command: 1 + len(command.tokens) // 8,
 )
 class Heartbeat(NamedTuple):
     """Reports that the worker is alive, and extends exactly the leases of `tokens`."""
@@ -314,8 +328,10 @@ class RegisterWorker(NamedTuple):
     weight=limits.ADVANCE_LIMIT,
 )
 class DeregisterWorker(NamedTuple):
-    """Removes a worker and releases its tasks, as Nack does. Its waiting claims get empty answers;
-    do not send another claim afterwards."""
+    """Removes a worker, and releases its tasks as `Nack` does.
+
+    The worker's waiting claims get empty replies. It must not send another claim afterwards.
+    """
 
     worker_id: WorkerId
 
@@ -329,13 +345,13 @@ class CancelTask(NamedTuple):
     force: Annotated[Flag, "true: a running task loses its token and is cancelled at once"] = False
 
 
-# --- questions -----------------------------------------------------------------------------------
+# --- queries -------------------------------------------------------------------------------------
 
 
 @route("GET /v1/tasks/{task_id}", "Show a task, or wait for its end")
 @message(0x20, Sort.READ, role=Role.PRODUCER, reply=TaskView, scope=By.TASK)
 class QueryStatus(NamedTuple):
-    """Returns what is known of a task."""
+    """Returns the status of a task, optionally after waiting for the task to end."""
 
     task_id: TaskId
     wait_ms: Annotated[Wait, "how long to wait for the task to end"] = 0
@@ -346,7 +362,7 @@ class QueryStatus(NamedTuple):
 @route("GET /v1/stats", "Show the counts of the whole cluster")
 @message(0x21, Sort.READ, role=Role.PRODUCER, reply=Stats, scope=By.ANSWER)
 class GetStats(NamedTuple):
-    """Counts over the whole cluster."""
+    """Returns statistics for the whole cluster."""
 
     stale: Stale = False
 
@@ -356,8 +372,10 @@ class GetStats(NamedTuple):
     0x22, Sort.READ, role=Role.PRODUCER, reply=TaskPage, field_count=5, scope=By.QUEUE, listing=True
 )
 class ListTasks(NamedTuple):
-    """Tasks in the order of their ids. The cost depends on the tasks found, not on how many are
-    kept."""
+    """Lists tasks in the order of their ids.
+
+    The cost depends on the number of tasks found, rather than on the number stored.
+    """
 
     queue: MaybeQueue = None
     state: OfState = None
@@ -371,7 +389,7 @@ class ListTasks(NamedTuple):
 @route("GET /v1/workers", "List workers")
 @message(0x23, Sort.READ, role=Role.PRODUCER, reply=WorkerPage, scope=By.ANSWER, listing=True)
 class ListWorkers(NamedTuple):
-    """Workers in the order of their ids."""
+    """Lists workers in the order of their ids."""
 
     after: Cursor = None
     limit: ListLimit = 100
@@ -383,8 +401,7 @@ class ListWorkers(NamedTuple):
     0x24, Sort.READ, role=Role.PRODUCER, reply=Explained, scope=By.ANSWER, listing=True, since=2
 )
 class ExplainTasks(NamedTuple):
-    """Why tasks wait: a code for each, with details. It is cheap enough to poll for a page of
-    tasks."""
+    """Returns why each task is waiting. It is cheap enough to poll for a page of tasks."""
 
     task_ids: Annotated[list[bytes], ListOf(Id(), limits.EXPLAIN_COUNT_MAX, 1), "up to 100 tasks"]
     stale: Stale = False
@@ -395,31 +412,33 @@ class ExplainTasks(NamedTuple):
     0x25, Sort.READ, role=Role.PRODUCER, reply=Explained, scope=By.ANSWER, listing=True, since=2
 )
 class ExplainQueues(NamedTuple):
-    """Why the next task of each of these queues waits."""
+    """Returns why the next task of each queue is waiting."""
 
     queues: Annotated[list[str], ListOf(NAME, limits.EXPLAIN_COUNT_MAX, 1), "up to 100 queues"]
     stale: Stale = False
 
 
-# The rest of a frame is for the headers and attempts.
+# The most payload bytes that `DescribeTask` returns. Headers and attempts need the remaining space.
 DESCRIBED_SIZE_MAX = limits.FRAME_SIZE_MAX // 2
 
 
 @route("GET /v1/tasks/{task_id}/details", "Show why a task waits")
 @message(0x26, Sort.READ, role=Role.PRODUCER, reply=TaskDetails, scope=By.TASK)
 class DescribeTask(NamedTuple):
-    """What QueryStatus returns except the result, plus why the task waits and the beginning of its
-    payload. It costs more than QueryStatus."""
+    """Returns a task's status, the reason why it is waiting, and the beginning of its payload.
+
+    It costs more than `QueryStatus`, and does not return the result.
+    """
 
     task_id: TaskId
-    payload_size_max: Annotated[int, Int(0, DESCRIBED_SIZE_MAX), "most bytes to return"] = 0
+    payload_size_max: Annotated[int, Int(0, DESCRIBED_SIZE_MAX), "maximum bytes to return"] = 0
     stale: Stale = False
 
 
 @route("GET /v1/ids", "Find tasks whose ids lie between two")
 @message(0x27, Sort.READ, role=Role.PRODUCER, reply=FoundTasks, scope=By.ANSWER, listing=True)
 class FindTasks(NamedTuple):
-    """Tasks whose ids lie between two ids, both included. It resolves a shortened id."""
+    """Returns the task ids in an inclusive range. Clients use it to resolve a shortened id."""
 
     first: Annotated[TaskId, "the lowest id"]
     last: Annotated[TaskId, "the highest id"]
@@ -432,22 +451,25 @@ class FindTasks(NamedTuple):
 @route("GET /v1/queues", "List queues by name")
 @message(0x30, Sort.READ, role=Role.PRODUCER, reply=QueuePage, scope=By.ANSWER, listing=True)
 class ListQueues(NamedTuple):
-    """Queues in the order of their names."""
+    """Lists queues in the order of their names."""
 
     after: Cursor = None
     limit: ListLimit = 100
     stale: Stale = False
 
 
-Ageing = Annotated[DurationMs, "waiting time worth one step of priority; 0: no ageing"]
+Ageing = Annotated[DurationMs, "waiting time that raises priority by one; 0: no ageing"]
 OwnLease = Annotated[Lease, "length of leases of this queue; nil: that of the broker"]
 Cap = Annotated[int | None, Maybe(Int(0, 1_000_000_000))]
 
 
 @message(0x31, Sort.COMMAND, role=Role.ADMIN, reply=Done, scope=By.QUEUE, weight=1)
 class CreateQueue(NamedTuple):
-    """Creates a queue. A repeat succeeds; other settings for an existing queue are refused with
-    `ALREADY_EXISTS`."""
+    """Creates a queue.
+
+    If the queue exists with the same settings, the request succeeds. If its settings differ, the
+    request is refused with `ALREADY_EXISTS`.
+    """
 
     queue: QueueName
     ageing_ms: Ageing = 0
@@ -457,25 +479,30 @@ class CreateQueue(NamedTuple):
 @route("PUT /v1/queues/{queue}", "Create a queue, or change its caps")
 @message(0x57, Sort.COMMAND, role=Role.ADMIN, reply=Done, since=4, scope=By.QUEUE, weight=1)
 class PutQueue(NamedTuple):
-    """Creates a queue, or changes its caps (feature level 4). A submit beyond a cap is refused with
-    `QUEUE_FULL`. Another ageing or lease for an existing queue is refused with `ALREADY_EXISTS`."""
+    """Creates a queue, or changes its caps on waiting tasks. It needs feature level 4.
+
+    A submit that would exceed a cap is refused with `QUEUE_FULL`. An attempt to change `ageing_ms`
+    or `lease_ms` of an existing queue is refused with `ALREADY_EXISTS`.
+    """
 
     queue: QueueName
     ageing_ms: Ageing = 0
     lease_ms: OwnLease = None
-    max_waiting: Annotated[Cap, "most tasks that may wait in it; 0: no cap; nil: unchanged"] = None
-    lane_max_waiting: Annotated[Cap, "the same for each of its lanes"] = None
+    max_waiting: Annotated[Cap, "cap on waiting tasks; 0: no cap; nil: unchanged"] = None
+    lane_max_waiting: Annotated[Cap, "like `max_waiting`, but for each lane (tenant)"] = None
 
 
 def plainest(command: PutQueue) -> CreateQueue | PutQueue:
-    """A queue without caps is created by the command that every cluster knows."""
-    return CreateQueue(*command[:3]) if command[3:] == (None, None) else command
+    """Converts a command that sets no caps to `CreateQueue`, which older clusters also support."""
+    if command.max_waiting is None and command.lane_max_waiting is None:
+        return CreateQueue(command.queue, command.ageing_ms, command.lease_ms)
+    return command
 
 
 @route("POST /v1/queues/{queue}/pause", "Pause a queue")
 @message(0x32, Sort.COMMAND, role=Role.ADMIN, reply=Done, scope=By.QUEUE, weight=1)
 class PauseQueue(NamedTuple):
-    """Claims skip the queue until it is resumed. Running tasks continue."""
+    """Pauses a queue, so that workers cannot claim its tasks. Running tasks continue."""
 
     queue: QueueName
 
@@ -483,7 +510,7 @@ class PauseQueue(NamedTuple):
 @route("POST /v1/queues/{queue}/resume", "Resume a queue")
 @message(0x33, Sort.COMMAND, role=Role.ADMIN, reply=Done, scope=By.QUEUE, weight=1)
 class ResumeQueue(NamedTuple):
-    """Claims take tasks from the queue again."""
+    """Resumes a paused queue, so that workers can claim its tasks again."""
 
     queue: QueueName
 
@@ -498,11 +525,13 @@ class ResumeQueue(NamedTuple):
     weight=lambda command: command.limit,
 )
 class PurgeQueue(NamedTuple):
-    """Cancels waiting and scheduled tasks, never leased ones. Repeat it while the answer has
-    `more`."""
+    """Cancels the waiting and scheduled tasks of a queue. Running tasks are not affected.
+
+    Repeat the request as long as `more` is true in the reply.
+    """
 
     queue: QueueName
-    limit: Annotated[int, Int(1, limits.BATCH_COUNT_MAX), "most tasks to cancel"] = (
+    limit: Annotated[int, Int(1, limits.BATCH_COUNT_MAX), "maximum number to cancel"] = (
         limits.BATCH_COUNT_MAX
     )
 
@@ -510,9 +539,12 @@ class PurgeQueue(NamedTuple):
 @route("DELETE /v1/queues/{queue}", "Delete an empty queue")
 @message(0x35, Sort.COMMAND, role=Role.ADMIN, reply=Done, scope=By.QUEUE, weight=1)
 class DeleteQueue(NamedTuple):
-    """Deletes a queue that has no waiting, running or dead tasks; otherwise it is refused with
-    `WRONG_STATE`. Ended tasks are kept until their retention is over. A later submit creates the
-    queue again, with default settings."""
+    """Deletes an empty queue.
+
+    The request is refused with `WRONG_STATE` if the queue has waiting, running or dead tasks. Other
+    ended tasks are kept until their retention period is over. A later submit creates the queue
+    again, with default settings.
+    """
 
     queue: QueueName
 
@@ -523,7 +555,7 @@ class DeleteQueue(NamedTuple):
 @route("GET /v1/dead", "List dead tasks, the oldest first")
 @message(0x40, Sort.READ, role=Role.PRODUCER, reply=TaskPage, scope=By.QUEUE, listing=True)
 class ListDead(NamedTuple):
-    """Dead tasks, in the order in which they died."""
+    """Lists dead tasks in the order in which they died."""
 
     queue: MaybeQueue = None
     after: Cursor = None
@@ -543,7 +575,7 @@ class ListDead(NamedTuple):
     weight=count_of("task_ids"),
 )
 class RedriveDead(NamedTuple):
-    """Makes dead tasks ready again: same id, counters at zero, history kept."""
+    """Makes dead tasks ready again. They keep their ids and history, and their counters reset."""
 
     task_ids: TaskIds
 
@@ -565,14 +597,17 @@ class DeleteDead(NamedTuple):
     task_ids: TaskIds
 
 
-# --- the nodes themselves; no part of the replicated state ---------------------------------------
+# --- cluster administration ----------------------------------------------------------------------
 
 
 @route("GET /v1/cluster", "Show members and leader")
 @message(0x50, Sort.CLUSTER, role=Role.PRODUCER, reply=ClusterStatus, scope=By.ANSWER)
 class GetCluster(NamedTuple):
-    """The members, the leader, and the progress of each member. The leader knows most. With `stale`
-    the node that is asked answers, also while there is no leader."""
+    """Returns the cluster's members, its leader, and the replication progress of each member.
+
+    By default the leader answers, because it has the most information. With `stale`, the connected
+    node answers, even if there is no leader.
+    """
 
     stale: Stale = False
 
@@ -580,9 +615,11 @@ class GetCluster(NamedTuple):
 @route("GET /v1/history", "Show the last hours of queues")
 @message(0x54, Sort.CLUSTER, role=Role.PRODUCER, reply=History, scope=By.ANSWER, listing=True)
 class GetHistory(NamedTuple):
-    """The activity of queues during the last hours, minute by minute. The leader answers, or with
-    `stale` any node: each records its own. A queue that was not among the 200 busiest of a minute
-    has zeros there."""
+    """Returns the activity of queues during the last hours, in steps of one minute.
+
+    Each node records its own history. The leader answers unless `stale` is set. Only the 200
+    busiest queues of each minute are recorded, and the others show zeros for that minute.
+    """
 
     queues: Annotated[list[str], ListOf(NAME, limits.HISTORY_QUEUE_COUNT_MAX), "empty: all"] = []
     since_wall_ms: Annotated[WallMs, "only steps that ended after this time; 0: all"] = 0
@@ -592,8 +629,10 @@ class GetHistory(NamedTuple):
 @route("POST /v1/cluster/transfer", "Transfer leadership")
 @message(0x51, Sort.CLUSTER, role=Role.ADMIN, reply=Transferred, scope=By.DENY)
 class TransferLeadership(NamedTuple):
-    """Transfers leadership to a voting member, by default the most up-to-date one. The answer comes
-    when another node leads. Nothing is lost and no request fails."""
+    """Transfers leadership to a voting member, by default the most up-to-date one.
+
+    The reply is sent once another node leads. No data is lost, and no request fails.
+    """
 
     target: Annotated[Short, "node id of the member that is to lead; empty: any"] = ""
 
@@ -601,9 +640,12 @@ class TransferLeadership(NamedTuple):
 @route("PUT /v1/cluster/members/{node_id}", "Add a member")
 @message(0x52, Sort.CLUSTER, role=Role.ADMIN, reply=MemberChange, scope=By.DENY)
 class AddMember(NamedTuple):
-    """Adds a member. The node first receives the log without a vote, and is added when it has
-    caught up. The answer reports the progress at once: repeat the request until it is done. Only
-    one change can be in progress."""
+    """Adds a node to the cluster.
+
+    The node first receives the log, and gets its vote when it has caught up. The reply reports the
+    progress immediately, so repeat the request until the change is done. Only one membership change
+    can be in progress.
+    """
 
     node_id: Annotated[str, Text(64, 1), "id of the new member"]
     address: Annotated[str, Text(300, 1), "`host:port` of its Raft port"]
@@ -612,9 +654,12 @@ class AddMember(NamedTuple):
 @route("DELETE /v1/cluster/members/{node_id}", "Remove a member")
 @message(0x53, Sort.CLUSTER, role=Role.ADMIN, reply=MemberChange, field_count=1, scope=By.DENY)
 class RemoveMember(NamedTuple):
-    """Removes a member, or cancels its addition. It is refused if the remaining members would have
-    no majority. A leader transfers leadership first. The answer reports the progress at once:
-    repeat the request until it is done."""
+    """Removes a member, or cancels its addition.
+
+    The request is refused if the remaining members would have no majority. A leader transfers its
+    leadership before it is removed. The reply reports the progress immediately, so repeat the
+    request until the change is done.
+    """
 
     node_id: Annotated[str, Text(64, 1), "id of the member"]
     grace_ms: Annotated[
@@ -626,11 +671,12 @@ class RemoveMember(NamedTuple):
 
 @message(0x58, Sort.CLUSTER, role=Role.ADMIN, reply=BackupBegun, scope=By.DENY)
 class BeginBackup(NamedTuple):
-    """Opens the state on the disk of the node that is asked, as it is now, to be read in chunks
-    while the node goes on. It belongs to the connection, and ends with it.
+    """Opens a snapshot of the state on the connected node's disk, to be read with `ReadBackup`.
 
-    The answer waits until that disk has entry `least_index`: with `applied_index` of a `GetStats`
-    that was answered before, the backup holds all that was acknowledged by then.
+    The node continues to serve requests. The snapshot is closed when the connection closes.
+
+    The node first waits until the log entry `least_index` is on its disk. To include everything
+    that was acknowledged so far, call `GetStats` first, and pass its `applied_index`.
     """
 
     least_index: Annotated[Count, "log entry that the backup must include; 0: any"] = 0
@@ -638,23 +684,26 @@ class BeginBackup(NamedTuple):
 
 @message(0x59, Sort.CLUSTER, role=Role.ADMIN, reply=BackupChunk, scope=By.DENY)
 class ReadBackup(NamedTuple):
-    """The next piece of a backup. Wait for each piece before requesting the next."""
+    """Returns the next piece of a backup. Wait for each piece before requesting the next."""
 
-    backup: Annotated[Count, "number of an open backup, of this connection"]
+    backup: Annotated[Count, "number of a backup that this connection has opened"]
 
 
 @message(0x5A, Sort.CLUSTER, role=Role.ADMIN, reply=Done, scope=By.DENY)
 class EndBackup(NamedTuple):
     """Closes a backup, whether or not it was read to its end."""
 
-    backup: Annotated[Count, "number of an open backup, of this connection"]
+    backup: Annotated[Count, "number of a backup that this connection has opened"]
 
 
 @route("POST /v1/cluster/upgrade", "Raise the feature level")
 @message(0x5C, Sort.CLUSTER, role=Role.ADMIN, reply=Upgraded, scope=By.DENY)
 class UpgradeCluster(NamedTuple):
-    """Raises the cluster's feature level. This cannot be undone, and members of older versions
-    stop. It is refused while a member cannot run the level or is unreachable. A repeat succeeds."""
+    """Raises the cluster's feature level, which enables the behaviour of a newer version.
+
+    This cannot be undone, and members of older versions stop. The request is refused while a member
+    is unreachable or does not support the level. Repeating it is harmless.
+    """
 
     level: Annotated[int, Int(0, LEVEL_LIMIT), "the new level; 0: the highest possible"] = 0
 
@@ -662,8 +711,10 @@ class UpgradeCluster(NamedTuple):
 @route("GET /v1/failures", "List failures by their cause")
 @message(0x43, Sort.READ, role=Role.PRODUCER, reply=FailurePage, scope=By.QUEUE, listing=True)
 class ListFailures(NamedTuple):
-    """Failed tasks, grouped by their error: first those that will be retried, then dead ones, the
-    most recent first."""
+    """Lists failed tasks, grouped by their error.
+
+    Tasks that will be retried come first. Dead tasks follow, the most recent first.
+    """
 
     queue: MaybeQueue = None
     since_wall_ms: Annotated[WallMs, "only what failed since then; 0: all"] = 0
@@ -676,29 +727,32 @@ class ListFailures(NamedTuple):
 
 @message(0x60, Sort.INTERNAL, weight=lambda command: command.limit)
 class Advance(NamedTuple):
-    """Acts on what is due: dead workers, leases, schedules, TTLs; at most `limit` deadlines."""
+    """Processes up to `limit` due deadlines of workers, leases, schedules and TTLs."""
 
     limit: Annotated[int, Int(1, 100_000)] = limits.ADVANCE_LIMIT
 
 
 @message(0x61, Sort.INTERNAL, weight=1)
 class Configure(NamedTuple):
-    """Replicates the leader's limits, because `apply` may depend on nothing outside the log."""
+    """Replicates the leader's settings, because the state machine may depend only on the log."""
 
     settings: Annotated[dict[str, int], MapOf(Text(60), Int(0, U63), 100)]
 
 
 @message(0x62, Sort.INTERNAL, weight=lambda command: command.limit)
 class Retain(NamedTuple):
-    """Drops finished and dead tasks past their retention, and old ids past the repeat window."""
+    """Deletes ended tasks after their retention period, and ids after the deduplication window."""
 
     limit: Annotated[int, Int(1, 100_000)] = limits.ADVANCE_LIMIT
 
 
 @message(0x63, Sort.INTERNAL, weight=1)
 class SkipTokens(NamedTuple):
-    """Tokens go on `skipped` further: a state that lost its latest entries must give none again
-    that they gave. Made by restoring a backup and by recovering from one survivor."""
+    """Advances the counter of lease tokens by `skipped`.
+
+    Restoring a backup, or recovering from a single surviving node, can lose the latest log entries.
+    Skipping ahead ensures that the tokens which those entries issued are never issued again.
+    """
 
     skipped: Annotated[int, Int(1, 1 << 40)]
 
@@ -709,8 +763,11 @@ class SkipTokens(NamedTuple):
     weight=limits.ENTRY_WEIGHT,  # it needs an entry of its own
 )
 class RaiseLevel(NamedTuple):
-    """Raises the cluster's feature level. The leader proposes it when every member can run that
-    level; its entry has that level itself, so that a node which cannot read it stops before it."""
+    """Raises the cluster's feature level, once every member supports the new level.
+
+    The log entry itself is marked with the new level. A node that does not support the level
+    therefore stops before applying the entry.
+    """
 
     level: Annotated[int, Int(1, LEVEL_LIMIT)]
 
@@ -720,7 +777,7 @@ class RaiseLevel(NamedTuple):
 
 @message(0x70, Sort.PUSH)
 class CancelRequested(NamedTuple):
-    """Sent to a worker's connection: a task that it holds is asked to stop."""
+    """Asks a worker to stop one of its running tasks."""
 
     task_id: TaskId
     token: Token

@@ -1,23 +1,24 @@
-"""Refusals and failures.
+"""Defines taskq's exceptions, and the error codes with which a node refuses a request.
 
     TaskqError
-    +-- RequestRefused            the cluster said no; `.code` says why, nothing was changed
-    |   +-- InvalidRequest        a field is wrong; the message names it
-    |   +-- NotFound              no such task, queue or worker (or its record is gone)
-    |   +-- StaleToken            the token is no longer valid: someone else owns the task now
-    |   +-- QueueFull             over a limit of waiting tasks or of disk; see `.retry_after`
-    |   +-- PermissionDenied      no credential, a wrong one, or one without this right
-    |   +-- Unavailable           cannot serve just now (no leader, connections used up, stopping)
+    +-- RequestRefused            the cluster changed nothing; `.code` gives the reason
+    |   +-- InvalidRequest        a field is invalid; the message names it
+    |   +-- NotFound              the task, queue or worker does not exist, or is no longer kept
+    |   +-- StaleToken            the worker's lease on the task has ended
+    |   +-- QueueFull             too many tasks wait, or the disk is full; see `.retry_after`
+    |   +-- PermissionDenied      the API key is missing or invalid, or lacks this permission
+    |   +-- Unavailable           the node has no leader, is overloaded or is stopping
     +-- ConnectionFailed          no node could be reached within the deadline
     +-- OutcomeUnknown            the request may or may not have been carried out
-    +-- ProtocolError             the other side does not speak our protocol
+    +-- ProtocolError             the other side does not speak taskq's protocol
     +-- TaskError
-        +-- TaskFailed            the task is dead; carries the remote error text
+        +-- TaskFailed            the task failed permanently; has the worker's error text
         +-- TaskCancelled
-        +-- TaskExpired           its TTL ended before a worker took it
+        +-- TaskExpired           its time to live ended before a worker claimed it
         +-- NotAnswered           a workflow will not answer a signal
 
-A refusal travels as a value (`Refusal`); only the client turns it into an exception.
+Inside a node and on the wire, an error is a `Refusal` value. The client converts it to an
+exception with `as_exception`.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from taskq.limits import DURATION_MS_MAX, ERROR_SIZE_MAX
 
 
 class ErrorCode(StrEnum):
-    """Why a request was refused. The values are the words on the wire; never reuse one."""
+    """The reason why a request was refused. The values are sent on the wire, and never reused."""
 
     INVALID_REQUEST = "INVALID_REQUEST"
     UNSUPPORTED_VERSION = "UNSUPPORTED_VERSION"
@@ -56,17 +57,17 @@ class ErrorCode(StrEnum):
     DEADLINE_EXCEEDED = "DEADLINE_EXCEEDED"
 
 
-# What each code says, for the protocol page.
+# The description of each code in the generated protocol reference.
 MEANINGS = {
     ErrorCode.INVALID_REQUEST: "A field is invalid; the message says what it must be.",
     ErrorCode.UNSUPPORTED_VERSION: (
-        "No protocol version in common, or a payload of a format that the node does not read."
+        "The node supports none of the client's protocol versions, or not the payload's format."
     ),
     ErrorCode.UNKNOWN_MESSAGE: "The node knows no request of this type.",
     ErrorCode.UNAUTHENTICATED: "The node requires a key, and Hello had none or a wrong one.",
     ErrorCode.PERMISSION_DENIED: "The key lacks the role, or does not cover this queue.",
     ErrorCode.NOT_FOUND: "No such task, queue or worker, or its record is gone.",
-    ErrorCode.ALREADY_EXISTS: "It exists with other settings.",
+    ErrorCode.ALREADY_EXISTS: "The object already exists, with different settings.",
     ErrorCode.WRONG_STATE: "The task, queue or cluster is not in a state that allows this.",
     ErrorCode.STALE_TOKEN: (
         "The token is no longer valid: the lease ended and the task may have another owner. "
@@ -82,7 +83,7 @@ MEANINGS = {
     ErrorCode.TOO_MANY_WORKERS: "The cluster's limit of workers is reached.",
     ErrorCode.TOO_MANY_CLAIMS: (
         "The worker has too many claims whose answers it has not confirmed (raise "
-        "`lowest_unanswered`), or holds as many tasks as a heartbeat can name."
+        "`lowest_unanswered`), or already holds as many tasks as fit into one heartbeat."
     ),
     ErrorCode.TOO_MANY_REQUESTS: "Too many requests are waiting on the node.",
     ErrorCode.TOO_MANY_CONNECTIONS: "The node has too many connections; try another node.",
@@ -96,7 +97,7 @@ MEANINGS = {
     ErrorCode.DEADLINE_EXCEEDED: "The deadline of the request passed before it was carried out.",
 }
 
-# Codes of refusals whose request was certainly not carried out and may be sent again later.
+# A request that was refused with one of these codes had no effect, and can be retried later.
 RETRYABLE = frozenset(
     {
         ErrorCode.QUEUE_FULL,
@@ -110,7 +111,7 @@ RETRYABLE = frozenset(
 
 
 class Refusal(NamedTuple):
-    """Why a request was refused, and when to retry."""
+    """An error reply. It says why a request was refused, and when to retry."""
 
     code: Annotated[str, Text(40, 1), "an error code; a later version may add codes"]
     message: Annotated[str, Text(ERROR_SIZE_MAX), "human-readable text; its wording may change"]
@@ -119,29 +120,31 @@ class Refusal(NamedTuple):
 
 
 def refuse(code: ErrorCode, message: str, retry_after_ms: int = 0) -> Refusal:
-    """A `Refusal` with the code's wire word."""
+    """Returns a `Refusal` whose code is a plain string, as the wire format requires."""
     return Refusal(code.value, message, retry_after_ms)
 
 
-# Workers of version 0.2.0 give up their running tasks if a claim is refused with an unknown code.
-# So WORKER_STOPPING travels under a code after which they wait, as the first word of the message.
+# Workers of version 0.2.0 abandon their running tasks if a claim is refused with an unknown code.
+# WORKER_STOPPING is therefore sent as TOO_MANY_CLAIMS, which only makes those workers wait. Newer
+# clients find the real code at the start of the message.
 _STOPPING_PREFIX = f"{ErrorCode.WORKER_STOPPING}: "
 STOPPING = refuse(
     ErrorCode.TOO_MANY_CLAIMS,
     f"{_STOPPING_PREFIX}an operator has stopped this worker, so it gets no more tasks",
-    10_000,
+    retry_after_ms=10_000,
 )
 
 
 class TaskqError(Exception):
-    """Root of everything that this package raises on purpose."""
+    """The base class of taskq's exceptions."""
 
 
 class RequestRefused(TaskqError):
     """The cluster refused a request.
 
-    `code` is an `ErrorCode`, or a text that this version does not know; `retry_after` is in
-    seconds.
+    - `code`: the value of an `ErrorCode`. A newer node may send a code that this version lacks.
+    - `message`: a human-readable explanation.
+    - `retry_after`: the suggested number of seconds before a retry, or 0 if there is no suggestion.
     """
 
     def __init__(self, code: str, message: str, retry_after: float = 0.0) -> None:
@@ -159,15 +162,15 @@ class InvalidRequest(RequestRefused):
 
 
 class NotFound(RequestRefused):
-    """No such task, queue or worker."""
+    """The task, queue or worker does not exist, or its record is no longer kept."""
 
 
 class StaleToken(RequestRefused):
-    """The token is no longer valid; nothing was changed."""
+    """The worker's lease on the task has ended, so its token is invalid. Nothing was changed."""
 
 
 class QueueFull(RequestRefused):
-    """The limit on waiting tasks or bytes is reached; retry after `retry_after`."""
+    """The limit on waiting tasks or bytes is reached. Retry after `retry_after` seconds."""
 
 
 class PermissionDenied(RequestRefused):
@@ -183,15 +186,22 @@ class ConnectionFailed(TaskqError):
 
 
 class OutcomeUnknown(TaskqError):
-    """The deadline passed or the connection broke while the request may have been carried out."""
+    """The request may or may not have been carried out.
+
+    The deadline passed, or the connection broke, before its result was known.
+    """
 
 
 class ProtocolError(TaskqError):
-    """The bytes received are not this protocol."""
+    """The data is not valid in taskq's protocol."""
 
 
 class TaskError(TaskqError):
-    """A task has no result or answer. `task_id` is its id as text."""
+    """The base class of errors that are raised in place of a task's result or answer.
+
+    - `task_id`: the id of the task, as a string.
+    - `message`: a human-readable explanation.
+    """
 
     def __init__(self, task_id: str, message: str) -> None:
         super().__init__(message)
@@ -203,7 +213,7 @@ class TaskError(TaskqError):
 
 
 class TaskFailed(TaskError):
-    """The task is dead: its last error text, as sent by the worker, is the message."""
+    """The task has failed permanently. The message is the last error that its worker reported."""
 
 
 class TaskCancelled(TaskError):
@@ -211,14 +221,17 @@ class TaskCancelled(TaskError):
 
 
 class TaskExpired(TaskError):
-    """The task's TTL ended before a worker took it."""
+    """The task's time to live (TTL) ended before a worker claimed it."""
 
 
 class NotAnswered(TaskError):
-    """A workflow will not answer a signal: it has ended or gone on, or the value was invalid."""
+    """A workflow will not answer a signal.
+
+    The workflow has ended or has continued without answering, or the signal's value was invalid.
+    """
 
 
-_REFUSALS: dict[str, type[RequestRefused]] = {
+_EXCEPTION_BY_CODE: dict[str, type[RequestRefused]] = {
     ErrorCode.INVALID_REQUEST.value: InvalidRequest,
     ErrorCode.PAYLOAD_TOO_LARGE.value: InvalidRequest,
     ErrorCode.RESULT_TOO_LARGE.value: InvalidRequest,
@@ -239,11 +252,11 @@ _REFUSALS: dict[str, type[RequestRefused]] = {
 
 
 def as_exception(refusal: Refusal) -> TaskqError:
-    """The exception for a refusal; an unknown code gives plain `RequestRefused`."""
+    """Returns the exception for a refusal. Codes without their own class give `RequestRefused`."""
     if refusal.unknown:
         return OutcomeUnknown(refusal.message)
     if refusal.code == STOPPING.code and refusal.message.startswith(_STOPPING_PREFIX):
         text = refusal.message.removeprefix(_STOPPING_PREFIX)
         return RequestRefused(ErrorCode.WORKER_STOPPING.value, text)
-    kind = _REFUSALS.get(refusal.code, RequestRefused)
-    return kind(refusal.code, refusal.message, refusal.retry_after_ms / 1000)
+    exception_class = _EXCEPTION_BY_CODE.get(refusal.code, RequestRefused)
+    return exception_class(refusal.code, refusal.message, refusal.retry_after_ms / 1000)

@@ -1,6 +1,8 @@
-"""Says which field of a message is wrong, and what is allowed there.
+"""Builds the error text for an invalid message, naming the field and its allowed values.
 
-It is slow, and is called only after a compiled check of `fields.py` has failed.
+This code is slow, so it runs only after a fast check from `fields.py` has failed. As in that
+module, a *shape* is the `NamedTuple` class of a message, and a `Kind` describes a field's valid
+values.
 """
 
 from __future__ import annotations
@@ -10,25 +12,28 @@ from typing import Any
 
 from taskq.fields import Kind, ListOf, MapOf, Maybe, Record, compile_kind, counts_of, kinds_of
 
+# The maximum number of characters with which an error text quotes a value.
 SHOWN_SIZE_MAX = 60
 
 
 def explain(shape: type, values: Any, path: str = "") -> str:
-    """A sentence about the first wrong field of `values`, or "". `shape` says what the fields
-    should be.
+    """Returns a description of the first invalid field, or "" if all fields are valid.
 
-    `path`: the place of `values` in the message.
+    `values` should be a list of the fields of `shape`. For a nested record, `path` is its location
+    in the message, such as "tasks[3]".
     """
     if type(values) is not list:
         return f"{path or shape.__name__}: must be an array, got {shown(values)}"
-    least, most = counts_of(shape)
-    if not least <= len(values) <= most:
-        # Released clients recognise an older node by these words; see `is_field_count_error`.
-        return f"{path or shape.__name__}: expected {least}..{most} fields, got {len(values)}"
+    count_min, count_max = counts_of(shape)
+    if not count_min <= len(values) <= count_max:
+        # Released clients recognise an older node by this text; see `is_field_count_error`.
+        location = path or shape.__name__
+        return f"{location}: expected {count_min}..{count_max} fields, got {len(values)}"
     for (name, kind), value in zip(kinds_of(shape).items(), values, strict=False):
-        wrong = _explain_kind(kind, value, f"{path}.{name}" if path else name)
-        if wrong:
-            return wrong
+        field_path = f"{path}.{name}" if path else name
+        problem = _explain_kind(kind, value, field_path)
+        if problem:
+            return problem
     return ""
 
 
@@ -40,42 +45,50 @@ def is_field_count_error(message: str, request_name: str) -> bool:
     return bool(re.match(f"{request_name}: {request_name}: expected [0-9.]+ fields", message))
 
 
-def _explain_kind(kind: Kind, value: Any, where: str) -> str:
+def _explain_kind(kind: Kind, value: Any, path: str) -> str:
+    """Returns why a value is invalid, or "". For a container, it names the invalid element."""
     if compile_kind(kind)(value):
         return ""
     if isinstance(kind, Maybe) and isinstance(kind.inner, (Record, ListOf)):
         kind = kind.inner
     if isinstance(kind, Record):
-        return explain(kind.shape, value, where)
-    wrong = ""
+        return explain(kind.shape, value, path)
+    problem = ""
     if isinstance(kind, ListOf) and type(value) is list and len(value) <= kind.count_max:
-        wrong = _explain_members(kind.inner, value, where)
+        problem = _explain_items(kind.inner, value, path)
     elif isinstance(kind, MapOf) and type(value) is dict and len(value) <= kind.count_max:
-        wrong = _explain_pairs(kind, value, where)
-    return wrong or f"{where}: must be {kind.allowed()}, got {shown(value)}"
+        problem = _explain_pairs(kind, value, path)
+    return problem or f"{path}: must be {kind.allowed()}, got {shown(value)}"
 
 
-def _explain_members(inner: Kind, values: list[Any], where: str) -> str:
-    legal = compile_kind(inner)
+def _explain_items(inner: Kind, values: list[Any], path: str) -> str:
+    """Returns a description of the first invalid item of a list, or "" if there is none."""
+    is_valid = compile_kind(inner)
     for position, value in enumerate(values):
-        if not legal(value):
-            return _explain_kind(inner, value, f"{where}[{position}]")
+        if not is_valid(value):
+            return _explain_kind(inner, value, f"{path}[{position}]")
     return ""
 
 
-def _explain_pairs(kind: MapOf, pairs: dict[Any, Any], where: str) -> str:
+def _explain_pairs(kind: MapOf, pairs: dict[Any, Any], path: str) -> str:
+    """Returns a description of the first invalid key or value of a map, or "" if there is none."""
     for key, value in pairs.items():
-        wrong = _explain_kind(kind.key, key, f"{where}: a key")
-        wrong = wrong or _explain_kind(kind.value, value, f"{where}[{shown(key)}]")
-        if wrong:
-            return wrong
+        problem = _explain_kind(kind.key, key, f"{path}: a key")
+        if not problem:
+            problem = _explain_kind(kind.value, value, f"{path}[{shown(key)}]")
+        if problem:
+            return problem
     return ""
 
 
-def shown(value: Any) -> str:
-    """A short text for a value of any size, made at a small cost."""
+def shown(value: object) -> str:
+    """Returns a short representation of a value. It is fast even if the value is very large."""
     if isinstance(value, (bytes, list, dict)):
         return f"{type(value).__name__} of {len(value)}"
-    # Cut before repr(): this may be the text of a whole frame.
-    text = repr(value[:SHOWN_SIZE_MAX] if isinstance(value, str) else value)
-    return text if len(text) <= SHOWN_SIZE_MAX else f"{text[: SHOWN_SIZE_MAX - 3]}..."
+    if isinstance(value, str):
+        # Truncate before calling repr(), because the string may be megabytes long.
+        value = value[:SHOWN_SIZE_MAX]
+    text = repr(value)
+    if len(text) <= SHOWN_SIZE_MAX:
+        return text
+    return f"{text[: SHOWN_SIZE_MAX - 3]}..."

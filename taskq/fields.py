@@ -1,9 +1,16 @@
-"""Kinds of field values. All fields of a message are checked in one compiled expression.
+"""Defines the types of message fields, and generates fast validation functions from them.
 
-Messages are `NamedTuple`s whose annotations are `Annotated[type, kind, "meaning"]`. The kind checks
-a value, and decides how it looks in JSON and in gRPC. The meaning goes into the protocol page, the
-OpenAPI document and `taskq.proto`. `compile_check` joins the checks of all fields into one
-function, as `dataclasses` does for `__init__`, because it runs for every task of every frame.
+A message is a `NamedTuple`, whose class is called its *shape*. Each field is annotated with a
+Python type, a *kind* and a description:
+
+    limit: Annotated[int, Int(1, 1000), "maximum number of entries"]
+
+The kind defines the valid values, and their representation in JSON and gRPC. The description
+appears in the protocol reference, the OpenAPI document and `taskq.proto`.
+
+Validation runs for every task in every request, so it must be fast. Each kind therefore provides
+its check as Python source. `compile_check` joins the checks of all fields into one function, much
+as `dataclasses` generates `__init__`.
 """
 
 from __future__ import annotations
@@ -14,27 +21,33 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Any, NamedTuple, get_type_hints
 
+# The global namespace in which generated source is evaluated.
 Names = dict[str, Any]
 
-# Fields of a submit without options, and of an outcome without an error.
+# The number of fields in a `SubmitTask` without options, and in a `TaskResult` without an error.
 SHORT_COUNT = 4
 
 
 class Kind:
-    """What values a field takes."""
+    """The base class of field types. A kind defines which values are valid in a field."""
 
     def expression(self, value: str, names: Names) -> str:
-        """Python source that is true where the expression `value` is legal; may add `names`."""
+        """Returns the source of a Python expression that is true if the value is valid.
+
+        `value` is the source that refers to the value, such as a variable name. Objects that the
+        expression needs are added to `names`.
+        """
         raise NotImplementedError
 
     def allowed(self) -> str:
-        """What is allowed, in words, for messages and for the protocol page."""
+        """Describes the valid values in English, for error texts and the protocol reference."""
         raise NotImplementedError
 
 
-def _bind(names: Names, thing: Any) -> str:
+def _bind(names: Names, value: object) -> str:
+    """Adds a value to the namespace of generated source, and returns its new variable name."""
     name = f"_{len(names)}"
-    names[name] = thing
+    names[name] = value
     return name
 
 
@@ -57,7 +70,7 @@ class Duration(Int):
 
 
 class Time(Int):
-    """Unix time in milliseconds. 0 means that there is no such moment."""
+    """A Unix time in milliseconds. 0 means that the time is not set."""
 
 
 class StateNumber(Int):
@@ -65,11 +78,11 @@ class StateNumber(Int):
 
 
 class StateFilter(StateNumber):
-    """The same in a filter, which may also ask for suspended workflows."""
+    """A state number in a search filter. One additional number selects suspended workflows."""
 
 
 class PriorityNumber(Int):
-    """The priority of a task. REST also accepts the name of a tier."""
+    """The priority of a task. REST also accepts the names "high", "normal" and "low"."""
 
 
 @dataclass(frozen=True)
@@ -88,7 +101,7 @@ class Real(Kind):
 
 @dataclass(frozen=True)
 class Bool(Kind):
-    """true or false."""
+    """A boolean. The integers 0 and 1 are not accepted."""
 
     def expression(self, value: str, names: Names) -> str:
         return f"type({value}) is bool"
@@ -98,7 +111,10 @@ class Bool(Kind):
 
 
 class _Matches(dict[str, bool]):
-    """Text -> whether it matches a pattern. Most tasks name the queue of one shortly before."""
+    """A cache in which `cache[text]` tells whether the text matches a regular expression.
+
+    Most tasks use the same few queue names, so the expression rarely has to run.
+    """
 
     _COUNT_MAX = 256
 
@@ -116,7 +132,10 @@ class _Matches(dict[str, bool]):
 
 @dataclass(frozen=True)
 class Text(Kind):
-    """Text of `size_min` to `size_max` characters; a `pattern` must match the whole of it."""
+    """A string of `size_min` to `size_max` characters.
+
+    If `pattern` is set, it must match the whole string, and replaces the check of the length.
+    """
 
     size_max: int
     size_min: int = 0
@@ -124,7 +143,8 @@ class Text(Kind):
 
     def expression(self, value: str, names: Names) -> str:
         if self.pattern is not None:
-            return f"type({value}) is str and {_bind(names, _Matches(self.pattern))}[{value}]"
+            matches = _bind(names, _Matches(self.pattern))
+            return f"type({value}) is str and {matches}[{value}]"
         return f"type({value}) is str and {self.size_min} <= len({value}) <= {self.size_max}"
 
     def allowed(self) -> str:
@@ -135,7 +155,7 @@ class Text(Kind):
 
 @dataclass(frozen=True)
 class Bytes(Kind):
-    """Bytes of `size_min` to `size_max`."""
+    """Binary data of `size_min` to `size_max` bytes."""
 
     size_max: int
     size_min: int = 0
@@ -144,26 +164,31 @@ class Bytes(Kind):
         return f"type({value}) is bytes and {self.size_min} <= len({value}) <= {self.size_max}"
 
     def allowed(self) -> str:
-        least = "" if self.size_min == self.size_max else f"{self.size_min} to "
-        return f"binary data of {least}{self.size_max} bytes"
+        if self.size_min == self.size_max:
+            return f"binary data of {self.size_max} bytes"
+        return f"binary data of {self.size_min} to {self.size_max} bytes"
 
 
 class Content(Bytes):
-    """Data of the application: a payload, a result, a value of a map."""
+    """Application data, such as a task's payload or result."""
 
 
 class Payload(Content):
-    """The content of a new task, which has `headers` beside it."""
+    """The payload of a new task. The same message also has a `headers` field."""
 
 
 class Position(Bytes):
-    """A cursor: the place at which a listing continues."""
+    """A pagination cursor, which marks where a listing continues."""
 
 
 @dataclass(frozen=True)
 class Id(Bytes):
-    """16 bytes, which people write as a UUID. With `repeatable`, a command that is sent again with
-    the same id is carried out only once, and the gateway fills in an id that is missing."""
+    """An id of 16 bytes, which is displayed as a UUID.
+
+    `repeatable` marks an id that makes its command idempotent: a command that is sent again with
+    the same id takes effect only once. The REST and gRPC gateway generates such an id if it is
+    missing.
+    """
 
     size_max: int = 16
     size_min: int = 16
@@ -172,7 +197,7 @@ class Id(Bytes):
 
 @dataclass(frozen=True)
 class Maybe(Kind):
-    """The inner kind, or nil."""
+    """An optional value: either None ("nil" in msgpack), or a value of the kind `inner`."""
 
     inner: Kind
 
@@ -192,10 +217,10 @@ class ListOf(Kind):
     count_min: int = 0
 
     def expression(self, value: str, names: Names) -> str:
-        each = _bind(names, compile_each(self.inner))
+        check_items = _bind(names, compile_each(self.inner))
         return (
             f"type({value}) is list and {self.count_min} <= len({value}) <= {self.count_max}"
-            f" and {each}({value})"
+            f" and {check_items}({value})"
         )
 
     def allowed(self) -> str:
@@ -205,7 +230,10 @@ class ListOf(Kind):
 
 
 class Selection(ListOf):
-    """A list that is empty if it is not given. JSON can tell the two apart, and refuses `[]`."""
+    """An optional list, for which an empty list on the wire means "not specified".
+
+    In JSON, the field can simply be omitted, so an explicit `[]` is refused.
+    """
 
 
 class NodeAddress(ListOf):
@@ -221,20 +249,21 @@ class MapOf(Kind):
     count_max: int
 
     def expression(self, value: str, names: Names) -> str:
-        key = _bind(names, compile_each(self.key))
-        inner = _bind(names, compile_each(self.value))
+        check_keys = _bind(names, compile_each(self.key))
+        check_values = _bind(names, compile_each(self.value))
         return (
             f"type({value}) is dict and len({value}) <= {self.count_max}"
-            f" and (not {value} or {key}({value}) and {inner}({value}.values()))"
+            f" and (not {value} or {check_keys}({value}) and {check_values}({value}.values()))"
         )
 
     def allowed(self) -> str:
-        key, value = self.key.allowed(), self.value.allowed()
+        key = self.key.allowed()
+        value = self.value.allowed()
         return f"a map of at most {self.count_max} pairs, from {key} to {value}"
 
 
 class TermTexts(MapOf):
-    """The terms of a task (`terms.py`), each written as a string."""
+    """The additional options of a task (see `messages/terms.py`), each encoded as a string."""
 
 
 @dataclass(frozen=True)
@@ -265,27 +294,36 @@ class Record(Kind):
 
 
 class JsonName(NamedTuple):
-    """In an annotation: the field's name in REST, if it differs by more than the unit."""
+    """An annotation that sets a field's name in REST.
+
+    It is not needed if the REST name only lacks the unit suffix, such as `_ms`.
+    """
 
     name: str
 
 
 def file_of(shape: type) -> str:
-    """The file that declares a message, for errors that tell a contributor what to edit."""
+    """Returns the path of the file that declares a message, for errors aimed at contributors."""
     return f"{shape.__module__.replace('.', '/')}.py"
 
 
 @cache
-def notes_of(shape: type, sort: type) -> dict[str, Any]:
-    """Field name -> the last instance of `sort` in its annotation, if it has one."""
-    hints = get_type_hints(shape, include_extras=True)
-    found = ((name, getattr(hint, "__metadata__", ())) for name, hint in hints.items())
-    return {name: note for name, notes in found for note in notes if isinstance(note, sort)}
+def notes_of(shape: type, note_type: type) -> dict[str, Any]:
+    """Returns the `Annotated` metadata of type `note_type` for each field that has any.
+
+    If a field has several such values, the last one wins.
+    """
+    notes: dict[str, Any] = {}
+    for name, hint in get_type_hints(shape, include_extras=True).items():
+        for note in getattr(hint, "__metadata__", ()):
+            if isinstance(note, note_type):
+                notes[name] = note
+    return notes
 
 
 @cache
 def kinds_of(shape: type) -> dict[str, Kind]:
-    """Field name -> kind, in the order of the fields."""
+    """Returns the kind of each field by its name, in the order of the fields."""
     kinds = notes_of(shape, Kind)
     for name in shape._fields:  # type: ignore[attr-defined]
         assert name in kinds, f"{shape.__name__}.{name} has no kind: give one in {file_of(shape)}"
@@ -293,25 +331,26 @@ def kinds_of(shape: type) -> dict[str, Kind]:
 
 
 def meaning_of(shape: type, name: str) -> str:
-    """What a field holds, as a phrase. It is empty if the annotation does not say."""
+    """Returns the description of a field, or "" if its annotation has none."""
     return str(notes_of(shape, str).get(name, ""))
 
 
 def core_of(kind: Kind) -> Kind:
-    """The kind of the value if it is not nil, or of the items if it is a list."""
-    kind = kind.inner if isinstance(kind, Maybe) else kind
+    """Returns the kind that remains after unwrapping a `Maybe`, and then a plain `ListOf`."""
+    if isinstance(kind, Maybe):
+        kind = kind.inner
     return kind.inner if type(kind) is ListOf else kind
 
 
 def record_in(kind: Kind) -> type | None:
-    """The shape of the records that a field holds; None if it holds none."""
+    """Returns the shape of the records in a field, or None if the field contains no records."""
     core = core_of(kind)
     return core.shape if isinstance(core, Record) else None
 
 
 @cache
 def compile_kind(kind: Kind) -> Callable[[Any], bool]:
-    """A function that is true for legal values of the kind."""
+    """Returns a function that tests whether a value is valid for the kind."""
     names: Names = {}
     source = kind.expression("v", names)
     return eval(f"lambda v: {source}", names)  # type: ignore[no-any-return]  # noqa: S307
@@ -319,54 +358,63 @@ def compile_kind(kind: Kind) -> Callable[[Any], bool]:
 
 @cache
 def compile_each(kind: Kind) -> Callable[[Iterable[Any]], bool]:
-    """A function that is true if all values are legal."""
+    """Returns a function that tests whether all values of an iterable are valid for the kind."""
     check = compile_check(kind.shape) if isinstance(kind, Record) else compile_kind(kind)
     return lambda values: all(map(check, values))
 
 
 def counts_of(shape: type) -> tuple[int, int]:
-    """How many fields an array for `shape` has at least and at most."""
-    most = len(shape._fields)  # type: ignore[attr-defined]
-    return most - len(shape._field_defaults), most  # type: ignore[attr-defined]
+    """Returns the minimum and maximum number of fields in an array that encodes `shape`."""
+    field_count = len(shape._fields)  # type: ignore[attr-defined]
+    optional_count = len(shape._field_defaults)  # type: ignore[attr-defined]
+    return field_count - optional_count, field_count
 
 
 @cache
 def compile_check(shape: type) -> Callable[[Any], bool]:
-    """A function that is true for a list which holds legal fields of `shape`."""
+    """Returns a function that tests whether a value is a valid list of the fields of `shape`."""
     names: Names = {}
     parameters, checks = _parameters_and_checks(shape, names)
-    fields = _bind(names, eval(f"lambda {parameters}: {checks}", names))  # noqa: S307
-    least, most = counts_of(shape)
-    source = f"lambda v: type(v) is list and {least} <= len(v) <= {most} and {fields}(*v)"
+    check = _bind(names, eval(f"lambda {parameters}: {checks}", names))  # noqa: S307
+    count_min, count_max = counts_of(shape)
+    source = f"lambda v: type(v) is list and {count_min} <= len(v) <= {count_max} and {check}(*v)"
     return eval(source, names)  # type: ignore[no-any-return]  # noqa: S307
 
 
 @cache
 def compile_make(shape: type) -> Callable[..., Any]:
-    """A function of the fields of `shape`: an instance, or None where a field is not legal.
+    """Returns a validating constructor for `shape`.
 
-    One call checks and builds, because it runs for every message. The caller counts the fields.
+    The constructor takes the fields as arguments. It returns an instance, or None if a field is
+    invalid. Validating and building in one call saves time for every message. The caller must check
+    the number of fields first.
     """
     names: Names = {}
     parameters, checks = _parameters_and_checks(shape, names)
-    new, cls = _bind(names, tuple.__new__), _bind(names, shape)
+    new = _bind(names, tuple.__new__)
+    cls = _bind(names, shape)
     values = "".join(f"f_{name}, " for name in kinds_of(shape))
     source = f"lambda {parameters}: {new}({cls}, ({values})) if {checks} else None"
     return eval(source, names)  # type: ignore[no-any-return]  # noqa: S307
 
 
 def _parameters_and_checks(shape: type, names: Names) -> tuple[str, str]:
-    """Source of the parameters (with defaults) of a function of all fields, and of its test."""
+    """Returns the source of a parameter list for all fields, and of their combined check.
+
+    For example: `"f_stale=_0"` and `"(f_stale is _0 or type(f_stale) is bool)"`.
+    """
     defaults = shape._field_defaults  # type: ignore[attr-defined]
-    parameters, checks = [], []
+    parameters = []
+    checks = []
     for name, kind in kinds_of(shape).items():
-        legal = kind.expression(f"f_{name}", names)
+        check = kind.expression(f"f_{name}", names)
         if name in defaults:
             default = _bind(names, defaults[name])
             parameters.append(f"f_{name}={default}")
-            # A field that is left out, or holds its default, is decided by one comparison.
-            checks.append(f"(f_{name} is {default} or {legal})")
+            # The identity test skips the full check for a field that has its default value.
+            checks.append(f"(f_{name} is {default} or {check})")
         else:
             parameters.append(f"f_{name}")
-            checks.append(f"({legal})")
-    return ", ".join(parameters), " and ".join(checks) or "True"
+            checks.append(f"({check})")
+    condition = " and ".join(checks) if checks else "True"
+    return ", ".join(parameters), condition

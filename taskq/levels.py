@@ -1,24 +1,34 @@
-"""Feature levels: `apply` does something new only when all members can do it (A14).
+"""Defines feature levels, which keep nodes of different versions in agreement during an upgrade.
 
-A cluster has a level, which is part of its replicated state. A version runs a range of levels, and
-reads every entry and state of these. While old and new versions work side by side, the level stays
-as it is. `taskq cluster upgrade` raises it when all members can run the next one. Nothing lowers
-it.
+All nodes apply the same log entries to their state machines, and must reach the same state. New
+behaviour may therefore begin only once all nodes support it (rule A14 in `cluster/DESIGN.md`).
 
-To change what an entry does, give the change a name and the next number here. The machine does the
-new thing only if `state.runs(levels.NAME)`. If the old rule is more than leaving that out, it goes
-into the `legacy.py` of its feature, and is called if `state.lacks(levels.NAME)`.
+The cluster's *feature level* is a number in the replicated state that selects the behaviour. Each
+version of taskq supports a range of levels. The level stays the same while old and new versions run
+side by side. Afterwards, `taskq cluster upgrade` raises it. It can never be lowered.
 
-A new command names its level in the registry (`since`), and is not proposed before. Never add a
-field to a command that goes through the log: make a new command, with a code of its own.
+To change the effect of a log entry, add a constant below with the next unreleased level. Guard the
+new behaviour with `state.runs(levels.NAME)`. If the old behaviour needs code of its own, put that
+code in the feature's `legacy.py`, and guard it with `state.lacks(levels.NAME)`.
+
+A new command declares its level with `since` in the registry, and cannot enter the log below that
+level. Never add a field to a command that enters the log. Define a new command instead.
+
+The comments below use these terms:
+
+- A *lane* is one tenant of a queue, and a *limit* is a named bound on rate or concurrency.
+- A submit *joins* an existing task with the same unique key, instead of creating another task.
+- A *run* is one execution of a task. A workflow stores its progress as *steps*.
+- A *dead* task has failed permanently, and a *redrive* makes it run again.
+- The *digest* is a checksum with which nodes verify that their states are equal.
 """
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
-# The levels that this version runs, with what each brought. A level is dropped, the lowest first,
-# only when no cluster that runs it may be upgraded to this version any more.
+# The levels that this version supports, each with a summary for operators. Remove the lowest level
+# only when upgrades from that level are no longer supported.
 FEATURES = {
     1: "the first version",
     2: "the cluster's wall time can be set back after all clocks were wrong; empty queues are"
@@ -48,46 +58,48 @@ FEATURES = {
 }
 LEVEL_MIN = min(FEATURES)
 LEVEL_MAX = max(FEATURES)
-# The level of a state that names none. The first byte of an entry is its level.
+# The level that is assumed if a stored state does not record one.
 LEVEL_FIRST = 1
-# The highest level that fits this byte.
+# The highest possible level. A log entry stores its level in its first byte.
 LEVEL_LIMIT = 255
 
-# The changes of what an entry does, each with the level that brought it. One more, which workers
-# must know too, is `sealed.RESTART_LEVEL`.
+# Each constant below names a change of behaviour. Its value is the level that introduced the
+# change. `sealed.RESTART_LEVEL` is defined separately, because workers also need it.
 
-# The log's wall time may go back, and its moves are noted.
+# The cluster's wall-clock time can be set back, and its jumps are recorded.
 WALL_GOES_BACK = 2
-# Ended tasks grow old by cluster time, and not by wall time.
+# The age of an ended task is measured by the cluster's monotonic time instead of wall-clock time.
 AGE_BY_CLUSTER_TIME = 2
-# If there are as many queues as there may be, an empty one gives way to a new one.
+# At the maximum number of queues, creating a queue deletes an empty one.
 QUEUES_GIVE_WAY = 2
 # Clients cannot submit to the queue of webhooks.
 WEBHOOK_QUEUE_RESERVED = 2
 # Tasks are indexed by state, queue and name.
 TASK_INDEX = 2
-# A node may hold records back, so they are not in the digest that nodes compare.
+# A node may delay writing some records, so the digest excludes those records.
 LATE_WRITES = 2
-# Ids of removed tasks share the records that say when they are forgotten.
+# One record stores the expiry time for the ids of several removed tasks.
 IDS_FORGOTTEN_TOGETHER = 2
 
 # A submit joins only a task that will still do its work.
 JOIN_ONLY_LIVING = 3
-# A debounced submit gives the waiting task all its options, and keeps what held that task back.
+# A debounced submit replaces all options of the waiting task, but keeps any hold on that task.
 DEBOUNCE_TAKES_OVER = 3
-# A run that was replaced by a later submit of its unique key is not tried again.
+# A task is not retried if a later submit with the same unique key has replaced it.
 SUCCESSOR_REPLACES_RETRY = 3
-# The id of a submit that joined a task is known for as long as that task's id.
+# The id of a submit that joined a task is remembered as long as the id of that task.
 JOINED_IDS_LAST = 3
-# Idempotency keys and schedules get ids that no other tenant can take, and repeats are compared.
+# Idempotency keys and schedules get task ids that no other tenant can take. A repeated submit is
+# compared with the original.
 KEYED_IDS = 3
-# Lanes keep their sums while they are idle, and new lanes do not all start at the front.
+# An idle lane remembers the worker time that it has used, and new lanes do not all go first.
 FAIR_SHORT_LANES = 3
-# Starts mark the lines that they overtake, and weights count behind a full limit.
+# Capacity is reserved for tasks that others keep overtaking. The weights of lanes also apply to
+# tasks that wait for a full limit.
 RESERVATIONS = 3
-# Each receiver of webhooks has a lane and a bound, and deliveries take no room from tasks.
+# Each webhook receiver has its own lane and bound. Deliveries do not use the capacity for tasks.
 RECEIVER_LANES = 3
-# A schedule's due times cannot put its debounced task off for ever.
+# A schedule that fires often cannot postpone its debounced task indefinitely.
 SCHEDULE_DEBOUNCE_BOUNDED = 3
 # Versions of an app are compared as in PEP 440.
 PEP_440_VERSIONS = 3
@@ -95,57 +107,60 @@ PEP_440_VERSIONS = 3
 REFUSED_WRITES_EVICT_NOTHING = 3
 # A script that claims through REST is alive while it holds a lease.
 SCRIPT_WORKERS = 3
-# The reason of a task that no worker knows names its encryption key.
+# If a task dies because no worker recognises it, the stored reason names its encryption key.
 KEY_IN_REASON = 3
 # Tasks and run times are counted by task name.
 NAME_COUNTS = 3
-# Tasks can be found in the order of time.
+# Tasks can be searched in chronological order.
 TIMELINE = 3
-# The digest has payloads, deadlines of leases and requests to cancel again.
+# The digest covers payloads, lease deadlines and cancellation requests, despite `LATE_WRITES`.
 PARTS_IN_DIGEST = 3
 # The limits of workflows and of output are settings.
 WORKFLOW_SETTINGS = 3
 
-# Queues and lanes have caps. Woken workflows do not count against them, and a submit may pass them.
+# Queues and lanes can cap their number of waiting tasks. Resumed workflows are not counted, and a
+# submit can be exempt.
 CAPS = 4
 # Tasks that are scheduled far ahead have bounds of their own.
 DELAYED_BOUND = 4
-# The commands of an entry share one bound on what they clear out of their way.
+# All commands of a log entry share one budget for incidental clean-up of tasks and keys.
 SHARED_SPARE_WORK = 4
-# Tasks that a worker claims ahead cost their lanes less time, and their starts can be taken back.
+# Lanes are charged less time for prefetched tasks. If a worker returns such a task unstarted, the
+# start no longer counts against rate limits.
 CLAIMS_AHEAD = 4
-# A repeated change of a map may have another TTL.
+# A retried write to a map is recognised as a duplicate even if its TTL differs.
 REPEAT_IGNORES_TTL = 4
-# New workflows are held while those that have begun pass `steps_max_bytes`.
+# New workflows wait while the workflows in progress exceed `steps_max_bytes`.
 HELD_WORKFLOWS = 4
 # A run can say that its task is a workflow, without storing a step (`StepKind.WORKFLOW`).
 WORKFLOW_ANNOUNCED = 4
-# A workflow whose first run has failed or was lost runs again when it is cancelled, to undo it.
-# No signal overtakes a cancel that came during the first step.
+# A cancelled workflow whose first run failed or was lost runs again, so that it can compensate.
+# A cancellation that arrives during the first step is delivered before any later signal.
 UNDO_FIRST_RUN = 4
-# A note does not reset the counts of a task's failures.
+# Storing a bookkeeping step (`StepKind.NOTE`) does not reset a task's failure counts.
 NOTES_ARE_NO_PROGRESS = 4
-# Once a run has stored a result, later runs are no longer told when the wait before it began.
+# Storing a step's result clears the recorded start time of the workflow's previous wait.
 RESULTS_END_WAITED = 4
-# A parent whose children find no room waits for it. Children that are cancelled at once need none.
+# A workflow waits if there is no capacity for its child tasks. Children that are cancelled
+# immediately need no capacity.
 PARENTS_WAIT_FOR_ROOM = 4
-# The cancel of a workflow spares its shielded children.
+# Cancelling a workflow does not cancel the children that it has marked as shielded.
 SHIELDED_CHILDREN = 4
 # A workflow is `retrying` while one of its steps awaits a retry (`StepKind.BACKOFF`).
 STEP_BACKOFF = 4
-# A wait can say how far its run has come (`StepKind.PASSED`).
+# A workflow that begins to wait can record how far its run has progressed (`StepKind.PASSED`).
 PASSED_STEPS = 4
-# Neither the machine nor a worker reads unread signals again after a restart.
+# When a workflow restarts, its unread signals stay in place, and need not be loaded again.
 SIGNAL_BACKLOG = 4
-# The machine knows which signals were read, and keeps the keys of dropped ones.
+# The state records which signals were read, and keeps the idempotency keys of deleted signals.
 UNREAD_SIGNALS = 4
-# No step takes back output from before a restart.
+# Output that a workflow wrote before it restarted is never retracted by a later step.
 OUTPUT_OUTLASTS_RESTART = 4
-# The limits of a task's output leave out what encryption adds.
+# The size limits of a task's output exclude the overhead of encryption.
 OUTPUT_BY_CLEAR_SIZE = 4
-# After every entry, flow control watches the same tasks as on a node that has just started.
+# Flow control recomputes after every entry which tasks it tracks, as a restarted node would.
 WATCH_AS_AFTER_START = 4
-# A signal can be closed, start its receiver, and get an answer.
+# A workflow can close a signal or answer it, and a signal can start the workflow that receives it.
 MAILBOX = 4
 # A step that its workflow has interrupted never runs again, so it keeps its output.
 INTERRUPTED_OUTPUT = 4
@@ -153,11 +168,11 @@ INTERRUPTED_OUTPUT = 4
 VALUES = 4
 # A dead child cannot be redriven once a redrive of its parent has dropped its step.
 REPLACED_CHILDREN = 4
-# A dead workflow keeps a cancel for its redrive.
+# Cancelling a dead workflow is remembered, and takes effect if the workflow is redriven.
 CANCEL_OF_DEAD = 4
-# Workers have a release, and their names are kept after they have gone.
+# Workers report the release of their app, and the names of former workers are kept.
 FORMER_WORKERS = 4
-# The reason of a dead task has the message of a stack of Node.js, and not its last frame.
+# For a Node.js stack trace, a dead task's reason is the error message instead of the last frame.
 STACK_REASONS = 4
 # Suspended workflows are indexed by what they wait for.
 WAIT_INDEX = 4
@@ -166,29 +181,29 @@ READY_TIMES = 4
 # Workers publish their functions.
 CATALOGUE = 4
 
-# A node stores large log entries in files. This changes its disk format, and no entry's effect.
+# A node stores large log entries in separate files. This changes only the disk format.
 ENTRY_FILES = 5
-# Schedules and functions are those of the latest release that has running workers.
+# The latest app release with running workers determines the schedules and published functions.
 RUNNING_CODE = 5
-# Notes about the turns of an async workflow don't count among the steps that a task may have.
+# The steps that record the order of events in an async workflow are exempt from the step limit.
 FREE_TURN_NOTES = 5
-# Workflows have an undo log, and do not end before their undos have run.
+# Workflows can declare compensating tasks (undos). A rollback ends only after these have run.
 DECLARED_UNDOS = 5
-# Workflows may repeat the names of steps, which are stored with a digest of their arguments.
+# Workflows may repeat step names. Such steps are stored with a hash of their arguments.
 REPEATED_NAMES = 5
 # A workflow that has filled the space for its steps gets a reserve for its compensation.
 STEP_RESERVE = 5
-# A redrive also retries the children whose errors the workflow has not got.
+# A redrive also retries failed children whose errors the workflow has not yet received.
 SAFE_REDRIVES = 5
-# The generated keys of signals are known only for the repeat window after a restart.
+# After a workflow restarts, the generated keys of its signals expire with the deduplication window.
 GENERATED_KEYS_EXPIRE = 5
-# The unread signals of a completed workflow move to the next one only as that reads them.
+# The unread signals of a completed workflow move to its successor gradually, as they are read.
 BACKLOG_STAYS = 5
 # A workflow waits if the receiver of its signal cannot take it yet.
 SENDS_WAIT = 5
-# Of workflows that wait for each other without a timeout, the youngest fails.
+# If workflows wait for each other without a timeout, the youngest of them fails.
 WORKFLOW_DEADLOCKS = 5
-# A worker whose runs all wait can claim the tasks that they need, out of turn.
+# If all runs on a worker wait for other tasks, the worker can claim those tasks by their ids.
 CLAIMS_BY_ID = 5
 # Steps, results of children, signals, answers and named values may have `result_size_max` bytes.
 ONE_SIZE_LIMIT = 5
@@ -196,29 +211,29 @@ ONE_SIZE_LIMIT = 5
 LARGE_BUDGETS = 5
 # Leaders propose `limits.CONTENT_SIZE_DEFAULT` for the size limits that their configuration omits.
 LARGE_DEFAULTS = 5
-# A claim ends with its first large task, so one answer never keeps the leader for long.
+# A claim returns at most one large task, so that its reply never occupies the leader for long.
 LARGE_TASK_ENDS_CLAIM = 5
 # The run of a busy workflow may wait briefly for its next signal, without being suspended.
 RUNS_LINGER = 5
-# In a set of the index that gets few tasks, the ids of four seconds share a record.
+# In rarely used parts of the task index, one record holds the ids from a period of four seconds.
 SPARSE_SETS = 5
-# A generation of noted tasks is moved to its sets by several entries.
+# Writing a batch of buffered changes to the task index is spread over several log entries.
 GRADUAL_FILING = 5
 
 
 class Build(NamedTuple):
-    """What a node runs: the package's version, and the levels that it can run."""
+    """A node's version of taskq, and the range of feature levels that this version supports."""
 
     version: str
     level_min: int = LEVEL_MIN
     level_max: int = LEVEL_MAX
 
     def runs(self, level: int) -> bool:
-        """Whether it can be a member of a cluster of this level."""
+        """Returns whether this version supports the feature level."""
         return self.level_min <= level <= self.level_max
 
     def text(self) -> str:
-        """Such as "taskq 0.1.0, which runs feature level 1"."""
+        """Returns a description such as "taskq 0.1.0, which supports feature level 1"."""
         levels = f"{self.level_min} to {self.level_max}"
         if self.level_min == self.level_max:
             levels = str(self.level_max)

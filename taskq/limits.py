@@ -1,33 +1,37 @@
-"""Every limit of the protocol and the machine, each with its reason.
+"""Defines the fixed limits and defaults of the protocol and the state machine.
 
-Limits that an operator may change live in the configuration and reach the machine as replicated
-`Settings`; those here are fixed for a protocol version. Units: `_size` bytes, `_ms` milliseconds.
+These values are fixed for a protocol version. Limits that an operator can change are in the
+configuration, and reach the state machine as replicated `Settings`.
+
+Names with `SIZE` are in bytes, or in characters for strings. Names with `MS` are in milliseconds. A
+worker *claims* tasks, and then holds each one under a *lease*, which a *token* identifies. A *lane*
+is one tenant of a queue.
 """
 
 from typing import Final
 
-# What names are made of that go into addresses, certificates and files, as a regular expression.
+# The pattern for names that are used in addresses, certificates and file names.
 NAME_PATTERN: Final = r"[A-Za-z0-9._-]{1,64}"
 
 KIB: Final = 1024
 MIB: Final = 1024 * KIB
 
-# A frame is read whole before it is decoded: 16 MiB bounds what one connection can make us hold.
+# A frame is buffered completely before it is decoded. This bounds the buffer of one connection.
 FRAME_SIZE_MAX: Final = 16 * MIB
-# What a frame holds beside payloads: ids, names, headers. Claims are packed up to this margin.
+# The space in a frame that is reserved for ids, names and headers. Payloads may fill the rest.
 FRAME_MARGIN: Final = 64 * KIB
 # The highest value of the settings `payload_size_max` and `result_size_max`.
 CONTENT_SIZE_MAX: Final = FRAME_SIZE_MAX - FRAME_MARGIN
-# Their default. A reply with one such value fits the 4 MiB that gRPC clients accept by default.
+# The default of both settings. A reply with one such value fits gRPC's default limit of 4 MiB.
 CONTENT_SIZE_DEFAULT: Final = 3 * MIB
-# An ended task or a value of a map above this size is large, and has another retention budget.
+# Ended tasks and map values above this size count against a separate retention budget.
 SMALL_SIZE_MAX: Final = MIB
-# One entry is one disk write and one network message: small enough not to delay a heartbeat.
+# A log entry is written and sent in one piece, so it must be too small to delay a Raft heartbeat.
 ENTRY_SIZE_MAX: Final = 4 * MIB
-# Tasks in one SubmitTasks, TaskResults, ... frame: bounds the work of one entry (about 10 ms).
+# The maximum number of tasks in a batch request. A full batch is applied in about 10 ms.
 BATCH_COUNT_MAX: Final = 1_000
-# The commands of one entry weigh at most this (`registry.message`), so that it is applied in a few
-# milliseconds. A heavier command has an entry of its own.
+# The maximum total weight of the commands in one log entry (see `registry.message`). Such an entry
+# is applied in a few milliseconds. A heavier command gets an entry of its own.
 ENTRY_WEIGHT: Final = 512
 
 QUEUE_COUNT_MAX: Final = 10_000
@@ -35,14 +39,14 @@ QUEUE_NAME_PATTERN: Final = r"[A-Za-z0-9._:-]{1,200}"
 TASK_NAME_SIZE_MAX: Final = 200
 HEADER_COUNT_MAX: Final = 32
 HEADER_SIZE_MAX: Final = 1 * KIB
-# A task with this header keeps its payload from everybody but workers that claim it.
+# If a task has this header, only the workers that claim the task can see its payload.
 HIDE_ARGS_HEADER: Final = "taskq-hide-args"
-# A claim adds these to a task that has a lane or limits, if they fit: the worker should start it
-# at once, because its lease is what counts.
+# A claimed task that has a lane or named limits gets these headers, if they fit. They tell the
+# worker to start the task at once, because it counts as running from the start of its lease.
 LANE_HEADER: Final = "taskq-lane"
 LIMITS_HEADER: Final = "taskq-limits"
 WORKER_NAME_SIZE_MAX: Final = 200
-# Longer error texts are cut, not refused: losing the tail of a traceback must not lose an outcome.
+# Longer error texts are truncated. Refusing them would lose the report that the task has failed.
 ERROR_SIZE_MAX: Final = 64 * KIB
 # How many ended attempts are kept with a task; older ones are forgotten.
 ATTEMPT_HISTORY_MAX: Final = 20
@@ -58,16 +62,16 @@ MAX_RETRIES_DEFAULT: Final = 3
 BACKOFF_MS_DEFAULT: Final = 1_000
 BACKOFF_MAX_MS_DEFAULT: Final = 3_600_000
 
-# Ten years: further away is a unit mistake (seconds taken for milliseconds), not a plan.
+# Ten years. A longer duration is almost certainly a confusion of units.
 DURATION_MS_MAX: Final = 10 * 365 * 86_400_000
-# Wall times up to the year 9999, so that every date library can show them.
+# The end of the year 9999. Not every date library can display later times.
 WALL_MS_MAX: Final = 253_402_300_799_999
-# A task that no worker of its queue knows by name ends after so many releases.
+# A worker returns a task whose name it does not know. After this many returns, the task fails.
 UNKNOWN_RELEASES_MAX: Final = 10
-# The first word of the reason of such a task.
+# The failure reason of such a task begins with this word.
 UNKNOWN_TASK: Final = "UNKNOWN_TASK"
-# Each of these delays is twice the one before, up to the last; 1 s to 64 s are four minutes in all:
-# longer than a rolling deploy stays between two versions.
+# The delay after each such return doubles from 1 s up to 64 s. The delays add up to four minutes,
+# which gives a rolling deploy time to start workers that know the task.
 UNKNOWN_DELAY_MS_DEFAULT: Final = 1_000
 UNKNOWN_DELAY_MS_MAX: Final = 64_000
 # A shorter lease would end between two heartbeats of a busy worker.
@@ -77,85 +81,98 @@ LEASE_MS_DEFAULT: Final = 30_000
 HEARTBEAT_INTERVAL_MS_DEFAULT: Final = 15_000
 # A worker is dead after this many heartbeat intervals without any contact.
 DEAD_WORKER_INTERVALS: Final = 2
-# Claims wait in memory at the leader: a longer wait is a new claim.
+# The longest time that a request waits in the leader's memory. To wait longer, send it again.
 WAIT_MS_MAX: Final = 300_000
 CLAIM_QUEUE_COUNT_MAX: Final = 100
 CLAIM_COUNT_MAX: Final = 1_000
-# Claims of one worker whose answers it has not yet confirmed.
+# The maximum number of claim replies that one worker may leave unconfirmed.
 CLAIMS_REMEMBERED_MAX: Final = 1_000
 HEARTBEAT_TOKEN_COUNT_MAX: Final = 10_000
-# A lease that no heartbeat can name would run out; each costs about 1 KiB of memory.
+# All leases of a worker must fit into one heartbeat, or some would expire. Each lease takes about
+# 1 KiB of memory.
 LEASES_PER_WORKER_MAX: Final = HEARTBEAT_TOKEN_COUNT_MAX
 WORKER_COUNT_MAX: Final = 100_000
-# What a list of workers shows of each: a thousand of them are one answer.
+# The queues and tasks that a listing shows per worker. A thousand workers must fit into one reply.
 WORKER_QUEUES_SHOWN: Final = 10
 WORKER_TASKS_SHOWN: Final = 3
 LIST_LIMIT_MAX: Final = 1_000
-# Records one listing looks at before it hands back a cursor, however few matched.
+# A listing returns a page after scanning this many records, even if few of them matched.
 LIST_SCAN_MAX: Final = 2_000
-# Failures that one answer looks at: their errors are read as well, some 20 ms for so many.
+# The number of failed tasks that are scanned per page. Reading their errors takes about 20 ms.
 FAILURE_SCAN_MAX: Final = 1_000
-# Minutes that an answer about the past may have: a day. Nodes keep fewer.
+# The maximum number of minutes in a `History` reply, which is one day. Nodes keep fewer.
 HISTORY_COUNT_MAX: Final = 1_440
-# Queues of which one question asks what went on.
+# The maximum number of queues in one `GetHistory` request.
 HISTORY_QUEUE_COUNT_MAX: Final = 10
-# Tasks or queues of which one question asks why they wait: two pages of a screen.
+# The maximum number of items in `ExplainTasks` or `ExplainQueues`. It covers two displayed pages.
 EXPLAIN_COUNT_MAX: Final = 100
-# Deadlines one Advance, and records one purge or Retain, act upon: bounds the work of one entry.
+# The number of deadlines or records that one `Advance`, `Retain` or purge command processes. This
+# bounds the work of one log entry.
 ADVANCE_LIMIT: Final = 1_000
 DEADLINE_MS_DEFAULT: Final = 30_000
-# Longest time to say Hello on a new connection.
+# A client must send `Hello` within this time after connecting.
 HELLO_SECS: Final = 10
-# Default of how long repeats of an ended task's id are recognised at least (cluster time).
+# By default, the id of an ended task is remembered at least this long, to detect duplicate submits.
 DEDUP_WINDOW_MS_DEFAULT: Final = 600_000
 
-# Terms of a task (`terms.py`). The longest is a URL, or all names of limits.
+# Terms are a task's additional options (`messages/terms.py`). The longest values are a webhook URL
+# and the list of the task's named limits.
 TERM_COUNT_MAX: Final = 16
 TERM_SIZE_MAX: Final = 2_000
 UNIQUE_SIZE_MAX: Final = 500
 LANE_SIZE_MAX: Final = 200
 TAG_SIZE_MAX: Final = 200
-# Each is a key in the state.
+# Each tag adds a key to the stored state.
 TAGS_PER_TASK_MAX: Final = 16
-# Each is looked at when a run starts and when it ends.
+# Each named limit of a task is checked whenever the task starts or stops running.
 LIMITS_PER_TASK_MAX: Final = 8
 CONCURRENCY_MAX: Final = 1_000_000
 RATE_MAX: Final = 1_000_000_000
 WEIGHT_MAX: Final = 1_000
 NOTE_SIZE_MAX: Final = 500
-# Limits, weights and blocks are all in memory, and read at a start: so many of each.
+# The maximum number of flow control rules of each type: named limits, lane weights and blocks. A
+# node loads all rules into memory when it starts.
 RULE_COUNT_MAX: Final = 10_000
-# So are lines (`machine/flow/lines/`), of which each lane with tasks has at least one.
+# A line is a group of similar waiting tasks (`machine/flow/lines/`). Lines are also kept in memory.
+# Every lane that has tasks has at least one line.
 LINE_COUNT_MAX: Final = 100_000
-# A start and an end of a run look at all lines of its lane.
+# All lines of a lane are visited whenever one of the lane's tasks starts or stops running.
 LINES_PER_LANE_MAX: Final = 200
-# Waits of runs for other tasks that are noted. They are in memory, too.
+# Nodes record in memory which running tasks wait for other tasks. This bounds those records.
 WAIT_COUNT_MAX: Final = 100_000
-# The machine puts a task into this queue for each task with the term `notify` that ends.
+# When a task with the option `notify` ends, a task that delivers its webhook enters this queue.
 WEBHOOK_QUEUE: Final = "taskq.webhooks"
-# Deliveries to one host and port that run at once, and how many receivers have lanes of their own.
+# The maximum number of concurrent webhook deliveries to one receiver (a host and port).
 RECEIVER_CONCURRENCY: Final = 16
+# The maximum number of webhook receivers that get a lane of their own.
 RECEIVER_COUNT_MAX: Final = 1_000
-# A worker whose id begins like this is a part of a gateway. It is not counted or listed.
+# The id prefix of the gateway's internal workers, which are not counted or listed.
 GATEWAY_WORKER_MARK: Final = b"taskq.gw"
-# A gateway registers with this name and interval for a script that claims without registering.
+# A script can claim tasks through REST without registering as a worker. The gateway then registers
+# on its behalf, with this name prefix and heartbeat interval.
 SCRIPT_NAME_PREFIX: Final = "rest@"
 SCRIPT_INTERVAL_MS: Final = 3_600_000
 
-# Upper bounds in seconds of the buckets of `tq_task_processing_duration_seconds`, in milliseconds.
+# The upper bounds of the buckets of the histogram `tq_task_processing_duration_seconds`.
 DURATION_BUCKETS_MS: Final = (
     5, 10, 25, 50, 100, 250, 500,
     1_000, 2_500, 5_000, 10_000, 30_000, 60_000,
     300_000, 900_000, 3_600_000,
 )  # fmt: skip
 
-# Tokens that a restore skips: more claims than any cluster makes between a backup and its loss. It
-# is small enough for eight million restores, because tokens have 63 bits.
+# Restoring a backup skips this many tokens, so that tokens issued after the backup are not reused.
+# No cluster makes that many claims between backups. Tokens have 63 bits, which is still enough for
+# eight million restores.
 SKIPPED_TOKEN_COUNT: Final = 1 << 40
 
 
-def backoff_delay_ms(first_ms: int, max_ms: int, retry: int, lot: int) -> int:
-    """The delay before a retry, counted from 1. It doubles with each, and the number `lot` moves it
-    by up to a fifth, so that tasks which have failed together do not return together."""
-    delay = min(first_ms << min(retry - 1, 40), max_ms)
-    return min(delay * (800 + lot % 401) // 1000, max_ms)
+def backoff_delay_ms(first_ms: int, max_ms: int, retry: int, jitter_seed: int) -> int:
+    """Returns the delay before a retry, using exponential backoff with jitter.
+
+    The delay is `first_ms` for retry 1, and doubles with each further retry, up to `max_ms`.
+    `jitter_seed` varies it by up to 20 %, so that tasks that failed together do not retry together.
+    """
+    doublings = min(retry - 1, 40)  # After 40 doublings, even 1 ms exceeds `DURATION_MS_MAX`.
+    delay = min(first_ms << doublings, max_ms)
+    jitter_permille = 800 + jitter_seed % 401  # from 800 to 1200
+    return min(delay * jitter_permille // 1000, max_ms)

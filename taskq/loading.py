@@ -1,4 +1,9 @@
-"""Imports the parts of the public interface, and copies their names into the package `taskq`."""
+"""Imports the public interface, and copies its names into the package `taskq`.
+
+To keep `import taskq` fast, the interface has two parts. `taskq.public.core` is loaded at once.
+`taskq.public.deferred` is loaded when a program first uses one of its names. For that purpose,
+`taskq/__init__.py` installs `find_attribute` as the package's `__getattr__`.
+"""
 
 import os
 import sys
@@ -18,8 +23,8 @@ root_package: ModuleType = weakref.proxy(sys.modules["taskq"])
 def is_help_command() -> bool:
     """Returns whether this process is `taskq --help`, which needs none of the library.
 
-    Python imports the package before the command's entry point, so the command cannot say this
-    itself. If a wrapper script of that name uses the library, `find_attribute` loads it.
+    Python imports the package before it runs the command, so the command cannot set a flag in
+    time. A false positive is harmless, because `find_attribute` loads the library on demand.
     """
     arguments = getattr(sys, "argv", [])
     return arguments[1:] in (["--help"], ["-h"]) and os.path.basename(arguments[0]) == "taskq"
@@ -36,7 +41,7 @@ def load_core() -> None:
 def load_all() -> None:
     """Loads all public names, including those of workers and workflows."""
     if "__all__" in vars(root_package):
-        return
+        return  # Everything is loaded already.
     restore_hook = keep_interrupts()
     try:
         names = _export("taskq.public.core") + _export("taskq.public.deferred")
@@ -46,10 +51,10 @@ def load_all() -> None:
 
 
 def find_attribute(name: str) -> object:
-    """Returns an attribute of `taskq` that is not loaded yet. Raises AttributeError."""
+    """Loads and returns an attribute of `taskq`. Raises AttributeError if it does not exist."""
     if _has_submodule(root_package, name):
         return _import_submodule(root_package, name)
-    # Tools probe every module for names such as `__wrapped__`, which must load nothing.
+    # Tools probe every module for names such as `__wrapped__`. That must not trigger imports.
     if name == "__all__" or not name.startswith("_"):
         load_all()
     if name in vars(root_package):
@@ -70,7 +75,8 @@ def _export(module_name: str) -> list[str]:
     """Copies the public names of a module into `taskq`, and returns them."""
     module = import_module(module_name)
     for name in module.__all__:
-        vars(root_package).setdefault(name, getattr(module, name))  # a test may have patched it
+        # Keep an existing value, because a test may have patched it.
+        vars(root_package).setdefault(name, getattr(module, name))
     return list(module.__all__)
 
 

@@ -1,6 +1,10 @@
-"""The one registry of messages: codec, dispatch, roles, metric names and pages derive from it.
+"""The registry of all protocol messages.
 
-A message's class declares everything but its handler. CONTRIBUTING.md has the recipe.
+A message is a `NamedTuple` class, called its *shape*. The decorator `message` registers the class,
+and `route` exposes it in the REST API. The codec, request dispatch, access control, metric names
+and reference pages are all derived from this registry.
+
+Only a message's handler is declared elsewhere. CONTRIBUTING.md explains how to add a message.
 """
 
 from __future__ import annotations
@@ -16,28 +20,28 @@ from taskq.levels import LEVEL_FIRST
 
 Shape = TypeVar("Shape", bound=type)
 Value = TypeVar("Value")
-# The work of a command, in tasks: a number, or a function of the command. Records inside a command
-# may be plain lists.
+# An estimate of a command's work, measured in tasks. It is a constant, or a function that takes the
+# command. Such a function must expect nested records to be plain lists.
 Weight = int | Callable[[Any], int]
 
-# The highest code, reserved for the day when all others are taken. A frame of this type will carry
-# the number of its message in its payload. See "The extension code" in docs/protocol.md.
+# The highest code is reserved for use once all other codes are taken. A frame of this type will
+# carry the real message number in its payload. See "The extension code" in docs/protocol.md.
 EXTENSION_CODE = 0x7E
 
 
 class Sort(Enum):
-    """Who handles a message."""
+    """The category of a message, which determines how it is handled."""
 
-    SESSION = "session"  # about the connection; answered by the node that holds it
-    COMMAND = "command"  # changes state: goes through the log, `machine.apply` answers
-    READ = "read"  # answered from the leader's applied state
-    CLUSTER = "cluster"  # about the nodes themselves; no part of the replicated state
-    INTERNAL = "internal"  # a log entry that the leader's monitors make; never on the wire
-    PUSH = "push"  # sent by the node without a request
+    SESSION = "session"  # Concerns the connection. The connected node answers it.
+    COMMAND = "command"  # Changes the state. It is replicated, and the state machine answers it.
+    READ = "read"  # Queries the leader's state.
+    CLUSTER = "cluster"  # Concerns the nodes themselves, rather than the replicated state.
+    INTERNAL = "internal"  # The leader adds it to the log. Clients cannot send it.
+    PUSH = "push"  # A node sends it to a client without a request.
 
 
 class Role(Enum):
-    """What a credential must carry to send a message."""
+    """The role that an API key needs in order to send a message."""
 
     ANYONE = "anyone"
     PRODUCER = "producer"
@@ -46,37 +50,37 @@ class Role(Enum):
 
 
 class By(Enum):
-    """The scope rule: what decides whether a key that is limited to some queues may send a message.
+    """The rule that authorizes a message if the API key is restricted to certain queues.
 
-    `cluster/server/access/scope.py` applies it. In a batch, QUEUE and TASK judge each member.
+    `cluster/server/access/scope.py` applies it. QUEUE and TASK check each item of a batch.
     """
 
-    QUEUE = "queue"  # the key must cover the field `queue`; nil means all queues that it covers
-    QUEUES = "queues"  # it must cover every name in the field `queues`
-    TASK = "task_id"  # it must cover the queue of the task `task_id`
-    WORKER = "worker_id"  # allowed, because the node replaces `worker_id` by an id of the scope
-    ANSWER = "answer"  # allowed, because the handler leaves other queues out of the answer
-    FEATURE = "feature"  # a function in `scope_rules` of the message's `Feature`
-    DENY = "deny"  # only a key for all queues may send it
+    QUEUE = "queue"  # The key must cover the field `queue`. None selects all of the key's queues.
+    QUEUES = "queues"  # The key must cover every name in the field `queues`.
+    TASK = "task_id"  # The key must cover the queue of the task `task_id`.
+    WORKER = "worker_id"  # Always allowed. The node maps `worker_id` to an id in the key's scope.
+    ANSWER = "answer"  # Always allowed. The handler omits other queues from the reply.
+    FEATURE = "feature"  # A function in `scope_rules` of the message's `Feature` decides.
+    DENY = "deny"  # Never allowed. The message needs a key for all queues.
 
 
 class Way(Enum):
-    """How REST makes a command and answers it, if not from its fields alone."""
+    """How the REST gateway translates between an HTTP request and a command."""
 
-    PLAIN = "plain"
-    SUBMIT = "submit"  # one task, or many at once
-    CLAIM = "claim"  # for a worker that has not registered
-    LEASE = "lease"  # `claim` in the path is task id and token
-    WRITE = "write"  # as LEASE, for a batch of one write with texts
-    STREAM = "stream"  # asks again and again, and answers with server-sent events
-    SIGNAL = "signal"  # with `wait`, it goes on as ANSWER
-    ANSWER = "answer"  # 202 if there is none yet, 409 if there will be none
-    ONE_OF_MANY = "one of many"  # a batch of the one task in the path
-    ONE_KEY = "one key"  # of a map; 404 if it is missing
+    PLAIN = "plain"  # The request's parameters map directly to the command's fields.
+    SUBMIT = "submit"  # Accepts either one task or a list of tasks.
+    CLAIM = "claim"  # Claims tasks, also for a worker that has not registered.
+    LEASE = "lease"  # The path parameter `claim` contains the task id and the lease token.
+    WRITE = "write"  # Like LEASE. Wraps the texts in a batch with a single write of task output.
+    STREAM = "stream"  # Polls repeatedly, and responds with server-sent events.
+    SIGNAL = "signal"  # Sends a signal to a workflow. With `wait`, it then continues like ANSWER.
+    ANSWER = "answer"  # Returns a signal's answer, 202 if it is pending, or 409 if none will come.
+    ONE_OF_MANY = "one of many"  # Sends a batch that contains only the task in the path.
+    ONE_KEY = "one key"  # Reads one key of a map. Responds with 404 if the key is missing.
 
 
 class Route(NamedTuple):
-    """A request of REST, and the command that it stands for; see `route`."""
+    """A REST endpoint and the command that it sends. `route` explains the fields."""
 
     method: str
     pattern: str
@@ -96,32 +100,30 @@ class Route(NamedTuple):
         return self.method in ("GET", "DELETE")
 
 
-class _FirstUse(Generic[Value]):
-    """An attribute that is made when first asked for. Two threads may make it at once: both get
-    equal ones. `functools.cached_property` has a lock up to Python 3.11: a process that was forked
-    while another thread held it would wait for ever."""
+class _CachedProperty(Generic[Value]):
+    """A variant of `functools.cached_property` that takes no lock.
 
-    def __init__(self, make: Callable[[Any], Value]) -> None:
-        self._make = make
+    The standard class takes a lock up to Python 3.11. A process that is forked while another thread
+    holds that lock would deadlock. Without the lock, two threads may both compute the value, which
+    is harmless here.
+    """
+
+    def __init__(self, compute: Callable[[Any], Value]) -> None:
+        self._compute = compute
         self._name = ""
 
     def __set_name__(self, _owner: type, name: str) -> None:
         self._name = name
 
-    def __get__(self, thing: Any, _owner: type | None = None) -> Value:
-        value = thing.__dict__[self._name] = self._make(thing)
+    def __get__(self, instance: object, _owner: type | None = None) -> Value:
+        value = self._compute(instance)
+        instance.__dict__[self._name] = value
         return value
 
 
 @dataclass(frozen=True)
 class Message:
-    """A row of the registry.
-
-    `code` is the message type on the wire and in the log, never reused. `reply` is the shape of
-    the answer (None for INTERNAL and PUSH), whose type on the wire is `code | 0x80`. `member` is
-    the shape of each good answer in a `BatchReply`. `listing`: the question reads many records, so
-    a node answers only one such question in a round of its loop.
-    """
+    """The registry's entry for one message type. The decorator `message` explains the fields."""
 
     code: int
     shape: type
@@ -133,27 +135,28 @@ class Message:
     listing: bool = False
     weight: Weight = 0
 
-    # Made when first asked for: compiling those of all messages is a tenth of the start of a short
-    # command.
+    # The validation functions are generated lazily. Generating them for all messages would take a
+    # tenth of the command line's start-up time.
 
-    @_FirstUse
+    @_CachedProperty
     def check(self) -> Callable[[Any], bool]:
-        """True for a list of legal fields."""
+        """A function that tests whether a list of fields is valid."""
         return compile_check(self.shape)
 
-    @_FirstUse
+    @_CachedProperty
     def make(self) -> Callable[..., Any]:
-        """Takes the fields. Returns the command, or None if one is not legal."""
+        """A function that takes the fields, and returns the command or None if any is invalid."""
         return compile_make(self.shape)
 
-    @_FirstUse
+    @_CachedProperty
     def _counts(self) -> range:
-        least, most = counts_of(self.shape)
-        return range(least, most + 1)
+        """The valid lengths of a list of fields."""
+        count_min, count_max = counts_of(self.shape)
+        return range(count_min, count_max + 1)
 
-    @_FirstUse
+    @_CachedProperty
     def may_wait(self) -> bool:
-        """Whether it has the field `wait_ms`."""
+        """Whether the request can wait on the node for its answer (long polling)."""
         return hasattr(self.shape, "wait_ms")
 
     @property
@@ -165,9 +168,9 @@ class Message:
         return kinds_of(self.shape)
 
     def parse(self, fields: Any) -> Any:
-        """The command made of a list of fields; records inside stay lists, as they came.
+        """Validates a list of fields, and returns the command. Nested records remain lists.
 
-        Raises ValueError naming the first wrong field.
+        Raises ValueError, which names the first invalid field.
         """
         if type(fields) is list and len(fields) in self._counts:
             command = self.make(*fields)
@@ -176,15 +179,14 @@ class Message:
         raise ValueError(explain(self.shape, fields))
 
 
-MESSAGES: dict[int, Message] = {}
-MESSAGE_OF: dict[type, Message] = {}
+MESSAGES: dict[int, Message] = {}  # by code
+MESSAGE_OF: dict[type, Message] = {}  # by class
 ROUTES: list[Route] = []
-# Commands that came later than the first feature level, and with which: not proposed before it.
-# Also questions with a long list, at which a node that does not know them closes the connection.
+# The feature level of each message that needs more than the first level. See `since` in `message`.
 LATER: dict[type, int] = {}
 
-# Requests that got more fields at their end after their release -> how many they had. Older nodes
-# refuse further ones, so a field that says nothing is not sent.
+# The original number of fields of each request that has gained fields since its release. Older
+# nodes refuse the new fields, so the codec omits them if they have their default values.
 GROWN: dict[type, int] = {}
 
 
@@ -201,12 +203,26 @@ def message(
     field_count: int | None = None,
     weight: Weight = 0,
 ) -> Callable[[Shape], Shape]:
-    """Class decorator: enters a `NamedTuple` into the registry under `code` (1..125). `since`: the
-    feature level that it came with, if it goes through the log or has a long list. `field_count`:
-    how many fields it had at its release, if it has got more. `weight`: the most tasks, steps or
-    keys that it acts on. A command needs one, because entries of the log are filled by weight."""
+    """Returns a class decorator that registers a `NamedTuple` as a message.
 
-    def enter(shape: Shape) -> Shape:
+    - `code`: identifies the message on the wire and in the log, from 1 to 125. Never reuse a code.
+    - `sort`: the category of the message.
+    - `role`: the role that the sender's API key needs.
+    - `reply`: the class of the reply, whose type on the wire is `code | 0x80`. INTERNAL and PUSH
+      messages have no reply.
+    - `member`: the class of each successful answer, if the reply is a `BatchReply`.
+    - `scope`: the rule for API keys that are restricted to certain queues.
+    - `listing`: marks a query that reads many records. A node answers only one such query per
+      iteration of its event loop.
+    - `since`: the feature level that the cluster must have reached (see `levels.py`). Set it for a
+      new command that enters the log. Also set it for a new query with a long list, because an
+      older node would close the connection on receiving it.
+    - `field_count`: the number of fields at the message's release, if fields were added later.
+    - `weight`: the maximum number of tasks, workflow steps or keys that the command acts on. Every
+      command needs a weight, because the total weight of a log entry is limited.
+    """
+
+    def register(shape: Shape) -> Shape:
         assert 0 < code < EXTENSION_CODE, (
             f"{shape.__name__} in {file_of(shape)} needs a code from 1 to {EXTENSION_CODE - 1}"
         )
@@ -218,25 +234,25 @@ def message(
             f"{shape.__name__} in {file_of(shape)} needs a weight: the most tasks, steps or keys"
             ' that it acts on, such as weight=1 or weight=count_of("tasks")'
         )
-        row = Message(code, shape, sort, role, reply, member, scope, listing, weight)
-        MESSAGES[code] = row
-        MESSAGE_OF[shape] = row
+        entry = Message(code, shape, sort, role, reply, member, scope, listing, weight)
+        MESSAGES[code] = entry
+        MESSAGE_OF[shape] = entry
         if since > LEVEL_FIRST:
             LATER[shape] = since
         if field_count is not None:
             GROWN[shape] = field_count
         return shape
 
-    return enter
+    return register
 
 
-def count_of(*lists: str) -> Weight:
-    """The weight of a command that acts on each item of these fields."""
-    return lambda command: sum([len(getattr(command, name)) for name in lists]) or 1
+def count_of(*field_names: str) -> Weight:
+    """Returns a weight function that counts the items in these list fields, and is at least 1."""
+    return lambda command: sum([len(getattr(command, name)) for name in field_names]) or 1
 
 
 def weigh(command: Any) -> int:
-    """The weight of a command; see `message`."""
+    """Returns the weight of a command, as declared with `message`."""
     weight = MESSAGE_OF[type(command)].weight
     return weight if isinstance(weight, int) else weight(command)
 
@@ -244,15 +260,18 @@ def weigh(command: Any) -> int:
 def route(
     request: str, summary: str, way: Way = Way.PLAIN, /, **given: Any
 ) -> Callable[[Shape], Shape]:
-    """Class decorator: serves a message in REST, as in "POST /v1/queues/{queue}/pause".
+    """Returns a class decorator that exposes a message as a REST endpoint.
 
-    Parameters of the path are fields, by their names in JSON; `{key:any}` may contain slashes.
-    `given` are fields with fixed values. The other fields come from the query or the body.
+    - `request`: the method and the path pattern, such as "POST /v1/queues/{queue}/pause". Each path
+      parameter is the JSON name of a field. A parameter written as `{key:any}` may contain slashes.
+    - `summary`: a short description for the API reference.
+    - `way`: how the gateway translates the request.
+    - `given`: fixed values for some fields. The remaining fields come from the query or the body.
     """
 
-    def enter(shape: Shape) -> Shape:
+    def register(shape: Shape) -> Shape:
         method, _, pattern = request.partition(" ")
         ROUTES.append(Route(method, pattern, shape, summary, way, given))
         return shape
 
-    return enter
+    return register

@@ -1,7 +1,13 @@
-"""What requests are answered with, as `NamedTuple`s whose fields go on the wire in order.
+"""Declares the replies to the requests in `commands.py`, and the field types that both share.
 
-Each field has a kind and a meaning (`fields.py`). A reply that only one command uses may also stand
-above that command.
+Each reply is a `NamedTuple`, whose fields are sent as an array in the order of their declaration. A
+field's annotation gives its valid values and its description (see `fields.py`). In the
+descriptions, "nil" is msgpack's name for None. A reply that only one command uses may instead be
+declared next to that command.
+
+A worker *claims* a task, and then holds it under a *lease*, which a *token* identifies. A *run* is
+one execution of a task. A *dead* task has failed permanently. A *lane* is one tenant of a queue,
+and a *limit* is a named bound on rate or concurrency.
 """
 
 from __future__ import annotations
@@ -70,14 +76,14 @@ MaybeData = Annotated[bytes | None, Maybe(Content(FRAME_SIZE_MAX))]
 WallMs = Annotated[int, Time(0, WALL_MS_MAX)]
 DurationMs = Annotated[int, Duration(0, DURATION_MS_MAX)]
 MaybeDuration = Annotated[int | None, Maybe(Duration(1, DURATION_MS_MAX))]
-Total = Annotated[int, Duration(0, U63)]  # may grow beyond any duration that is given
+Total = Annotated[int, Duration(0, U63)]  # a sum of durations, which may exceed `DURATION_MS_MAX`
 Difference = Annotated[int, Duration(-WALL_MS_MAX, WALL_MS_MAX)]  # between two wall times
 Minutes = Annotated[list[int], ListOf(Int(0, U63), HISTORY_COUNT_MAX)]
 Tokens = Annotated[list[int], ListOf(Int(0, U63), HEARTBEAT_TOKEN_COUNT_MAX)]
 Members = Annotated[list[list[str]], ListOf(NodeAddress(Text(300), 2, 2), 100)]
 Counts = Annotated[dict[str, int], MapOf(Text(40), Int(0, U63), 100)]
 
-# These have a meaning, which a field may replace with its own.
+# The following types include a description. A field can override it with its own.
 TaskId = Annotated[bytes, Id(), "id of the task"]
 WorkerId = Annotated[bytes, Id(), "random id, new with each start of the worker's process"]
 Token = Annotated[int, Int(0, U63), "the token that the claim returned"]
@@ -95,9 +101,9 @@ TermMap = Annotated[
 ]
 _AMOUNT = Maybe(Real(0, U63))
 UnreadSignals = Annotated[Count, "signals that the task had not read when it ended or died"]
-ProgressDone = Annotated[float | None, _AMOUNT, "how much the task has done; nil: it has not said"]
+ProgressDone = Annotated[float | None, _AMOUNT, "amount of work done; nil: not reported"]
 ProgressOf = Annotated[float | None, _AMOUNT, "how much there is to do in all; nil: unknown"]
-NEXT_PAGE = "cursor: nil for the first page, else `after` of the page before; nil after the last"
+NEXT_PAGE = "cursor: `after` of the previous page; nil in the first request and in the last reply"
 Cursor = Annotated[bytes | None, Maybe(Position(1024)), NEXT_PAGE]
 NodeId = Annotated[Short, "id of the node that answers"]
 Leader = Annotated[Short, "node id of the leader; empty: none is known"]
@@ -125,12 +131,12 @@ FINAL_STATES = frozenset(
 
 STATE = StateNumber(1, len(TaskState))
 State = Annotated[int, STATE, "state of the task"]
-# In a filter: the suspended workflows, which are among the scheduled tasks. No task has this state.
+# A filter value that selects suspended workflows. Their actual state is SCHEDULED.
 ONLY_SUSPENDED = len(TaskState) + 1
 OfState = Annotated[
     int | None,
     Maybe(StateFilter(1, ONLY_SUSPENDED)),
-    f"only tasks in this state, or with {ONLY_SUSPENDED} (`suspended`) those workflows; nil: any",
+    f"only tasks in this state; {ONLY_SUSPENDED} (`suspended`): only suspended workflows; nil: any",
 ]
 
 
@@ -139,7 +145,7 @@ class Done(NamedTuple):
 
 
 class HelloReply(NamedTuple):
-    """The session is open."""
+    """Confirms that the session is open, and describes the cluster and its limits."""
 
     protocol_version: Annotated[int, Int(1, 255), "the version spoken on this connection"]
     cluster_id: ClusterId
@@ -152,12 +158,12 @@ class HelloReply(NamedTuple):
     frame_size_max: Annotated[Count, "largest payload of a frame, in bytes"]
     payload_size_max: Annotated[Count, "largest payload of a task, in bytes"]
     result_size_max: Annotated[Count, "largest result, in bytes"]
-    max_batch_claim: Annotated[Count, "most tasks that one claim returns"]
-    requests_in_flight_max: Annotated[Count, "most unanswered requests on a connection"]
+    max_batch_claim: Annotated[Count, "maximum number of tasks that one claim returns"]
+    requests_in_flight_max: Annotated[Count, "limit on unanswered requests per connection"]
 
 
 class PingReply(NamedTuple):
-    """The node is reachable. `role` and `queues` say what the key of Hello may do."""
+    """Confirms that the node is reachable, and gives the permissions of the session's API key."""
 
     leader: Leader
     term: RaftTerm
@@ -166,7 +172,7 @@ class PingReply(NamedTuple):
 
 
 class Submitted(NamedTuple):
-    """The task exists; the same for the first submit of an id and for every repeat."""
+    """Confirms that the task exists. A repeated submit of the same id gets the same reply."""
 
     task_id: TaskId
 
@@ -237,7 +243,7 @@ class Registered(NamedTuple):
 class Deregistered(NamedTuple):
     """The worker was removed."""
 
-    released: Annotated[Count, "how many tasks went back to their places"]
+    released: Annotated[Count, "how many tasks were returned to their queues"]
 
 
 class CancelReply(NamedTuple):
@@ -268,12 +274,12 @@ class Attempt(NamedTuple):
 
 Suspended = Annotated[Flag, "true: it is a scheduled workflow that waits for a result"]
 CancelNote = Annotated[
-    Words, "for people: the shielded work that defers a workflow's cancellation; empty in listings"
+    Words, "describes the shielded work that defers a workflow's cancellation; empty in listings"
 ]
 
 
 class TaskView(NamedTuple):
-    """All that is known of a task. A time is 0 if the moment has not come."""
+    """The status of a task. A timestamp is 0 if its event has not happened yet."""
 
     task_id: TaskId
     state: State
@@ -288,7 +294,7 @@ class TaskView(NamedTuple):
     ended_wall_ms: Annotated[WallMs, "when it ended; 0: it has not"]
     attempt: Annotated[Count, "number of runs begun, this one included"]
     retries: Annotated[Count, "failed runs so far"]
-    max_retries: Annotated[Count, "retries after the first run; past them the task is dead"]
+    max_retries: Annotated[Count, "maximum number of retries after the first run"]
     lease_expiries: Annotated[Count, "leases that expired and workers that died with this task"]
     worker: Annotated[Short, "id of the current or last worker, in hex; empty: none"]
     token: Token
@@ -314,45 +320,47 @@ class TaskView(NamedTuple):
 
 
 class WaitCode(StrEnum):
-    """Why a task is not done yet, for programs. Codes are on the wire and never reused; a later
-    version may add some."""
+    """The machine-readable reason why a task has not finished yet.
 
-    NONE = ""  # it waits for nothing: it has ended, or there is no such task
-    SCHEDULED = "scheduled"  # its time has not come
-    RETRYING = "retrying"  # it failed, and waits for the delay before the next run
-    RELEASED = "released"  # its worker gave it back, and wants it to wait
-    UNKNOWN_NAME = "unknown_name"  # the workers that got it know no task of its name
-    PAUSED = "paused"  # its queue is paused
-    NO_WORKER = "no_worker"  # no worker serves its queue
-    QUEUED = "queued"  # others are before it, or no worker has asked yet
-    RUNNING = "running"  # a worker has it
-    DISK_FULL = "disk_full"  # as `queued`; large results are refused, so workers stay busy
-    NO_LEADER = "no_leader"  # nobody leads: nothing is handed out
-    BLOCKED = "blocked"  # its name or lane is blocked
-    LANE_FULL = "lane_full"  # as many tasks of its lane run as may
-    LANE_RATE_USED = "lane_rate_used"  # as many have started in its lane's period as may
-    LANE_ORDER = "lane_order"  # an earlier task of its lane has to start first
-    LIMIT_FULL = "limit_full"  # as many tasks of one of its limits run as may
-    RATE_USED = "rate_used"  # as many have started in that limit's period as may
-    LIMIT_CLOSED = "limit_closed"  # that limit was closed for a time
-    KEY_HELD = "key_held"  # an earlier task with its unique key has not ended
-    STEPS_FULL = "steps_full"  # a new workflow waits while others pass `steps_max_bytes`
-    SUSPENDED = "suspended"  # a workflow waits for children, a signal or a timer
-    RESERVED = (
-        "reserved"  # the last room in its lane or limit is kept for a task that was overtaken
-    )
+    The values are sent on the wire, and never reused. A later version may add values.
+    """
+
+    NONE = ""  # The task has ended, or does not exist.
+    SCHEDULED = "scheduled"  # The task is not due yet.
+    RETRYING = "retrying"  # The task has failed, and waits for its retry.
+    RELEASED = "released"  # A worker returned the task with a delay.
+    UNKNOWN_NAME = "unknown_name"  # The workers that claimed the task do not know its name.
+    PAUSED = "paused"  # The queue is paused.
+    NO_WORKER = "no_worker"  # No worker serves the queue.
+    QUEUED = "queued"  # Other tasks come first, or no worker has asked for a task yet.
+    RUNNING = "running"  # A worker holds the task.
+    DISK_FULL = "disk_full"  # The task is queued, and workers cannot store their large results.
+    NO_LEADER = "no_leader"  # The cluster has no leader, so no task can be claimed.
+    BLOCKED = "blocked"  # The task's name or lane is blocked.
+    LANE_FULL = "lane_full"  # The lane has reached its maximum concurrency.
+    LANE_RATE_USED = "lane_rate_used"  # The lane has used up its rate for this period.
+    LANE_ORDER = "lane_order"  # An earlier task of the lane must start first.
+    LIMIT_FULL = "limit_full"  # One of the task's limits has reached its maximum concurrency.
+    RATE_USED = "rate_used"  # One of the task's limits has used up its rate for this period.
+    LIMIT_CLOSED = "limit_closed"  # One of the task's limits is temporarily closed.
+    KEY_HELD = "key_held"  # An earlier task with the same unique key has not ended.
+    STEPS_FULL = "steps_full"  # A new workflow waits, because others exceed `steps_max_bytes`.
+    SUSPENDED = "suspended"  # A workflow waits for child tasks, a signal or a timer.
+    RESERVED = "reserved"  # The remaining capacity is reserved for a task that was overtaken.
 
 
-# Of the tasks that another one waits for, its cause names so many.
+# The maximum number of ids in `Cause.tasks_ahead`.
 TASKS_AHEAD_MAX = 3
-# The same for the tasks that wait for each other.
+# The maximum number of ids in `Cause.cycle`.
 CYCLE_COUNT_MAX = 8
 CycleIds = Annotated[list[str], ListOf(Text(36), CYCLE_COUNT_MAX)]
 
 
 class Cause(NamedTuple):
-    """Why a task waits, or the next task of a queue. Fields that do not apply to the `code` hold
-    their defaults."""
+    """The reason why a task is waiting. For a queue, it describes the queue's next task.
+
+    Fields that do not apply to the `code` have their default values.
+    """
 
     code: Annotated[Word, "one of `WaitCode`"]
     queue: Annotated[Short, "the queue that the cause is about"] = ""
@@ -370,7 +378,7 @@ class Cause(NamedTuple):
     error: Annotated[Words, "last line of the error that caused the retry"] = ""
     held_by: Annotated[Words, "the lane, limit, block or task that holds it back"] = ""
     used: Annotated[Count, "runs of that lane or limit, starts in its period, or open children"] = 0
-    allowed: Annotated[Count, "how many are allowed"] = 0
+    allowed: Annotated[Count, "the maximum for `used`"] = 0
     period_ms: Annotated[DurationMs, "the period of that lane's or limit's rate"] = 0
     note: Annotated[Words, "the reason for a block or closed limit; what a workflow waits for"] = ""
     deadlock: Annotated[Flag, "true: a run that waits for this task also holds it back"] = False
@@ -379,9 +387,9 @@ class Cause(NamedTuple):
         ListOf(Text(36), TASKS_AHEAD_MAX),
         "ids of some tasks with `until_end` that it waits for",
     ] = []
-    cancel_note: Annotated[Words, "for people: what defers the cancellation of a workflow"] = ""
+    cancel_note: Annotated[Words, "describes the work that defers a workflow's cancellation"] = ""
     cycle: Annotated[
-        CycleIds, "ids of some workflows and tasks that wait for each other; the first is its own"
+        CycleIds, "ids of some workflows and tasks that wait for each other, this task first"
     ] = []
 
 
@@ -393,8 +401,11 @@ class Explained(NamedTuple):
 
 
 class TaskDetails(NamedTuple):
-    """A task, and why it waits: one record each. `payload` is nil if none was requested, if it is
-    hidden, or if the task has ended, is not dead and does not have `keep_args`."""
+    """A task's status, and the reason why it is waiting. `tasks` and `causes` have one item each.
+
+    `payload` is nil if it was not requested, is hidden, or is no longer stored. An ended task keeps
+    its payload only if it is dead or has the option `keep_args`.
+    """
 
     tasks: Annotated[list[TaskView], ListOf(Record(TaskView), 1, 1), "the task"]
     causes: Annotated[list[Cause], ListOf(Record(Cause), 1, 1), "why it waits"]
@@ -422,14 +433,17 @@ class TaskPage(NamedTuple):
     after: Cursor
 
 
-# Of the workers and releases on which a group has failed, it names so many.
+# The maximum number of workers, and of releases, that a `FailureGroup` lists.
 FAILURE_WORKERS_SHOWN = 10
 _Names = Annotated[list[str], ListOf(Text(200), FAILURE_WORKERS_SHOWN)]
 
 
 class FailureGroup(NamedTuple):
-    """Tasks of one name that failed with the same `error` at the same `place`, or without a place
-    with the same `message`. As a filter, `name`, `error` and `message` select them."""
+    """A group of tasks with the same name that failed in the same way.
+
+    The tasks have the same `error` and `place`. If the place is unknown, they have the same
+    `message` instead. To select these tasks, use `name`, `error` and `message` as a filter.
+    """
 
     name: TaskName
     error: Annotated[Words, "type of the exception; empty if the error names none"]
@@ -438,16 +452,16 @@ class FailureGroup(NamedTuple):
     retrying: Annotated[Count, "how many will be retried"]
     first_wall_ms: Annotated[WallMs, "when the first of them failed"]
     last_wall_ms: Annotated[WallMs, "when the last of them failed"]
-    task_id: Annotated[TaskId, "the one that failed last"]
+    task_id: Annotated[TaskId, "id of the task that failed last"]
     place: Annotated[Words, "file and function in which it was raised; empty: unknown"] = ""
     example: Annotated[Words, "the error of `task_id`, in one line"] = ""
-    began_wall_ms: Annotated[WallMs, "when the first kept attempt of them failed in this way"] = 0
+    began_wall_ms: Annotated[WallMs, "time of the earliest stored attempt with this error"] = 0
     workers: Annotated[_Names, "names of up to 10 workers that ran their last attempts"] = []
     releases: Annotated[_Names, "up to 10 releases of those workers"] = []
 
 
 class FailurePage(NamedTuple):
-    """A page of failures. The same group may be on several pages: add them up."""
+    """A page of failures. If a group appears on several pages, add up its counts."""
 
     groups: Annotated[list[FailureGroup], ListOf(Record(FailureGroup), FAILURE_SCAN_MAX)]
     after: Cursor
@@ -459,7 +473,7 @@ class QueueView(NamedTuple):
 
     name: QueueName
     paused: Annotated[Flag, "true: claims skip the queue"]
-    ageing_ms: Annotated[DurationMs, "waiting time worth one step of priority; 0: no ageing"]
+    ageing_ms: Annotated[DurationMs, "waiting time that raises priority by one; 0: no ageing"]
     lease_ms: Annotated[DurationMs, "length of the queue's leases"]
     ready_high: Annotated[Count, "ready tasks of priority 200..255"]
     ready_normal: Annotated[Count, "ready tasks of priority 100..199"]
@@ -469,8 +483,8 @@ class QueueView(NamedTuple):
     leased: Annotated[Count, "tasks that are running"]
     dead: Annotated[Count, "dead tasks of the queue that are still kept"]
     suspended: Annotated[Count, "workflows among `scheduled` that wait for a result"] = 0
-    max_waiting: Annotated[Count, "most tasks that may wait in the queue; 0: no cap"] = 0
-    lane_max_waiting: Annotated[Count, "the same for each of its lanes"] = 0
+    max_waiting: Annotated[Count, "cap on waiting tasks; 0: no cap"] = 0
+    lane_max_waiting: Annotated[Count, "like `max_waiting`, but for each lane (tenant)"] = 0
     oldest_ready_ms: Annotated[
         int | None,
         Maybe(Duration(0, U63)),
@@ -495,8 +509,11 @@ class WorkerTask(NamedTuple):
 
 
 class WorkerView(NamedTuple):
-    """A worker. `queues` is empty until the leader has seen it claim. `tasks` are the first 3 that
-    it holds."""
+    """The status of a worker.
+
+    `queues` is empty until the leader has received a claim from the worker. `tasks` lists the first
+    three tasks that the worker holds.
+    """
 
     worker_id: WorkerId
     name: Annotated[Short, "display name of the worker"]
@@ -506,7 +523,7 @@ class WorkerView(NamedTuple):
     cpu_permille: Annotated[Count, "CPU in use by the worker, 1000 for one core"]
     memory_size: Annotated[Count, "memory in use by the worker, in bytes"]
     registered_wall_ms: Annotated[WallMs, "when the worker registered"]
-    queues: Annotated[list[str], ListOf(Text(200), WORKER_QUEUES_SHOWN), "the first 10"] = []
+    queues: Annotated[list[str], ListOf(Text(200), WORKER_QUEUES_SHOWN), "its first 10 queues"] = []
     queue_count: Annotated[Count, "how many queues the worker serves"] = 0
     tasks: Annotated[list[WorkerTask], ListOf(Record(WorkerTask), WORKER_TASKS_SHOWN)] = []
     stopping: Annotated[Flag, "true: it was asked to stop, and gets no more tasks"] = False
@@ -520,12 +537,12 @@ class WorkerPage(NamedTuple):
     after: Cursor
 
 
-# A node sends false. The client or gateway that repeated the request sets it.
-Repeated = Annotated[Flag, "true: an answer was lost and the request repeated; more may be done"]
+# A node always sends false. A client or gateway sets this flag if it had to repeat the request.
+Repeated = Annotated[Flag, "true: the request was retried, so the counts may be too low"]
 
 
 class Purged(NamedTuple):
-    """What a purge cancelled."""
+    """The result of purging a queue."""
 
     cancelled: Annotated[Count, "how many tasks were cancelled"]
     more: Annotated[Flag, "true: the limit was reached; send the request again"]
@@ -533,7 +550,7 @@ class Purged(NamedTuple):
 
 
 class MemberRole(StrEnum):
-    """What a member does just now, as the node that is asked knows it."""
+    """The current role of a member, as far as the answering node knows."""
 
     LEADER = "leader"
     FOLLOWER = "follower"
@@ -546,8 +563,11 @@ class MemberRole(StrEnum):
 
 
 class MemberView(NamedTuple):
-    """A member of the cluster. What the answering node does not know is nil: a follower knows
-    little of the others."""
+    """The status of a cluster member.
+
+    A field is nil if the answering node does not know its value. Followers know little about other
+    members.
+    """
 
     node_id: Annotated[Short, "id of the member"]
     address: Annotated[str, Text(300), '"host:port" for clients; empty: unknown']
@@ -567,12 +587,17 @@ class MemberView(NamedTuple):
 
 
 class ClockState(StrEnum):
-    """How the cluster's wall time and its members' clocks stand to each other, for programs. Codes
-    are on the wire and never reused; a later version may add some."""
+    """How the cluster's wall time relates to the system clocks of its members.
 
-    STEADY = ""  # nothing that is known
-    JUMPED = "jumped"  # the clocks are far ahead: tasks for a date wait until they have run evenly
-    AHEAD = "ahead"  # the wall time is ahead of the clocks, and level 1 does not let it go back
+    The values are sent on the wire, and never reused. A later version may add values.
+    """
+
+    # No problem is known.
+    STEADY = ""
+    # The clocks have jumped far ahead. Tasks scheduled for a date wait until the clocks are stable.
+    JUMPED = "jumped"
+    # The wall time is ahead of the clocks, and cannot be set back at feature level 1.
+    AHEAD = "ahead"
 
 
 class ClusterStatus(NamedTuple):
@@ -595,8 +620,10 @@ class ClusterStatus(NamedTuple):
 
 
 class HistorySeries(NamedTuple):
-    """A queue in each step of a `History`. `waiting`, `running` and `oldest_secs` are measured at
-    the end of a step."""
+    """The activity of one queue, with one value for each time step of a `History`.
+
+    `waiting`, `running` and `oldest_secs` are measured at the end of each step.
+    """
 
     queue: Annotated[Short, "the queue; empty: all together"]
     waiting: Annotated[Minutes, "tasks that waited for a worker or for their time"]
@@ -624,7 +651,7 @@ class Upgraded(NamedTuple):
 
 
 class ChangeStage(StrEnum):
-    """How far a change of the members is."""
+    """The stage that a membership change has reached."""
 
     CONNECTING = "connecting"  # the new node was not reached yet
     CATCHING_UP = "catching up"  # the new node is getting the log, and has no vote yet
@@ -645,16 +672,16 @@ class MemberChange(NamedTuple):
 
 
 class Transferred(NamedTuple):
-    """Another node leads."""
+    """Confirms that another node has become the leader."""
 
     leader: Leader
     term: RaftTerm
 
 
 class BackupBegun(NamedTuple):
-    """A backup is open to be read: the state after the log entry `at_index`."""
+    """Describes an open backup, which contains the state after the log entry `at_index`."""
 
-    backup: Annotated[Count, "number of an open backup, of this connection"]
+    backup: Annotated[Count, "number of a backup that this connection has opened"]
     cluster_id: ClusterId
     node_id: NodeId
     server_version: Annotated[str, Text(100), "version of the node's software"]
@@ -667,20 +694,26 @@ class BackupBegun(NamedTuple):
 
 
 class BackupChunk(NamedTuple):
-    """A piece of the state. Pieces make a chunk, up to the first whose `more` is false. An empty
-    chunk is the end."""
+    """One piece of a backup.
+
+    A backup is a sequence of chunks, and each chunk is sent in one or more pieces. `more` is false
+    in the last piece of a chunk. An empty chunk marks the end of the backup.
+    """
 
     data: Annotated[bytes, Bytes(FRAME_SIZE_MAX), "packed pairs of keys and values"]
-    more: Annotated[Flag, "true: the chunk goes on in the next piece"]
+    more: Annotated[Flag, "true: the chunk continues in the next piece"]
     crc: Annotated[int, Int(0, U32), "CRC-32 of the whole chunk"]
 
 
 class Stats(NamedTuple):
-    """Counts over the whole cluster.
+    """Statistics for the whole cluster.
 
-    `states` maps the name of each state to the number of tasks in it; `totals` maps cumulative
-    counts (submitted, completed, failed, removed, ...). submitted = sum(states) + removed, always.
-    `durations` are the counts of run times by bucket (`limits.DURATION_BUCKETS_MS`, then the rest).
+    `states` has the current number of tasks in each state. `totals` has cumulative counts, such as
+    submitted, completed, failed and removed. The number submitted always equals the sum of `states`
+    plus the number removed.
+
+    `durations` is a histogram of run times. It has one count for each bound in
+    `limits.DURATION_BUCKETS_MS`, and a final count for longer runs.
     """
 
     states: Annotated[Counts, "name of each state in lower case -> number of tasks in it"]

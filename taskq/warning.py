@@ -1,4 +1,4 @@
-"""Warnings that would otherwise be repeated for each task, and those about a caller's arguments."""
+"""Issues warnings, either once per process or attributed to the user's calling code."""
 
 from __future__ import annotations
 
@@ -8,14 +8,19 @@ from collections.abc import Hashable
 from logging import Logger
 from types import FrameType
 
-# Texts may hold names from outside. Beyond so many, the earlier ones are forgotten.
+# Subjects can contain arbitrary names. To bound memory, `_warned` is cleared at this size.
 _SUBJECT_COUNT_MAX = 10_000
+# The subjects that this process has already warned about.
 _warned: set[Hashable] = set()
 
 
 def warn_once(log: Logger, text: str, subject: Hashable = None) -> None:
-    """Logs the first warning of this process about `subject`, by default about this text."""
-    subject = text if subject is None else subject
+    """Logs a warning, unless this process has already logged one about the same subject.
+
+    Use it for warnings that would otherwise repeat for every task. `subject` defaults to `text`.
+    """
+    if subject is None:
+        subject = text
     if subject not in _warned:
         if len(_warned) >= _SUBJECT_COUNT_MAX:
             _warned.clear()
@@ -24,11 +29,15 @@ def warn_once(log: Logger, text: str, subject: Hashable = None) -> None:
 
 
 def warn_caller(text: str) -> None:
-    """Issues a UserWarning at the nearest line outside this package. An empty text is ignored."""
+    """Issues a UserWarning that points to the nearest caller outside taskq.
+
+    Does nothing if `text` is empty.
+    """
     if not text:
         return
-    level = 2
+    stack_level = 2
     frame: FrameType | None = sys._getframe(1)
     while frame is not None and frame.f_globals.get("__name__", "").startswith("taskq."):
-        frame, level = frame.f_back, level + 1
-    warnings.warn(text, stacklevel=level)
+        frame = frame.f_back
+        stack_level += 1
+    warnings.warn(text, stacklevel=stack_level)

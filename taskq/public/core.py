@@ -2,8 +2,10 @@
 
 import sys
 
-import taskq.messages  # first, because other modules make tables from the whole registry
-import taskq.workflows.runs.host  # noqa: F401 - keeps `time.monotonic` before a test can patch it
+# `messages` must come first. It registers all messages, and other modules build tables from them.
+# `host` is imported early so that it saves `time.monotonic` before a test can patch that function.
+import taskq.messages
+import taskq.workflows.runs.host  # noqa: F401
 from taskq.app.application import App
 from taskq.app.handle import AsyncHandle, Handle
 from taskq.app.task import PendingSubmit, Submission, Task
@@ -187,8 +189,9 @@ __all__ = [
     "raw",
 ]
 
-# A pickle, for example in a web app's cache, names the module of each class. These keep the module
-# names of 0.3.0, so that each version loads the pickles of the other.
+# A pickle, for example in a web app's cache, stores the module path of each class. The classes
+# below have moved since version 0.3.0. They still report their former paths, so that old and new
+# versions can load each other's pickles.
 _FORMER_MODULES: dict[str, list[object]] = {
     "taskq.client.features.blocks": [AsyncBlocks, Blocks, BlockStatus],
     "taskq.client.features.lanes": [AsyncLanes, Lanes, LaneStatus],
@@ -203,15 +206,23 @@ _FORMER_MODULES: dict[str, list[object]] = {
     "taskq.client.pipeline.sender": [FailedSubmit],
     "taskq.client.waiting": [Failure, Failures, WaitReason],
 }
-for _former, _moved in _FORMER_MODULES.items():
-    sys.modules[_former] = sys.modules[_moved[0].__module__]
-    sys.modules.setdefault(_former.rpartition(".")[0], sys.modules[_former])  # its package
-    for _class in _moved:
-        _class.__module__ = _former
+for _former_path, _classes in _FORMER_MODULES.items():
+    # Make the former module and its parent package importable.
+    sys.modules[_former_path] = sys.modules[_classes[0].__module__]
+    _former_package = _former_path.rpartition(".")[0]
+    sys.modules.setdefault(_former_package, sys.modules[_former_path])
+    for _class in _classes:
+        _class.__module__ = _former_path
 
-
+# These classes have gained fields. `set_state` lets them load the pickles of older versions.
 for _class in (
-    *(Failure, QueueStatus, StepStatus, TaskAttempt),
-    *(TaskStatus, TaskSteps, WaitReason, WorkerStatus),
+    Failure,
+    QueueStatus,
+    StepStatus,
+    TaskAttempt,
+    TaskStatus,
+    TaskSteps,
+    WaitReason,
+    WorkerStatus,
 ):
     _class.__setstate__ = set_state  # type: ignore[union-attr]

@@ -1,7 +1,7 @@
 """The public names of workers and workflows, which are loaded at their first use.
 
-This module also imports everything that `App` and `Task` import late. A worker therefore has all of
-it before it forks or runs a task.
+This module also imports all modules that `App` and `Task` import lazily. A worker has therefore
+loaded them before it forks or runs a task.
 """
 
 from taskq.app import child_submit, graph_run, publishing, workflow  # noqa: F401
@@ -58,6 +58,7 @@ __all__ = [
     "uuid",
 ]
 
-# Pickles name the module that these functions had in 0.3.0. `taskq/__init__.py` provides it.
+# Pickles must refer to these functions by their module path in version 0.3.0, so that all versions
+# can load them. `taskq/__init__.py` keeps that path importable.
 chain.__module__ = "taskq.workflows.graphs.building"
 group.__module__ = "taskq.workflows.graphs.building"
