@@ -1,4 +1,5 @@
-"""The ports of a node: sessions with clients and workers, waiting requests, metrics.
+"""The server of a node: client connections, request handling, metrics and health probes.
 
-Knows the replicated state only as `replica.Replica`; built and wired by `cluster/node.py`.
+This package reaches the replicated state only through `requests.replica.ReplicaPort`.
+`cluster/node.py` creates the server.
 """

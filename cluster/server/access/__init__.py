@@ -1,1 +1,1 @@
-"""What each client may do: API keys, roles, queues of a key, and the audit log."""
+"""Authentication and authorization of clients, and the audit log."""

@@ -1,6 +1,8 @@
-"""Turns an API key into a grant: the messages that its client may send, and a scope of queues.
+"""Authenticates clients by their API keys.
 
-If authentication is off, every client is an admin. Keys are compared as hashes, in constant time.
+A valid key yields a *grant*, which lists the messages that the client may send and the queues that
+it may use. If authentication is off, every client is an admin. Keys are compared as hashes, in
+constant time.
 """
 
 from __future__ import annotations
@@ -22,18 +24,17 @@ EVERY_QUEUE = "*"
 
 
 def codes_of(role: str) -> frozenset[int]:
-    """Codes of the messages that a role may send."""
+    """Returns the codes of the messages that a role may send."""
     return frozenset(code for code, row in MESSAGES.items() if may_send(role, row))
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Grant:
-    """The message `codes` that a client may send, on the queues of `scope` (None: all). `key` is
-    None if authentication is off."""
+    """The permissions of an authenticated client."""
 
-    codes: frozenset[int]
-    scope: Scope | None = None
-    key: ApiKey | None = None
+    codes: frozenset[int]  # the codes of the messages that the client may send
+    scope: Scope | None = None  # the queues that the client may use; None means all queues
+    key: ApiKey | None = None  # None if the client needed no key
 
     @property
     def who(self) -> str:
@@ -42,18 +43,19 @@ class Grant:
 
     @property
     def rights(self) -> tuple[str, str]:
-        """The role, and the pattern of the queues; both empty if nobody needs a key."""
+        """The key's role and queue pattern. Both are empty if the client needed no key."""
         return ("", "") if self.key is None else (self.key.role, self.key.queues)
 
 
-# What the gateway of this node may do for itself: what producers and workers may, on every queue.
+# For its own requests, the node's gateway has the rights of a producer and a worker on all queues.
 GATEWAY = Grant(codes_of("producer") | codes_of("worker"))
 
 
 class Access:
-    """Decides at Hello. The grant holds until the session ends or the keys are replaced.
+    """Holds the valid API keys, and checks the key that a client sends in its Hello request.
 
-    `local_keys` are known only to this node, and stay valid when `keys` are replaced.
+    A grant is valid until the session ends or the keys are replaced. `local_keys` are known only to
+    this node, and stay valid when `keys` are replaced.
     """
 
     def __init__(
@@ -68,14 +70,17 @@ class Access:
 
     @classmethod
     def of(cls, auth: Auth, relay_key: str | None = None) -> Access:
-        """As the configuration says. `relay_key` is that of the outbox relay of `taskq up`."""
+        """Creates an `Access` from the configuration.
+
+        `relay_key` is the API key of the outbox relay that `taskq up` starts.
+        """
         local_keys = []
         if relay_key:
             local_keys.append(ApiKey(hash=_hash_of(relay_key), role="producer", name="up-relay"))
         return cls(enabled=auth.enabled, keys=auth.api_keys, local_keys=local_keys)
 
     def admit(self, key: str | None) -> Grant | Refusal:
-        """The grant for a key. Refused: UNAUTHENTICATED."""
+        """Returns the grant for an API key, or an UNAUTHENTICATED refusal."""
         if not self._enabled:
             return Grant(self._codes["admin"])
         if key is None:
@@ -84,7 +89,8 @@ class Access:
             )
         digest = _hash_of(key)
         found = None
-        for known in self._keys:  # all of them, so that the time taken tells nothing
+        # Compare all keys even after a match, so that the response time reveals nothing.
+        for known in self._keys:
             if compare_digest(known.hash, digest):
                 found = known
         if found is None:
@@ -96,13 +102,13 @@ class Access:
         return Grant(codes & LIMITED_CODES, Scope(found.queues, self.tenants), found)
 
     def replace(self, keys: Sequence[ApiKey]) -> None:
-        """Replaces the valid keys. Open sessions go on until the caller asks `still` about them."""
+        """Replaces the valid keys. The caller must then check open sessions with `still`."""
         self._keys = (*self._local_keys, *keys)
         self.cursors.renew(key.hash for key in keys)
         self.tenants.renew(_patterns_of(keys))
 
     def still(self, grant: Grant) -> bool:
-        """Whether the same grant would be given now."""
+        """Returns whether a grant is still valid under the current keys."""
         key = grant.key
         return key is None or any(key.grants_as(known) for known in self._keys)
 
@@ -112,5 +118,8 @@ def _hash_of(key: str) -> str:
 
 
 def _patterns_of(keys: Sequence[ApiKey]) -> set[str]:
-    """A viewer uses no limit, so its pattern owns none."""
+    """Returns the queue patterns that can own rate and concurrency limits (see `tenants.py`).
+
+    Viewers' keys are left out, because a viewer never uses a limit.
+    """
     return {key.queues for key in keys if key.role != VIEWER} - {EVERY_QUEUE}

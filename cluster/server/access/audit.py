@@ -1,8 +1,8 @@
-"""The audit log: one line for each administrative request to this node, also if it was refused.
+"""Writes the audit log, which has a line for each administrative request, even a refused one.
 
-Its logger, "audit", is always on (`cluster/logging.py`). The node that the client is connected to
-writes the line, because it knows the client. The leader may have carried the request out. A line
-never contains a key.
+The node that the client is connected to writes the line, because only that node knows the client.
+This is so even if the request was forwarded to the leader. A line never contains an API key. The
+logger "audit" is always enabled (see `cluster/logging.py`).
 """
 
 from __future__ import annotations
@@ -28,16 +28,17 @@ from taskq.results import BatchReply, MemberChange, Purged
 
 log = structlog.get_logger("audit")
 
-# Messages whose answers are noted.
+# The codes of the messages that are audited.
 CODES = frozenset(
     code
     for code, row in MESSAGES.items()
     if row.role is Role.ADMIN and row.sort not in (Sort.INTERNAL, Sort.PUSH)
 )
-# Steps of a backup, which has a line for its beginning. They get one only if they are refused.
-_STEPS = frozenset({"ReadBackup", "EndBackup"})
-# Ids in one line. A batch may have a thousand.
+# The start of a backup is always logged. These later steps are logged only if they are refused.
+_BACKUP_STEPS = frozenset({"ReadBackup", "EndBackup"})
+# The maximum number of ids in one line. A batch may have a thousand.
 _LISTED_MAX = 20
+_UUID_SIZE = 16
 
 
 def note(
@@ -47,38 +48,42 @@ def note(
     value: Any,
     last: Mapping[str, Any] | None = None,
 ) -> Mapping[str, Any] | None:
-    """Logs an administrative request that was answered with `value`: its reply, a reply that
-    another node packed (`split_reply`), a refusal, or None if the client is gone.
+    """Logs an administrative request with its outcome, and returns the fields of the line.
 
-    `last` is what this function returned before for the same connection. If nothing has changed
-    since, the client only asks how far a change is, and no line is written."""
+    - `value`: the reply or refusal. It is bytes if another node encoded the reply, and None if the
+      client has disconnected.
+    - `last`: the result of the previous call for the same connection. A repeated line is not
+      logged, because the client is only polling the progress of a change.
+    """
     name = request.message.name
-    if name in _STEPS and not isinstance(value, Refusal):
+    if name in _BACKUP_STEPS and not isinstance(value, Refusal):
         return last
     outcome = _outcome(request, value)
-    # A field of the message may have the same name: then the value here wins.
-    told = {**_fields(request.command), "who": grant.who, "client": address, **outcome}
-    line = {"request": name, **told}
-    # Two pages of one action, or of a purge, may look alike. Both have changed tasks.
+    # "who", "client" and the outcome override any message field of the same name.
+    details = {**_fields(request.command), "who": grant.who, "client": address, **outcome}
+    line = {"request": name, **details}
+    # Two pages of a bulk action or purge may give equal lines. Log both if they changed tasks.
     if line != last or outcome.get("done") or outcome.get("cancelled"):
-        log.info(name, **told)
+        log.info(name, **details)
     return line
 
 
 def _fields(command: Any) -> dict[str, Any]:
+    """Returns the fields of a command as they appear in the log."""
     if type(command) is not ActOnTasks:
-        return {key: _shown(field) for key, field in command._asdict().items()}
+        return {key: _format_field(field) for key, field in command._asdict().items()}
     fields: dict[str, Any] = {"action": command.action, "as_of_wall_ms": command.as_of_wall_ms}
     if command.task_ids:
-        return {**fields, "task_ids": _shown(command.task_ids)}
+        return {**fields, "task_ids": _format_field(command.task_ids)}
     wanted = filter_of(command)._asdict().items()
-    conditions = {key: one for key, one in wanted if one != Filter._field_defaults[key]}
+    conditions = {key: value for key, value in wanted if value != Filter._field_defaults[key]}
     if command.state is not None:
         conditions["state"] = FILTER_WORDS[command.state]
     return {**fields, "filter": conditions}
 
 
 def _outcome(request: Request, value: Any) -> dict[str, Any]:
+    """Returns the log fields that describe how a request ended."""
     if value is None:
         return {"outcome": "unknown", "why": "the client is gone"}
     if isinstance(value, Refusal):
@@ -92,35 +97,41 @@ def _outcome(request: Request, value: Any) -> dict[str, Any]:
     if shape is Purged:
         return {"outcome": "done", "cancelled": reply.cancelled, "more": reply.more}
     if shape is Acted:
-        skipped = dict(Counter(one.reason for one in reply.skipped))
+        skipped = dict(Counter(task.reason for task in reply.skipped))
         more = reply.after is not None
         return {"outcome": "done", "done": reply.done, "skipped": skipped, "more": more}
-    refused = sum(not accepted for accepted, _ in reply.answers)
+    refused = sum(1 for accepted, _ in reply.answers if not accepted)
     return {"outcome": "done", "done": len(reply.answers) - refused, "refused": refused}
 
 
-def _shown(field: Any) -> Any:
+def _format_field(field: Any) -> Any:
+    """Prepares a value for the log by converting ids to text and shortening long lists."""
     if isinstance(field, bytes):
-        return str(UUID(bytes=field)) if len(field) == 16 else field.hex()
+        if len(field) == _UUID_SIZE:
+            return str(UUID(bytes=field))
+        return field.hex()
     if isinstance(field, list | tuple):
-        shown = [_shown(one) for one in field[:_LISTED_MAX]]
-        return [*shown, f"and {len(field) - _LISTED_MAX} more"] if field[_LISTED_MAX:] else shown
+        items = [_format_field(item) for item in field[:_LISTED_MAX]]
+        if len(field) > _LISTED_MAX:
+            items.append(f"and {len(field) - _LISTED_MAX} more")
+        return items
     return field
 
 
 def keys_replaced(before: Iterable[ApiKey], now: Iterable[ApiKey], sessions_ended: int) -> None:
-    """The API keys were replaced."""
-    had, have = list(before), list(now)
+    """Logs which API keys a reload of the configuration has added and removed."""
+    old_keys = list(before)
+    new_keys = list(now)
     log.info(
         "keys replaced",
         who="configuration",
-        added=[key.label for key in have if not any(map(key.grants_as, had))],
-        removed=[key.label for key in had if not any(map(key.grants_as, have))],
+        added=[key.label for key in new_keys if not any(map(key.grants_as, old_keys))],
+        removed=[key.label for key in old_keys if not any(map(key.grants_as, new_keys))],
         sessions_ended=sessions_ended,
         outcome="done",
     )
 
 
 def keys_kept(why: list[str]) -> None:
-    """The configuration was read again and refused, so the API keys stay as they are."""
+    """Logs that the API keys are unchanged, because the reloaded configuration was refused."""
     log.warning("keys kept", who="configuration", outcome="refused", why=why)

@@ -1,11 +1,11 @@
-"""Sealed cursors for the listings of keys that are limited to some queues.
+"""Encrypts pagination cursors for clients whose API key is limited to some queues.
 
-A page ends after a fixed number of records, whichever queues they belong to. So its cursor can be
-the id of a task that the key may not see. A sealed cursor cannot be read or forged. It only serves
-to ask for the next page.
+A page ends after a fixed number of records, whichever queues they belong to. Its cursor can
+therefore be the id of a task that the client may not see. So the cursor is *sealed*: it is
+encrypted and signed, and the client can neither read nor forge it.
 
-The key of the seal is made of the hashes of all API keys, which every node has in its
-configuration. So each node opens the cursors of the others. A client knows only its own API key.
+The encryption key is derived from the hashes of all API keys. Every node has these in its
+configuration, so any node can open a cursor. A client knows only its own API key.
 """
 
 from __future__ import annotations
@@ -21,59 +21,73 @@ from taskq.machine.live.scope import KeyScope
 from taskq.machine.machine import Machine
 from taskq.messages.search import CountTasks, ListWaits, SearchTasks
 
-# Listings whose cursors may be of other queues. Those of other listings are names or ids that the
-# client has just been shown.
+# The listings whose cursors may point into other queues. In all other listings, the cursor is a
+# name or id that the client has just received.
 SEALED = frozenset(
-    {commands.ListTasks, commands.ListDead, commands.ListFailures, SearchTasks, CountTasks}
-) | {ListWaits}
-_MARK_SIZE = 16
+    {
+        commands.ListTasks,
+        commands.ListDead,
+        commands.ListFailures,
+        SearchTasks,
+        CountTasks,
+        ListWaits,
+    }
+)
+_SIGNATURE_SIZE = 16
 _DIGEST_SIZE = 32
 
 
 class Cursors:
-    """Seals and opens cursors. `hashes` are those of all API keys, in any order."""
+    """Seals and opens cursors. `hashes` are the hashes of all API keys, in any order."""
 
     def __init__(self, hashes: Iterable[str]) -> None:
         self.renew(hashes)
 
     def renew(self, hashes: Iterable[str]) -> None:
-        """The API keys were replaced. Cursors that were given out before are invalid now."""
+        """Derives the encryption key. If the API keys have changed, older cursors are invalid."""
         self._key = sha256("\n".join(sorted(hashes)).encode()).digest()
 
     def ask(self, machine: Machine, question: Any, limit: KeyScope) -> Any:
-        """As `Machine.ask`. Refused: INVALID_REQUEST."""
+        """Answers a query like `Machine.ask`, but accepts and returns sealed cursors.
+
+        `limit` holds the queues that the client may see. An invalid cursor is refused with
+        INVALID_REQUEST.
+        """
         if type(question) not in SEALED:
             return machine.ask(question, limit)
         if question.after is not None:
-            place = self.open(question.after)
-            if place is None:
+            position = self.open(question.after)
+            if position is None:
                 text = "`after` is not a valid cursor. If the API keys changed, start again"
                 return refuse(ErrorCode.INVALID_REQUEST, text)
-            question = question._replace(after=place)
+            question = question._replace(after=position)
         page = machine.ask(question, limit)
-        if isinstance(page, Refusal):
+        if isinstance(page, Refusal) or page.after is None:
             return page
-        return page if page.after is None else page._replace(after=self.seal(page.after))
+        return page._replace(after=self.seal(page.after))
 
-    def seal(self, place: bytes) -> bytes:
-        """The cursor for a place. The same place gives the same cursor."""
-        mark = self._digest(b"mark", place)[:_MARK_SIZE]
-        return mark + self._hidden(mark, place)
+    def seal(self, position: bytes) -> bytes:
+        """Returns the cursor for a position in a listing. Equal positions give equal cursors."""
+        signature = self._sign(position)
+        return signature + self._apply_mask(signature, position)
 
     def open(self, cursor: bytes) -> bytes | None:
-        """The place that a cursor is for, or None if the cursor is invalid."""
-        mark = cursor[:_MARK_SIZE]
-        place = self._hidden(mark, cursor[_MARK_SIZE:])
-        return (
-            place if hmac.compare_digest(mark, self._digest(b"mark", place)[:_MARK_SIZE]) else None
-        )
+        """Returns the position that a cursor contains, or None if the cursor is invalid."""
+        signature = cursor[:_SIGNATURE_SIZE]
+        position = self._apply_mask(signature, cursor[_SIGNATURE_SIZE:])
+        if hmac.compare_digest(signature, self._sign(position)):
+            return position
+        return None
 
-    def _hidden(self, mark: bytes, data: bytes) -> bytes:
-        """Hides data. The same call with hidden data shows it again."""
-        mask = self._digest(b"mask", mark)
+    def _sign(self, position: bytes) -> bytes:
+        return self._digest(b"mark", position)[:_SIGNATURE_SIZE]
+
+    def _apply_mask(self, signature: bytes, data: bytes) -> bytes:
+        """Encrypts or decrypts `data`, by XOR with a mask that is derived from the signature."""
+        mask = self._digest(b"mask", signature)
         while len(mask) < len(data):
             mask += self._digest(b"more", mask[-_DIGEST_SIZE:])
-        return bytes(one ^ other for one, other in zip(data, mask, strict=False))
+        return bytes(byte ^ mask_byte for byte, mask_byte in zip(data, mask, strict=False))
 
-    def _digest(self, use: bytes, data: bytes) -> bytes:
-        return hmac.digest(self._key, use + data, "sha256")
+    def _digest(self, purpose: bytes, data: bytes) -> bytes:
+        return hmac.digest(self._key, purpose + data, "sha256")

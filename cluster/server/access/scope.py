@@ -1,14 +1,15 @@
-"""What a key that is limited to some queues may do. Each message names its rule (`By`).
+"""Checks the requests of API keys that are limited to some queues.
 
-The rules are applied on the node that carries a request out, because only the leader knows for
-certain which queue a task is in. The scope travels there with the request (`forward_messages.py`).
+The queues of such a *limited key* are its *scope*. The message registry gives each message a rule
+(`By`) that says how to check it, for example by its queue or by its task. A message without a rule
+is refused. A task outside the scope is reported as not found.
 
-A message that names no rule is refused. A task of another queue is answered as one that does not
-exist.
+The node that executes a request applies the rule, because only the leader knows for certain which
+queue a task is in. A forwarded request carries its scope with it (see `forward_messages.py`).
 
-Worker ids are not secret, and a client that names one acts for that worker. So the node that a
-client is connected to replaces each worker id from a limited key by one of the key's scope
-(`Scope.known_as`). Then the key cannot name a worker of another scope, or of a key for all queues.
+Worker ids are not secret, and any client that sends a worker's id acts as that worker. So the
+client's node translates each worker id from a limited key into an id within the key's scope
+(`Scope.known_as`). The key therefore cannot impersonate a worker outside its scope.
 """
 
 from __future__ import annotations
@@ -34,81 +35,101 @@ from taskq.messages.steps import LoadSteps
 from taskq.registry import MESSAGE_OF, By, Message
 from taskq.text.refusal_text import missing_role_text
 
-# The first bytes of a worker's id, of 16, that tell its scope.
+# The length of the prefix that identifies the scope in a 16-byte worker id.
 _MARK_SIZE = 8
 
 
 class Scope:
-    """The queues whose names match a pattern, and the workers of the keys with that pattern.
+    """The queues whose names match a pattern, and the workers whose keys have that pattern.
 
-    A pattern may have `*`, `?` and `[...]`; case counts. `only`: the queue, if the pattern is the
-    name of a single one. `mark`: what the ids of its workers begin with. `tenants` is set
-    on the node that the client is connected to."""
+    A pattern is case-sensitive, and may contain `*`, `?` and `[...]`.
+    """
 
     __slots__ = ("covers", "mark", "only", "pattern", "tenants")
 
     def __init__(self, pattern: str, tenants: Tenants | None = None) -> None:
         self.pattern = pattern
+        # Set only on the node that the client is connected to.
         self.tenants = tenants
-        self.only = None if set(pattern) & set("*?[") else pattern
+        has_wildcards = bool(set(pattern) & set("*?["))
+        # The name of the queue, if the pattern can match only one.
+        self.only = None if has_wildcards else pattern
+        # Returns whether a queue name is within the scope.
         self.covers: Callable[[str], bool] = partial(fnmatchcase, pat=pattern)
+        # The prefix of the ids of this scope's workers.
         self.mark = sha256(pattern.encode()).digest()[:_MARK_SIZE]
 
     def holds(self, worker_id: bytes) -> bool:
-        """Whether a worker belongs to this scope."""
+        """Returns whether a worker belongs to this scope."""
         return worker_id.startswith(self.mark)
 
     def known_as(self, worker_id: bytes) -> bytes:
-        """The id in the cluster of the worker that a client of this scope calls `worker_id`."""
+        """Translates the worker id that a client sent into the id that the cluster uses."""
         return self.mark + sha256(worker_id).digest()[: len(worker_id) - _MARK_SIZE]
 
 
-def _queue(scope: Scope, _machine: Machine, queue: str | None) -> Refusal | None:
-    """If no queue is named, all queues of the scope are meant."""
+def _check_queue(scope: Scope, _machine: Machine, queue: str | None) -> Refusal | None:
+    """Refuses a queue outside the scope. None is allowed, and means all queues of the scope."""
     if queue is None or scope.covers(queue):
         return None
     text = f"the key is limited to the queues {scope.pattern}, which does not include {queue}"
     return refuse(ErrorCode.PERMISSION_DENIED, text)
 
 
-def _queues(scope: Scope, machine: Machine, queues: list[str]) -> Refusal | None:
-    """The worker of a claim is of this scope (`with_scope`), so a repeated claim returns only tasks
-    that a key of this scope was given before."""
-    return next(filter(None, (_queue(scope, machine, queue) for queue in queues)), None)
+def _check_queues(scope: Scope, machine: Machine, queues: list[str]) -> Refusal | None:
+    """Refuses the first queue that is outside the scope.
+
+    This is also enough for a retried claim, which returns the tasks of the original claim. The
+    claim's worker belongs to this scope (see `with_scope`), so those tasks do, too.
+    """
+    for queue in queues:
+        refusal = _check_queue(scope, machine, queue)
+        if refusal is not None:
+            return refusal
+    return None
 
 
-def _task(scope: Scope, machine: Machine, task_id: bytes) -> Refusal | None:
+def _check_task(scope: Scope, machine: Machine, task_id: bytes) -> Refusal | None:
+    """Refuses a task outside the scope as if it did not exist."""
     queue = machine.queue_of(task_id)
     if queue is not None and scope.covers(queue):
         return None
     return refuse(ErrorCode.NOT_FOUND, f"there is no task {shown(task_id)}")
 
 
-# Rules that judge the value of one field. The value of each `By` is that field's name.
-_JUDGES: dict[By, Callable[[Scope, Machine, Any], Refusal | None]] = {
-    By.QUEUE: _queue,
-    By.QUEUES: _queues,
-    By.TASK: _task,
+# The rules that check a single field. The value of each `By` member is that field's name.
+_FIELD_CHECKS: dict[By, Callable[[Scope, Machine, Any], Refusal | None]] = {
+    By.QUEUE: _check_queue,
+    By.QUEUES: _check_queues,
+    By.TASK: _check_task,
 }
+# The rule of each message class ("shape") that a limited key may send.
 _RULES = {row.shape: row.scope for row in MESSAGE_OF.values() if row.scope and row.scope != By.DENY}
 
-# Batches are not refused as a whole: each member is judged by itself.
-BY_MEMBER = frozenset(one for one in _RULES if MESSAGE_OF[one].member and _RULES[one] in _JUDGES)
+# The batch messages whose members are checked and refused individually.
+BY_MEMBER = frozenset(
+    shape for shape in _RULES if MESSAGE_OF[shape].member and _RULES[shape] in _FIELD_CHECKS
+)
 
-# Messages that a worker sends about itself. An operator names a worker by its id in the cluster.
-_OF_WORKERS = frozenset(one for one in _RULES if hasattr(one, By.WORKER.value)) - {StopWorker}
+# The messages whose worker id is translated. `StopWorker` comes from an operator, who already uses
+# the cluster's id for the worker.
+_OF_WORKERS = frozenset(shape for shape in _RULES if hasattr(shape, By.WORKER.value)) - {StopWorker}
 
 # The messages that a limited key may send, if its role allows them.
 LIMITED_CODES = frozenset(MESSAGE_OF[shape].code for shape in _RULES)
 
 
 def with_scope(handle: Callable[[Any, Any], None], scope: Scope) -> Callable[[Any, Any], None]:
-    """A handler that adds the scope to each request, and replaces its worker id by one of the
-    scope. Both stay with the request if it goes to another node."""
+    """Wraps a request handler for a client with a limited key.
+
+    The wrapper checks new tasks, attaches the scope to the request, and translates its worker id.
+    These changes stay with the request if it is forwarded to another node.
+    """
 
     def handle_limited(session: Any, tag: Any) -> None:
         request = tag.request
-        command, tenants = request.command, scope.tenants
+        command = request.command
+        tenants = scope.tenants
         if type(command) in MAKE_TASKS:
             refusal = tenants.refusal_of(command, scope.pattern) if tenants else None
             command = refusal or with_pattern(command, scope.pattern)
@@ -116,17 +137,19 @@ def with_scope(handle: Callable[[Any, Any], None], scope: Scope) -> Callable[[An
                 session.deliver(tag, command)
                 return
         elif type(command) is PublishFunctions:  # a worker may serve only some queues of its app
-            own = list(compress(command.functions, map(scope.covers, command.queues)))
-            command = command._replace(functions=own, tenant=scope.pattern)
+            is_covered = map(scope.covers, command.queues)
+            functions_in_scope = list(compress(command.functions, is_covered))
+            command = command._replace(functions=functions_in_scope, tenant=scope.pattern)
         if type(command) in _OF_WORKERS:
             command = command._replace(worker_id=scope.known_as(command.worker_id))
-        handle(session, tag._replace(request=request._replace(command=command, scope=scope)))
+        scoped_request = request._replace(command=command, scope=scope)
+        handle(session, tag._replace(request=scoped_request))
 
     return handle_limited
 
 
 def lacking(message: Message) -> Refusal:
-    """The refusal of a message that the role or the limit of the key does not allow."""
+    """Returns the refusal for a message that the key's role or scope does not allow."""
     text = missing_role_text(message.name, message.role.value)
     if message.code not in LIMITED_CODES:
         text += ", with a key for all queues"
@@ -136,7 +159,7 @@ def lacking(message: Message) -> Refusal:
 def refusal_of(
     scope: Scope, machine: Machine, command: Any, tenants: Tenants | None = None
 ) -> Refusal | None:
-    """Why a request of a limited key is refused as a whole, or None."""
+    """Checks a request as a whole against a scope. Returns a refusal, or None if it is allowed."""
     shape = type(command)
     rule = _RULES.get(shape)
     if rule is None:
@@ -149,22 +172,29 @@ def refusal_of(
             if text := tenants.why_not_limit(queue, command.limit, [scope.pattern]):
                 return refuse(ErrorCode.PERMISSION_DENIED, text)
         return refusal
-    if shape is ReadAnswer and command.wait_ms:  # a wait would tell that the signal exists
+    if shape is ReadAnswer and command.wait_ms:  # waiting would reveal that the signal exists
         answer = read_answer(machine.state, command, scope)
         return answer if isinstance(answer, Refusal) else None
     if shape is LoadSteps and command.yields_to:
-        return _task(scope, machine, command.task_id) or _queues(scope, machine, command.yields_to)
+        refusal = _check_task(scope, machine, command.task_id)
+        return refusal or _check_queues(scope, machine, command.yields_to)
     if rule in (By.ANSWER, By.WORKER) or shape in BY_MEMBER:
         return None
-    return _JUDGES[rule](scope, machine, getattr(command, rule.value))
+    return _FIELD_CHECKS[rule](scope, machine, getattr(command, rule.value))
 
 
 def refusals_of(scope: Scope, machine: Machine, batch: Any) -> Sequence[Refusal | None]:
-    """One refusal or None for each member of a batch, which is the first field of its message.
-    A member is the value to judge, or a record as a plain list."""
-    rule, values = _RULES[type(batch)], batch[0]
-    if record := record_in(kinds_of(batch.__class__)[batch._fields[0]]):
-        place = list(kinds_of(record)).index(rule.value)
-        values = [member[place] for member in values]
-    judge = _JUDGES[rule]
-    return [judge(scope, machine, value) for value in values]
+    """Checks each member of a batch against a scope. Returns a refusal or None for each.
+
+    The members are in the message's first field. Each is either the value to check, or a list of
+    fields that includes this value.
+    """
+    rule = _RULES[type(batch)]
+    values = batch[0]
+    members_field = batch._fields[0]
+    record = record_in(kinds_of(batch.__class__)[members_field])
+    if record:
+        field_index = list(kinds_of(record)).index(rule.value)
+        values = [member[field_index] for member in values]
+    check = _FIELD_CHECKS[rule]
+    return [check(scope, machine, value) for value in values]

@@ -1,14 +1,19 @@
-"""What a limited key may not name in a new task, although the task's queue is its own.
+"""Stops one tenant from using the task ids, limits and queues of another in new tasks.
 
-Ids and limits are shared by the whole cluster. The node that the client is connected to checks
-them, because it has the patterns of all keys.
+A tenant has a *limited key*, which is an API key for the queues that match a pattern. Task ids and
+*limits* (named rate or concurrency limits) are shared by the whole cluster, so checking a task's
+queue is not enough. The client's node does the further checks, because it knows all keys.
 
-A limit belongs to each pattern that matches its name. A key with such a pattern may use it. Any
-other key may use it only for a queue that all of these patterns match, so a further key never opens
-a limit to anybody else. A limit that belongs to no pattern is shared.
+A pattern *owns* each limit whose name it matches:
 
-A graph is run by a worker whose key may cover more queues than that of its submitter. So a graph
-from a limited key gets a header with the key's pattern, which its children must match.
+- A key may use the limits that its pattern owns.
+- Any other key may use a limit only in a queue that all the limit's owners match. So adding a key
+  never opens a limit to anybody else.
+- Everybody may use a limit that has no owner.
+
+A *graph* is a workflow that submits a declared set of child tasks. The worker that runs it may have
+access to more queues than its submitter. So the submitter's pattern is stored in a header of the
+graph, and the children's queues must match that pattern.
 """
 
 from __future__ import annotations
@@ -30,60 +35,73 @@ from taskq.messages.schedules import PutSchedule, TriggerSchedule
 from taskq.messages.steps import GRAPH_NAME, SCOPE_HEADER, PutSteps, Wait
 from taskq.messages.terms import limit_names
 
+# The commands that send a signal, and may also start the task that receives it.
 _STARTING = Deliver, DeliverFromRun
+# All commands that can create tasks.
 MAKE_TASKS = frozenset(
     {SubmitTask, SubmitTasks, Enqueue, PutSteps, Wait, TriggerSchedule, *_STARTING, *WITH_TIMINGS}
 )
-# The members of a batch are plain lists, which may lack fields at their end.
-_ID, _QUEUE = SubmitTask._fields.index("id"), SubmitTask._fields.index("queue")
-_NAME, _HEADERS = SubmitTask._fields.index("name"), SubmitTask._fields.index("headers")
+# Each task in a batch is a plain list of `SubmitTask` fields. Trailing fields may be omitted.
+_ID = SubmitTask._fields.index("id")
+_QUEUE = SubmitTask._fields.index("queue")
+_NAME = SubmitTask._fields.index("name")
+_HEADERS = SubmitTask._fields.index("headers")
 _DEFAULTS = list(SubmitTask(None, ""))
-_NAMED_COUNT_MAX = BATCH_COUNT_MAX * LIMITS_PER_TASK_MAX
-_KNOWN_COUNT_MAX = 1_024
+# The maximum number of (queue, limit) pairs in one request.
+_LIMIT_USE_COUNT_MAX = BATCH_COUNT_MAX * LIMITS_PER_TASK_MAX
+_OWNER_CACHE_SIZE = 1_024
 
 
 class Tenants:
-    """Knows which keys own a limit. `patterns` are those of the limited keys."""
+    """Decides who may use a limit. `patterns` are the queue patterns of all limited keys."""
 
     def __init__(self, patterns: Iterable[str] = ()) -> None:
         self.renew(patterns)
 
     def renew(self, patterns: Iterable[str]) -> None:
-        """The API keys were replaced."""
+        """Replaces the patterns after the API keys have changed."""
         self._patterns = frozenset(patterns)
-        self._owners = lru_cache(_KNOWN_COUNT_MAX)(self._find_owners)
+        self._owners = lru_cache(_OWNER_CACHE_SIZE)(self._find_owners)
 
     def refusal_of(self, command: Any, pattern: str) -> Refusal | None:
-        """Why a command of `MAKE_TASKS` from a key with this pattern is refused, or None."""
+        """Checks a command that creates tasks. Returns a refusal, or None if it is allowed.
+
+        `pattern` is the queue pattern of the sender's key.
+        """
         if type(command) is SubmitTask and not is_keyed(command.id):
             return None  # the usual case
         if any(map(is_keyed, _ids_in(command))):
             text = "id: ids of this form are reserved for idempotency keys"
             return refuse(ErrorCode.PERMISSION_DENIED, text)
-        named = {
+        limit_uses = {
             (queue, name)
             for queue, terms in _terms_in(command)
             for name in limit_names(terms.get("limits", ""))
         }
-        if len(named) > _NAMED_COUNT_MAX:
+        if len(limit_uses) > _LIMIT_USE_COUNT_MAX:
             return refuse(ErrorCode.INVALID_REQUEST, "limits: too many for one request")
-        for queue, name in sorted(named):
+        for queue, name in sorted(limit_uses):
             if text := self.why_not_limit(queue, name, [pattern]):
                 return refuse(ErrorCode.PERMISSION_DENIED, text)
         return None
 
     def why_denied(self, fields: list[Any], patterns: Sequence[str] = ()) -> str:
-        """Why a limited key could not submit this new task to a queue of its own, or ""."""
-        # A task with more limits is refused anyway.
-        names = sorted(set(limit_names(terms_in(fields).get("limits", ""))))[:LIMITS_PER_TASK_MAX]
-        reasons = (self.why_not_limit(fields[_QUEUE], one, patterns) for one in names)
-        return next(filter(None, reasons), "")
+        """Returns why a new task may not use one of its limits, or "" if it may use them all."""
+        limits = terms_in(fields).get("limits", "")
+        names = sorted(set(limit_names(limits)))
+        for name in names[:LIMITS_PER_TASK_MAX]:  # a task with more limits is refused anyway
+            reason = self.why_not_limit(fields[_QUEUE], name, patterns)
+            if reason:
+                return reason
+        return ""
 
     def why_not_limit(self, queue: str, name: str, patterns: Sequence[str]) -> str:
-        """Why a task of `queue` may not use a limit, or "". `patterns`: those of the keys that ask
-        for it, if they are known. A graph inside a graph has several."""
-        is_own = patterns and all(fnmatchcase(name, one) for one in patterns)
-        if is_own or all(fnmatchcase(queue, one) for one in self._owners(name)):
+        """Returns why a task in `queue` may not use the limit `name`, or "" if it may.
+
+        `patterns` are the patterns of the task's submitters, if known. A nested graph has several.
+        """
+        is_own = patterns and all(fnmatchcase(name, pattern) for pattern in patterns)
+        if is_own or all(fnmatchcase(queue, owner) for owner in self._owners(name)):
             return ""
         return f"limits: {name[:200]} belongs to the keys of other queues"
 
@@ -92,12 +110,14 @@ class Tenants:
 
 
 def _members_in(command: Any) -> list[Any]:
-    """The new tasks that a command has as plain lists: of a batch or a signal, or children."""
+    """Returns the new tasks in a batch, signal or workflow command, each as a list of fields."""
     if type(command) in _STARTING:
         return [command.start] if command.start else []
     if type(command) in (PutSteps, Wait):
         return [fields for _, fields, *_ in command.children]
-    return list(command.tasks) if type(command) in (SubmitTasks, Enqueue) else []
+    if type(command) in (SubmitTasks, Enqueue):
+        return list(command.tasks)
+    return []
 
 
 def _ids_in(command: Any) -> list[bytes | None]:
@@ -105,6 +125,7 @@ def _ids_in(command: Any) -> list[bytes | None]:
 
 
 def _terms_in(command: Any) -> Iterator[tuple[str, Mapping[str, str]]]:
+    """Yields the queue and the terms (further options, such as limits) of each task or schedule."""
     if type(command) in WITH_TIMINGS:
         yield from ((put.queue, put.terms) for put in puts_in(command))
     elif type(command) is not SubmitTasks:
@@ -112,20 +133,26 @@ def _terms_in(command: Any) -> Iterator[tuple[str, Mapping[str, str]]]:
 
 
 def with_pattern(command: Any, pattern: str) -> Any:
-    """A command that makes tasks, with the pattern in each of its graphs; or its refusal."""
+    """Returns the command with `pattern` added to each graph that it submits.
+
+    Returns a refusal if a graph already has the maximum number of headers.
+    """
     try:
-        return _marked(command, pattern)
+        return _add_pattern(command, pattern)
     except ValueError as error:
         return refuse(ErrorCode.INVALID_REQUEST, str(error))
 
 
 def patterns_of(machine: Machine, task_id: bytes) -> list[str]:
-    """The patterns that a graph is limited to; none for another task."""
+    """Returns the queue patterns that a graph is limited to. Other tasks have none."""
     task = machine.state.tasks.load(task_id)
-    return [] if task is None else task.headers.get(SCOPE_HEADER, "").splitlines()
+    if task is None:
+        return []
+    return task.headers.get(SCOPE_HEADER, "").splitlines()
 
 
-def _marked(command: Any, pattern: str) -> Any:
+def _add_pattern(command: Any, pattern: str) -> Any:
+    """Adds the pattern to the headers of each graph. Lists of fields are changed in place."""
     shape = type(command)
     if shape in (SubmitTask, PutSchedule):
         name = command.name if shape is SubmitTask else command.task
@@ -133,16 +160,18 @@ def _marked(command: Any, pattern: str) -> Any:
             return command
         return command._replace(headers=_headers(command.headers, pattern))
     if shape in WITH_TIMINGS:
-        return command._replace(schedules=[list(_marked(put, pattern)) for put in puts_in(command)])
+        return command._replace(
+            schedules=[list(_add_pattern(put, pattern)) for put in puts_in(command)]
+        )
     for fields in _members_in(command):
         if len(fields) > _NAME and fields[_NAME].startswith(GRAPH_NAME):
-            fields.extend(_DEFAULTS[len(fields) : _HEADERS + 1])
+            fields.extend(_DEFAULTS[len(fields) : _HEADERS + 1])  # fills in omitted fields
             fields[_HEADERS] = _headers(fields[_HEADERS], pattern)
     return command
 
 
-def _headers(given: dict[str, str], pattern: str) -> dict[str, str]:
-    headers = {**given, SCOPE_HEADER: pattern}
+def _headers(original: dict[str, str], pattern: str) -> dict[str, str]:
+    headers = {**original, SCOPE_HEADER: pattern}
     if len(headers) > HEADER_COUNT_MAX:
         raise ValueError(
             f"headers: a graph of a limited key may have {HEADER_COUNT_MAX - 1} at most"
