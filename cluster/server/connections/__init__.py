@@ -1,1 +1,1 @@
-"""Connections from first byte to last: ports, TLS, sessions, and sessions on other nodes."""
+"""Accepts connections, handles TLS, and manages the sessions of clients and other nodes."""

@@ -1,13 +1,15 @@
-"""The session of another node, which passes on requests of its clients.
+"""Receives the client requests that other nodes forward to this node as their leader.
 
-The other node has checked the keys. The queues that a key is limited to come with its requests.
+Each other node sends its requests in a numbered *stream*, which one `RemoteSession` serves. The
+sender has already checked the API keys. If a key is limited to some queues, that *scope* arrives
+with the request.
 
-One such session serves many clients, so bytes limit it, not a count of requests:
+One session serves many clients, so it is limited in bytes and not in number of requests:
 
-- The other node keeps a window for the requests that it sends (`forward_stream`).
-- No large answer is added while `ANSWER_WINDOW_SIZE` bytes are not confirmed.
-- Requests that wait for a task or a result take at most half of the room. So they never block the
-  other requests.
+- The sender limits the bytes of its unanswered requests (see `forward_stream.py`).
+- No large answer is added while the sender has yet to confirm `ANSWER_WINDOW_SIZE` bytes.
+- Requests that wait for a task or a result may use only half of the session's memory, so they never
+  block other requests.
 """
 
 from __future__ import annotations
@@ -52,13 +54,13 @@ if TYPE_CHECKING:
 log = structlog.get_logger("cluster.server.connections.remotes")
 
 ANSWER_WINDOW_SIZE = 16 * MIB
-# How soon answers that the connection did not take are tried again. Seconds.
+# The delay before answers that could not be sent are retried.
 RETRY_SECS = 0.01
 RETRY_AFTER_MS = 200
 
 
 def _decode(frames: list[Frame]) -> list[Request | Rejected]:
-    """The requests in a message, each with the scope of its key."""
+    """Decodes the requests in a message, and attaches the scope of its API key to each."""
     requests: list[Request | Rejected] = []
     scope = None
     for kind, payload in frames:
@@ -73,7 +75,7 @@ def _decode(frames: list[Frame]) -> list[Request | Rejected]:
 
 
 class ParkedById:
-    """Waiting requests of one node by their number there."""
+    """A session's requests that wait for a task or a result, indexed by request id."""
 
     __slots__ = ("_waiters",)
 
@@ -97,8 +99,11 @@ class ParkedById:
 
 
 class RemoteSession:
-    """One stream of requests from another node. `post(message)` sends to that node, and returns
-    false if the message was not sent."""
+    """Serves one stream of requests from another node.
+
+    It implements `Requester`, which documents the public attributes. `post(message)` sends a
+    message to the other node, and returns whether it was sent.
+    """
 
     __slots__ = (
         "_consumed",
@@ -137,22 +142,23 @@ class RemoteSession:
         self.stream = stream
         self.handlers = handlers
         self._post = post
-        self._open: set[int] = set()  # numbers of requests that are not answered
-        self._dropped: set[int] = set()  # of those, the ones whose clients are gone
-        self._out: deque[bytes] = deque()  # frames of answers to send
+        self._open: set[int] = set()  # the ids of unanswered requests
+        self._dropped: set[int] = set()  # the ids of unanswered requests whose clients have left
+        self._out: deque[bytes] = deque()  # encoded answers that are waiting to be sent
         self._consumed = 0  # bytes of answers that the other node has confirmed
-        self._dirty = False  # a flush is due
+        self._dirty = False  # whether a flush is scheduled
         self.deferred: deque[Tag] = deque()
         self.parked = ParkedById()
         self.forwarded: MutableSet[Any] = set()
         self.workers: dict[bytes, None] = {}
         self.closed = False
-        self.stuck_at = self.closing_at = 0.0
+        self.stuck_at = 0.0
+        self.closing_at = 0.0
 
     # --- requests ---------------------------------------------------------------------------------
 
     def receive(self, message: Requests) -> None:
-        """A message: new requests, confirmed answers, and requests whose clients are gone."""
+        """Handles a message, which may confirm answers, abandon requests, and add new requests."""
         consumed = message.consumed - self._consumed
         if consumed > 0:
             self._consumed = message.consumed
@@ -176,7 +182,7 @@ class RemoteSession:
             self.sessions.pause_reading(self)
 
     def _turn_away(self, requests: list[Request | Rejected], arrival: float) -> None:
-        """Refuses requests: this node stops, and the other node asks the next leader."""
+        """Refuses requests during shutdown. The other node retries them at the next leader."""
         refusal = refuse(ErrorCode.UNAVAILABLE, "the node is stopping", RETRY_AFTER_MS)
         for request in requests:
             if isinstance(request, Rejected):
@@ -186,22 +192,24 @@ class RemoteSession:
                 self.deliver(Tag(arrival, request), refusal)
 
     def _drop(self, numbers: list[int]) -> None:
+        """Abandons the requests with these ids, because their clients have left."""
         self._dropped.update(numbers)
         for number in numbers:
             waiter = self.parked.get(number)
             if waiter is not None:
                 self.sessions.drop_parked(waiter)
-        for one in [one for one in self.forwarded if not self.wants(one.tag)]:
-            self.sessions.forwarding.drop_one(one)
+        abandoned = [request for request in self.forwarded if not self.wants(request.tag)]
+        for request in abandoned:
+            self.sessions.forwarding.drop_one(request)
 
     def wants(self, tag: Tag) -> bool:
-        """Whether the client is still there."""
+        """Returns whether the client is still waiting for the answer."""
         return not self.closed and tag.request.request_id not in self._dropped
 
     # --- answers ----------------------------------------------------------------------------------
 
     def deliver(self, tag: Tag, value: Any) -> None:
-        """Answers a request, also with "this node does not lead": the other node handles that."""
+        """Answers a request. Even a NO_LEADER refusal goes back to the other node."""
         request = tag.request
         frame = None
         if self.wants(tag):
@@ -211,7 +219,7 @@ class RemoteSession:
     answer = deliver
 
     def pass_on(self, tag: Tag, kind: int, body: bytes) -> None:
-        """Never called: a request that another node passed on is not passed on again."""
+        """Exists only to implement `Requester`. A request is never forwarded a second time."""
         self._end_request(tag.request, join_reply(kind, tag.request.request_id, body))
 
     def reject(self, rejected: Rejected) -> None:
@@ -232,6 +240,7 @@ class RemoteSession:
 
     @staticmethod
     def _packed(code: int, number: int, value: Any) -> bytes:
+        """Encodes an answer, or a refusal if the answer is too large for a frame."""
         try:
             return encode_reply(pack_array, code, number, value)
         except ProtocolError as error:
@@ -244,16 +253,16 @@ class RemoteSession:
         self.mark_dirty()
 
     def push(self, command: Any) -> None:
-        """Sends nothing: each node pushes to its own workers when it applies an entry."""
+        """Does nothing, because each node notifies its own workers when it applies an entry."""
 
     def mark_dirty(self) -> None:
-        """Asks for a `flush` in the next round of the loop."""
+        """Schedules a `flush` for the next iteration of the event loop."""
         if not self._dirty and not self.closed:
             self._dirty = True
             self.sessions.mark_dirty(self)
 
     def flush(self, now: float) -> None:
-        """Once per round: sends answers, goes on with requests that waited."""
+        """Sends the buffered answers, and continues with requests that had to wait."""
         self._dirty = False
         if self.closed:
             return
@@ -270,38 +279,42 @@ class RemoteSession:
         self.account.update()
 
     def _next_frames(self) -> list[bytes]:
+        """Removes and returns as many buffered answers as fit into a message, and at least one."""
         out = self._out
         frames = [out.popleft()]
         size = len(frames[0])
-        while out and (size := size + len(out[0])) <= MESSAGE_SIZE:
+        while out:
+            size += len(out[0])
+            if size > MESSAGE_SIZE:
+                break
             frames.append(out.popleft())
         return frames
 
     # --- limits -----------------------------------------------------------------------------------
 
     def is_full(self) -> bool:
-        """Whether so many answers are not confirmed that nothing large should be added."""
+        """Returns whether large answers must wait until earlier ones are confirmed."""
         return self.account.unread >= ANSWER_WINDOW_SIZE
 
     def refresh_unread(self) -> bool:
-        """Nothing to look at: the other node says what it has handed on (`receive`)."""
+        """Returns False, because `receive` already updates the unread size at each confirmation."""
         return False
 
     def apply_reading_state(self) -> None:
-        """Nothing to pause: Raft uses the same connection, which is always read."""
+        """Does nothing. Raft shares the connection, so reading must never pause."""
 
     def pause_reading(self) -> None:
-        """Nothing to pause, either."""
+        """Does nothing. Raft shares the connection, so reading must never pause."""
 
     def resume_reading(self) -> None:
-        """This node as a whole has room again."""
+        """Continues with waiting requests, because the node is below its memory limit again."""
         if self.account.backlog or self.deferred:
             self.mark_dirty()
 
-    # --- the end ----------------------------------------------------------------------------------
+    # --- closing ----------------------------------------------------------------------------------
 
     def close(self) -> None:
-        """Ends the stream: none of its requests is proposed any more, and nobody reads answers."""
+        """Ends the stream, and discards its waiting requests and unsent answers."""
         self.closed = True
         self._out.clear()
         self.account.clear()
@@ -317,10 +330,10 @@ class RemoteSession:
 
 
 class Remotes:
-    """Keeps one `RemoteSession` for each node that passes requests on to this one.
+    """Keeps one `RemoteSession` for each node that forwards requests to this node.
 
-    It reads every message of other nodes about requests. Requests go to the session of that node,
-    where `handlers` carry them out. Answers go to `Forwarding`.
+    It receives all forwarding messages. Requests go to the sender's session, where `handlers`
+    execute them. Answers to the requests that this node has forwarded go to `Forwarding`.
     """
 
     def __init__(
@@ -335,14 +348,14 @@ class Remotes:
         self._forwarding = forwarding
         self._handlers = handlers
         self._by_peer: dict[str, RemoteSession] = {}
-        # Node -> its stream that has ended and must not begin again.
+        # The number of each node's last ended stream. That stream must not be reopened.
         self._ended: dict[str, int] = {}
         sessions.remotes = self
         replica.on_forward(self._receive)
         replica.on_peer_lost(self._lost)
 
     def all(self) -> list[RemoteSession]:
-        """Sessions of all nodes that pass on requests."""
+        """Returns the sessions of all nodes that forward requests."""
         return list(self._by_peer.values())
 
     def _receive(self, peer_id: str, data: bytes) -> None:
@@ -353,7 +366,7 @@ class Remotes:
             else:
                 self._forwarding.receive(peer_id, message)
         except ProtocolError as error:
-            # The sender is proved to be a member, so this is a bug or another version.
+            # The sender is authenticated, so the cause is a bug or a different version.
             log.error(
                 "a forwarded message from another node could not be decoded: the outcome of its"
                 " requests is unknown, and clients retry them. Run the same version on all nodes",
@@ -366,8 +379,9 @@ class Remotes:
             self._forwarding.lost(peer_id)
 
     def _take(self, peer_id: str, message: Requests) -> None:
+        """Passes requests to the session of their stream, which is created if the stream is new."""
         if not self._replica.trusts(peer_id):
-            self._lost(peer_id)  # it may have been a member
+            self._lost(peer_id)  # a former member may still have a session
             self._replica.send(peer_id, pack_reset(message.stream))
             return
         session = self._by_peer.get(peer_id)

@@ -1,13 +1,14 @@
-"""One connection of a client or worker: bytes in, requests to the dispatcher, answers out.
+"""Serves one connection of a client or worker: decodes its requests, and writes the answers.
 
-    NEW --Hello--> OPEN --> CLOSED
-     +----Hello--> refused (no valid key, or the node is full) --> CLOSED
+The first request must be Hello, which authenticates the client. If Hello is refused, the connection
+is closed.
 
-The hot path makes no task, future, timer or closure for a request. The tag of a request is the
-pair (arrival in loop time, request). Answers are collected and written once per round of the loop.
+For speed, no asyncio task, future, timer or closure is created per request. Handlers receive a
+`Tag`, which holds the request and its arrival time, and pass it back with the answer. Answers are
+buffered, and written once per *round* (iteration) of the event loop.
 
-`Quota` bounds what one connection may hold, and `Account` counts it. At the limit the session
-starts no more requests, keeps those that have arrived in a backlog, and stops reading.
+`Quota` limits the memory of a connection, and `Account` tracks it. At the limit, the session keeps
+the requests that have arrived in a backlog, and stops reading.
 """
 
 from __future__ import annotations
@@ -37,12 +38,13 @@ if TYPE_CHECKING:
     from cluster.server.connections.sessions import Sessions
 
 HELLO = MESSAGE_OF[Hello].code
+# The permissions of a client before its Hello is accepted.
 NOTHING = Grant(frozenset())
 NO_LEADER = ErrorCode.NO_LEADER.value
 
 
 class ClientSession(asyncio.Protocol):
-    """The asyncio protocol of one client. Only the server uses its public attributes."""
+    """The asyncio protocol for one client connection. It implements `Requester`."""
 
     __slots__ = (
         "_arrivals",
@@ -84,48 +86,61 @@ class ClientSession(asyncio.Protocol):
     ) -> None:
         quota = sessions.quota
         self.sessions = sessions
-        self.caller = caller  # the address for which the gateway asks; None: no gateway
-        self.given = given  # what it may do without a key
+        # These two are set only for connections from the node's REST and gRPC gateway.
+        self.caller = caller  # the address of the gateway's client
+        self.given = given  # permissions that apply without an API key
+
         self.account = Account(
             sessions.total, quota.connection_size_max, request_count_max=quota.request_count_max
         )
         self._connection = ServerConnection(pack_array)
         self._transport: asyncio.Transport | None = None
+
+        # Writing.
         self._out: list[bytes] = []  # frames to write in the next flush
-        self._dirty = False  # a flush is due
-        self._paused = False  # the socket is not read
-        self._paused_by_node = False  # because the node as a whole holds too much
-        self._paused_for_round = False  # until the next flush
-        self._is_uploading = False  # `Uploads` knows of its incomplete frame
-        self._awaits_turn = False  # that frame is not read further yet
-        self._progress = 0  # bytes of an incomplete frame since the last sign of life
-        self._noted: Mapping[str, Any] | None = None  # the last line of the audit log
-        self._arrivals: dict[float, int] = {}  # arrival -> answers to write, for latencies
-        self._withdrawals: _Withdrawals | None = None  # made with the first
-        self.handlers: dict[int, Handler] = {HELLO: sessions.greet}
-        self.deferred: deque[Tag] = deque()  # reads that wait until the peer has read
-        self.parked: MutableSet[Any] = set()  # what `Waiting` keeps for this session
-        self.forwarded: MutableSet[Any] = set()  # what `Forwarding` keeps for this session
-        self.workers: dict[bytes, None] = {}  # workers whose pushes go here
-        self.open = False  # Hello was accepted
+        self._dirty = False  # whether a flush is scheduled
+        # The number of buffered answers by their requests' arrival time, for latency metrics.
+        self._arrivals: dict[float, int] = {}
+
+        # Reading.
+        self._paused = False  # whether the transport is paused, for any reason
+        self._paused_by_node = False  # the node is at its memory limit
+        self._paused_for_round = False  # reading is paused until the next flush
+        self._is_uploading = False  # a large, incomplete frame is registered with `Uploads`
+        self._awaits_turn = False  # `Uploads` has paused the reading of that frame
+        self._progress = 0  # bytes of an incomplete frame received since `frame_at`
+
+        # Requests.
+        self._noted: Mapping[str, Any] | None = None  # this connection's last audit log line
+        self._withdrawals: _Withdrawals | None = None  # created at the first withdrawal
+        self.handlers: dict[int, Handler] = {HELLO: sessions.greet}  # by message code
+        self.deferred: deque[Tag] = deque()  # reads that wait for memory for their answers
+        self.parked: MutableSet[Any] = set()  # requests that wait for a task or a result
+        self.forwarded: MutableSet[Any] = set()  # requests being forwarded to the leader
+        self.workers: dict[bytes, None] = {}  # the ids of the workers that use this connection
+
+        # The state of the connection. Times are event loop times.
+        self.open = False  # whether Hello was accepted
         self.closed = False
-        self.grant = NOTHING
-        self.peer = ""  # its address, for logs
-        self.stuck_at = 0.0  # since when the peer does not read; 0: it reads
-        self.closing_at = 0.0  # since when it is being closed; 0: it is not
-        self.opened_at = self.frame_at = sessions.loop.time()
+        self.grant = NOTHING  # the client's permissions
+        self.peer = ""  # the client's address, for logs
+        self.stuck_at = 0.0  # when the client stopped reading its answers, or 0 if it is reading
+        self.closing_at = 0.0  # when the connection began to close, or 0 if it has not
+        self.opened_at = sessions.loop.time()
+        self.frame_at = self.opened_at  # when the idle timeout was last reset
 
     @property
     def rights(self) -> tuple[str, str]:
-        """See `Grant`."""
+        """The role and queue pattern of the client's API key. Both are empty without a key."""
         return self.grant.rights
 
     # --- called by the transport ------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The transport is ready: the session takes its place among the others, or is refused."""
+        """Sets up the transport, and registers the session with `Sessions`."""
         # uvloop's transports are not subclasses of asyncio's.
-        transport = self._transport = cast("asyncio.Transport", transport)
+        transport = cast("asyncio.Transport", transport)
+        self._transport = transport
         high = self.sessions.quota.write_high
         transport.set_write_buffer_limits(high=high, low=high // 4)
         if self.caller is None:
@@ -135,13 +150,14 @@ class ClientSession(asyncio.Protocol):
         self.sessions.enter(self)
 
     def data_received(self, data: bytes) -> None:
-        """Starts the requests that `data` completes."""
+        """Decodes received bytes, and starts each request that is now complete."""
         if self.closed or self.closing_at:
             return
         sessions = self.sessions
         sessions.counters.bytes_in += len(data)
         arrival = sessions.loop.time()
-        account, connection = self.account, self._connection
+        account = self.account
+        connection = self._connection
         try:
             requests = connection.receive(data)
         except ProtocolError as error:
@@ -157,7 +173,8 @@ class ClientSession(asyncio.Protocol):
             else:
                 take(self, requests, arrival)
             if len(data) >= PROGRESS_SIZE and sessions.admission.holds(self):
-                # libuv would read megabytes more in this round, and decoding them takes long.
+                # This connection's commands are already waiting for a turn. Without a pause, libuv
+                # would read megabytes more in this round, and decoding them is slow.
                 self._paused_for_round = True
                 self.mark_dirty()
                 self.apply_reading_state()
@@ -173,7 +190,7 @@ class ClientSession(asyncio.Protocol):
             sessions.pause_reading(self)
 
     def _follow_upload(self, read_size: int, *, has_completed_frame: bool) -> None:
-        """Tells `Uploads` how far a large frame has come, and when the next one begins."""
+        """Reports the start, progress and completion of large frames to `Uploads`."""
         uploads = self.sessions.uploads
         if self._is_uploading and has_completed_frame:
             self._is_uploading = False
@@ -186,22 +203,23 @@ class ClientSession(asyncio.Protocol):
             uploads.begin(self, size)
 
     def pause_writing(self) -> None:
-        """The peer does not read its answers: no more is read from it."""
+        """Stops reading from a client that is not reading its answers."""
         if not self.stuck_at:
             self.stuck_at = self.sessions.loop.time()
         self.apply_reading_state()
 
     def resume_writing(self) -> None:
-        """The peer has read most of its answers."""
+        """Resumes the session after the client has read most of its answers."""
         self.stuck_at = 0.0
         self.review()
         self.apply_reading_state()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Drops requests and answers. Commands that are in the log are carried out all the same."""
+        """Discards waiting requests and unsent answers. Commands already in the log still run."""
         self.closed = True
         self._out.clear()
-        if self._is_uploading:  # requests in the log keep the session, but need not keep that frame
+        if self._is_uploading:
+            # Free the incomplete frame now, because commands in the log keep this session alive.
             self._connection = ServerConnection(pack_array)
         self.account.clear()
         self._transport = None
@@ -217,26 +235,28 @@ class ClientSession(asyncio.Protocol):
     # --- answers ----------------------------------------------------------------------------------
 
     def wants(self, tag: Tag) -> bool:
-        """Whether the client is still there, and has not withdrawn the request."""
+        """Returns whether the client is still connected, and has not withdrawn the request."""
         return not self.closed and (self._withdrawals is None or not self._withdrawals.has(tag))
 
     def withdraw(self, tag: Tag) -> None:
-        """Carries out a `Withdraw`."""
+        """Handles `Withdraw`, with which a client cancels one of its waiting requests."""
         if self._withdrawals is None:
             self._withdrawals = _Withdrawals(self)
         self._withdrawals.add(tag.request.command.request_id, tag.arrival)
         self.answer(tag, Done())
 
     def deliver(self, tag: Tag, value: Any) -> None:
-        """Answers a request. If it was not carried out because this node does not lead, it goes to
-        the leader instead."""
+        """Answers a request, or forwards it if it was refused because this is not the leader."""
         if type(value) is Refusal and value.code == NO_LEADER and not value.unknown:
             self.sessions.elsewhere(self, tag)
         else:
             self.answer(tag, value)
 
     def answer(self, tag: Tag, value: Any) -> None:
-        """Answers a request. Called once for each."""
+        """Answers a request. `value` is a reply, a refusal, or None for an abandoned request.
+
+        It must be called only once per request.
+        """
         arrival, request = tag
         code = request.message.code
         if not self._end_request(request, value):
@@ -252,11 +272,12 @@ class ClientSession(asyncio.Protocol):
         self._send(frame)
 
     def pass_on(self, tag: Tag, kind: int, body: bytes) -> None:
-        """Answers with a reply that another node packed (`split_reply`)."""
+        """Answers a forwarded request with the reply that the leader has already encoded."""
         arrival, request = tag
         try:
             frame = join_reply(kind, request.request_id, body)
-        except ProtocolError as error:  # the client's request id is longer than the other node's
+        except ProtocolError as error:
+            # The client's request id can be longer than the forwarded id, and overflow the frame.
             self.answer(tag, refuse(ErrorCode.RESULT_TOO_LARGE, str(error)))
             return
         if not self._end_request(request, body):
@@ -266,7 +287,7 @@ class ClientSession(asyncio.Protocol):
         self._send(frame)
 
     def _end_request(self, request: Request, value: Any) -> bool:
-        """Takes a request off the account. True if the client is still there to read the answer."""
+        """Releases a request's memory, and audits it. Returns whether the client is connected."""
         self.account.end(request)
         if self.account.weights:
             self.sessions.admission.end(self.account, request)
@@ -277,27 +298,31 @@ class ClientSession(asyncio.Protocol):
         return not self.closed
 
     def reject(self, rejected: Rejected) -> None:
-        """Answers a frame that is no valid request. If Hello was invalid, the connection is closed,
-        because a connection has only one Hello."""
+        """Answers a frame that is not a valid request.
+
+        An invalid Hello also closes the connection, because Hello cannot be retried.
+        """
         self.sessions.counters.refuse(0, rejected.refusal.code)
         self._send(self._connection.reply(0, rejected.request_id, rejected.refusal))
         if not self.open:
             self.close()
 
     def push(self, command: Any) -> None:
-        """Sends a message that answers no request, unless the peer does not read."""
+        """Sends an unrequested message, unless the client has stopped reading."""
         if self.open and not self.closed and not self.stuck_at:
             self.sessions.counters.pushed += 1
             self._send(self._connection.push(command))
 
     def announce(self, frame: bytes) -> None:
-        """Sends a frame that was packed for all sessions, unless the peer does not read."""
+        """Sends an already encoded broadcast, unless the client has stopped reading."""
         if self.open and not self.closed and not self.stuck_at:
             self._send(frame)
 
     def accept(self, tag: Tag, reply: Any, grant: Grant, handlers: dict[int, Handler]) -> None:
-        """Opens the session with `handlers` for the messages that the credential allows. If the key
-        is limited to some queues, each request carries its scope."""
+        """Accepts Hello, and installs the `handlers` of the messages that the client may send.
+
+        If the API key is limited to some queues, that scope is attached to each later request.
+        """
         request = tag.request
         self.account.end(request)
         self.open = True
@@ -313,7 +338,7 @@ class ClientSession(asyncio.Protocol):
         self._send(self._connection.accept(request.request_id, reply))
 
     def turn_away(self, tag: Tag, refusal: Refusal) -> None:
-        """Answers Hello with a refusal and closes."""
+        """Refuses Hello, and closes the connection."""
         self.answer(tag, refusal)
         self.close()
 
@@ -330,7 +355,7 @@ class ClientSession(asyncio.Protocol):
             self.sessions.mark_dirty(self)
 
     def flush(self, now: float) -> None:
-        """Once per round: writes the collected answers, goes on with requests that waited."""
+        """Writes the buffered answers, and continues with requests that had to wait."""
         self._dirty = False
         transport = self._transport
         if transport is None:
@@ -357,11 +382,11 @@ class ClientSession(asyncio.Protocol):
     # --- limits -----------------------------------------------------------------------------------
 
     def is_full(self) -> bool:
-        """Whether the peer has so much unread that nothing large should be added."""
+        """Returns whether large answers must wait until the client has read earlier ones."""
         return self.account.unread >= self.account.size_max or self.stuck_at > 0
 
     def refresh_unread(self) -> bool:
-        """Asks the transport how much is unread. True if that is less than was known."""
+        """Updates the unread size from the transport's buffer. Returns whether it has decreased."""
         transport = self._transport
         if transport is None or self._out:
             return False
@@ -371,43 +396,53 @@ class ClientSession(asyncio.Protocol):
         return shrunk
 
     def review(self) -> None:
-        """Goes on if the peer has read. The sweep calls it, too: a transport that was never full
-        does not say when the peer reads."""
+        """Checks whether the client has read answers, and retries the requests that had to wait.
+
+        `Sessions` also calls this periodically, because a transport reports that its buffer has
+        drained only if the buffer was full.
+        """
         self.refresh_unread()
         self.account.update()
         if self.account.backlog or self.deferred:
             self.mark_dirty()
 
     def reads(self) -> bool:
-        """Whether the node reads from this connection."""
+        """Returns whether the node is reading from this connection."""
         return not self._paused
 
     def descriptor(self) -> int:
-        """The descriptor of its socket, or -1."""
-        peer = self._transport and self._transport.get_extra_info("socket")
-        return peer.fileno() if peer else -1
+        """Returns the socket's file descriptor, or -1 if there is no socket."""
+        if self._transport is None:
+            return -1
+        socket = self._transport.get_extra_info("socket")
+        return socket.fileno() if socket else -1
 
     def pause_reading(self) -> None:
-        """The node as a whole holds too much: nothing is read until `resume_reading`."""
+        """Stops reading, because the node has reached its memory limit."""
         self._paused_by_node = True
         self.apply_reading_state()
 
     def resume_reading(self) -> None:
-        """The node as a whole has room again."""
+        """Undoes `pause_reading`, because the node is below its memory limit again."""
         self._paused_by_node = False
         if self.account.backlog or self.deferred:
             self.mark_dirty()
         self.apply_reading_state()
 
     def set_awaits_turn(self, awaits_turn: bool) -> None:
-        """Stops reading a large frame until `Uploads` gives it a turn, or resumes."""
+        """Pauses or resumes the reading of a large frame. `Uploads` calls this."""
         self._awaits_turn = awaits_turn
         self.apply_reading_state()
 
     def apply_reading_state(self) -> None:
-        """Pauses or resumes the transport if there is a reason to read no more, or none left."""
-        pause = bool(self.account.backlog) or self.stuck_at > 0 or self._paused_by_node
-        pause = pause or self._paused_for_round or self._awaits_turn
+        """Pauses the transport if there is any reason not to read, and otherwise resumes it."""
+        pause = (
+            bool(self.account.backlog)
+            or self.stuck_at > 0
+            or self._paused_by_node
+            or self._paused_for_round
+            or self._awaits_turn
+        )
         transport = self._transport
         if pause == self._paused or transport is None or transport.is_closing():
             return
@@ -415,20 +450,23 @@ class ClientSession(asyncio.Protocol):
         if pause:
             transport.pause_reading()
         else:
-            # Nothing was read until now, so the idle time-out starts again.
+            # The pause must not count as idle time.
             self.frame_at = self.sessions.loop.time()
             transport.resume_reading()
 
-    # --- the end ----------------------------------------------------------------------------------
+    # --- closing ----------------------------------------------------------------------------------
 
     def leave(self, refusal: Refusal, foreign: bytes | None = None) -> None:
-        """Tells the peer why, and closes. `foreign`: the answer in the protocol that it speaks."""
+        """Sends `refusal` as the reason for closing, and closes the connection.
+
+        For a client of another protocol, such as HTTP, the bytes in `foreign` are sent instead.
+        """
         if not self.closed:
             self._send(foreign or self._connection.goodbye(refusal))
             self.close()
 
     def close(self) -> None:
-        """Closes when the answers are written. Requests that arrive until then are dropped."""
+        """Closes the connection after writing the buffered answers. Ignores further requests."""
         transport = self._transport
         if transport is not None and not transport.is_closing():
             now = self.sessions.loop.time()
@@ -445,21 +483,21 @@ class ClientSession(asyncio.Protocol):
 
 
 class _Withdrawals:
-    """Waiting requests that the client has withdrawn, while its connection stays open.
+    """Tracks the waiting requests that a client has cancelled without disconnecting.
 
-    A withdrawn request is treated like one whose connection was lost (`wants`), but it is answered,
-    so that the client can forget it.
+    Handlers treat a withdrawn request as if its connection were lost (see `ClientSession.wants`).
+    The request is still answered, so that the client can forget it.
     """
 
     def __init__(self, session: ClientSession) -> None:
         self._session = session
-        # Request id -> when it was withdrawn; the oldest first. A later request may reuse the id.
+        # When each request id was withdrawn, oldest first. A later request may reuse the id.
         self._times: dict[int, float] = {}
-        self._forwarded: Tag | None = None  # the one that is being dropped
-        self._is_due = False
+        self._forwarded: Tag | None = None  # the forwarded request that `_drop` is ending now
+        self._is_due = False  # whether a call of `_drop` is scheduled
 
     def add(self, request_id: int, arrival: float) -> None:
-        """Withdraws a request. All of one round are looked for together."""
+        """Records a withdrawal. All withdrawals of one round are then processed together."""
         self._times.pop(request_id, None)
         self._times[request_id] = arrival
         if len(self._times) > self._session.account.request_count_max:
@@ -469,29 +507,35 @@ class _Withdrawals:
             self._session.sessions.loop.call_soon(self._drop)
 
     def has(self, tag: Tag) -> bool:
-        """Whether the request was withdrawn."""
+        """Returns whether the request was withdrawn."""
         arrival, request = tag
         withdrawn_at = self._times.get(request.request_id)
         return withdrawn_at is not None and arrival <= withdrawn_at and request.message.may_wait
 
     def refusal(self, tag: Tag) -> Refusal:
-        """The answer to a withdrawn request. The leader may have granted a forwarded claim."""
+        """Returns the answer to a withdrawn request.
+
+        The outcome of a forwarded claim is unknown, because the leader may have granted it.
+        """
         unknown = type(tag.request.command) is ClaimTask and tag is self._forwarded
         return Refusal(ErrorCode.DEADLINE_EXCEEDED.value, "the request was withdrawn", 0, unknown)
 
     def _drop(self) -> None:
+        """Ends all withdrawn requests that are waiting here or are being forwarded."""
         self._is_due = False
         session = self._session
-        for waiter in [one for one in session.parked if self.has(one.tag)]:
+        withdrawn_waiters = [waiter for waiter in session.parked if self.has(waiter.tag)]
+        for waiter in withdrawn_waiters:
             session.sessions.drop_parked(waiter)
-        for one in [one for one in session.forwarded if self.has(one.tag)]:
-            self._forwarded = one.tag
-            session.sessions.forwarding.drop_one(one)
+        withdrawn_requests = [request for request in session.forwarded if self.has(request.tag)]
+        for request in withdrawn_requests:
+            self._forwarded = request.tag
+            session.sessions.forwarding.drop_one(request)
         self._forwarded = None
 
 
 def address_of(name: Any) -> str:
-    """The address of a peer, as its transport names it."""
+    """Formats a transport's "peername" as "host:port"."""
     if not isinstance(name, tuple):
         return str(name or "")
     host, port = name[:2]

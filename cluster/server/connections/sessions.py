@@ -1,7 +1,10 @@
-"""All sessions of a node: their number and total size, the round that writes, the sweep.
+"""Manages all client sessions of a node, and limits their number and total memory.
 
-A connection is unauthenticated until its Hello is accepted. Unauthenticated connections have a
-limit of their own. A periodic sweep does all time-outs of connections, so no request needs a timer.
+A session serves one connection. It is unauthenticated until its first request, Hello, is accepted.
+Unauthenticated connections have a separate limit. A client can mark a connection as *spare*, which
+allows the node to close it in favour of another client.
+
+A periodic *sweep* enforces all connection timeouts, so no request needs its own timer.
 """
 
 from __future__ import annotations
@@ -38,16 +41,16 @@ log = structlog.get_logger(__name__)
 turned_away_log = structlog.get_logger("cluster.server.connections.turned_away")
 
 SWEEP_SECS = 1.0
-# When a session is ended at once, the peer has this time to read the reason. Seconds.
+# How long a client with a revoked key has to read the reason before it is disconnected.
 GOODBYE_SECS = 1.0
-# Clients that were refused for one reason are logged at most once in this time. Seconds.
+# Each reason for refusing clients is logged at most once in this time.
 QUIET_SECS = 60.0
 RETRY_AFTER_MS = 1_000
 _PEER_CLOSED: int = getattr(select, "POLLRDHUP", 0)
 
 
 class Sessions:
-    """Opens, flushes and closes the sessions of a node. `total` is what they hold together."""
+    """Opens, flushes and closes the sessions of a node."""
 
     def __init__(
         self,
@@ -61,24 +64,31 @@ class Sessions:
         self.loop = loop
         self.quota = quota
         self.counters = counters
-        self.total = Total()
+        self.total = Total()  # the memory that all sessions use
         self.admission = Admission(loop, dispatcher.replica)
         self.uploads = Uploads(loop, self.total, quota.upload_size_max)
         self.stopping = False
         self._access = access
         self._dispatcher = dispatcher
         self._server_version = server_version
-        self._sessions: dict[ClientSession, None] = {}
+
+        # Groups of sessions. The dicts are used as ordered sets.
+        self._sessions: dict[ClientSession, None] = {}  # the authenticated sessions
         self._unauthenticated: dict[ClientSession, None] = {}  # the oldest first
-        self._spare: dict[ClientSession, None] = {}  # sessions that give way to others
-        self._dirty: list[Requester] = []
-        self._paused: dict[Requester, None] = {}  # sessions that wait until the node holds less
-        self._was_over = False  # at the last sweep
-        self._told_full = False
+        self._spare: dict[ClientSession, None] = {}
+        self._dirty: list[Requester] = []  # sessions that need a flush
+        self._paused: dict[Requester, None] = {}  # sessions paused by the node's memory limit
+        self._was_over = False  # whether the node was at its memory limit in the last sweep
+
+        # Rate limiting of log messages.
+        self._has_logged_full = False  # whether reaching the connection limit was logged
         self._without_key = _RefusalLog(loop, "it sent no valid API key")
         self._with_tls = _RefusalLog(loop, "it uses TLS, and this port does not")
         self._foreign = _RefusalLog(loop, "it does not use the taskq protocol")
-        self._sweeping: asyncio.TimerHandle | None = None
+
+        self._sweeping: asyncio.TimerHandle | None = None  # the timer of the next sweep
+
+        # Sessions reach the rest of the server through these attributes.
         self.answer: Callable[[Requester, Tag], None] = dispatcher.answer
         self.elsewhere: Callable[[Requester, Tag], None] = dispatcher.forwarding.refused
         self.forwarding = dispatcher.forwarding
@@ -92,13 +102,13 @@ class Sessions:
         return len(self._sessions)
 
     def all(self) -> list[ClientSession]:
-        """Every session, unauthenticated ones included."""
+        """Returns all sessions, including the unauthenticated ones."""
         return [*self._sessions, *self._unauthenticated]
 
-    # --- coming and going -------------------------------------------------------------------------
+    # --- opening and closing ----------------------------------------------------------------------
 
     def enter(self, session: ClientSession) -> None:
-        """A connection was made."""
+        """Registers a new connection. At the limit, closes the oldest unauthenticated one."""
         self.counters.accepted += 1
         if self.stopping:
             session.abort("stopping")
@@ -111,7 +121,7 @@ class Sessions:
         self._unauthenticated[session] = None
 
     def leave(self, session: Requester) -> None:
-        """A connection was lost."""
+        """Unregisters a closed session, and ends its waiting requests."""
         if isinstance(session, ClientSession):
             self._sessions.pop(session, None)
             self._spare.pop(session, None)
@@ -122,24 +132,26 @@ class Sessions:
         self._dispatcher.forget(session)
 
     def revoke(self) -> int:
-        """Ends the sessions whose API key was revoked or has other rights now, and tells them why.
-        Returns their number."""
+        """Closes the sessions whose API key was revoked or changed. Returns how many it closed."""
         ended = [session for session in self._sessions if not self._access.still(session.grant)]
         text = "the API key was revoked, or its permissions were changed"
         for session in ended:
             self.counters.keep_out("revoked")
             session.leave(refuse(ErrorCode.UNAUTHENTICATED, text))
-            session.closed = True  # none of its requests is carried out or waits any more
+            session.closed = True  # stops its remaining requests from being executed
             self.leave(session)
             self.loop.call_later(GOODBYE_SECS, session.abort, "key revoked")
         return len(ended)
 
     def no_frames(self, session: ClientSession, data: bytes, error: ProtocolError) -> None:
-        """Answers a client whose bytes are no frames, and closes. `data`: the first bytes of the
-        connection, if it never said Hello. If they are of another protocol, that is logged, because
-        a program uses the wrong port."""
+        """Refuses and disconnects a client that sent bytes which are not valid frames.
+
+        `data` holds the connection's first bytes, if it never sent Hello. If these belong to
+        another protocol, a warning is logged, because some program is using the wrong port.
+        """
         self.counters.refuse(0, ErrorCode.INVALID_REQUEST.value)
-        text, answer = str(error), None
+        text = str(error)
+        answer = None
         if not session.open and data.startswith(TLS_HANDSHAKE):
             text = "this port does not use TLS: use taskq:// instead of taskqs://"
             self._with_tls.note(session.peer, f"api.enable_tls is false; {text}")
@@ -149,7 +161,7 @@ class Sessions:
         session.leave(refuse(ErrorCode.INVALID_REQUEST, text), answer)
 
     def greet(self, session: Requester, tag: Tag) -> None:
-        """Answers Hello: opens the session, or refuses it with the reason and closes."""
+        """Handles Hello. Either opens the session, or refuses and closes it."""
         assert isinstance(session, ClientSession), "Hello is not expected from other nodes"
         hello = tag.request.command
         if refusal := why_no_session(hello):
@@ -172,7 +184,7 @@ class Sessions:
             newest.abort("spare")
         if is_spare:
             self._spare[session] = None
-        self._told_full = False
+        self._has_logged_full = False
         self._unauthenticated.pop(session, None)
         self._sessions[session] = None
         handlers = self._dispatcher.handlers
@@ -180,10 +192,11 @@ class Sessions:
         session.accept(tag, self._hello_reply(), grant, allowed)
 
     def _refuse_one_more(self, session: ClientSession, tag: Tag, *, is_spare: bool) -> None:
+        """Refuses a Hello at the connection limit. Spare connections are not counted or logged."""
         if not is_spare:
             self.counters.turned_away += 1
-        if not (is_spare or self._told_full):
-            self._told_full = True  # once, until a connection is accepted again
+        if not is_spare and not self._has_logged_full:
+            self._has_logged_full = True
             log.warning(
                 "new connections are refused: the connection limit is reached. Close some, or"
                 " raise broker.max_connections and the open file limit",
@@ -215,22 +228,23 @@ class Sessions:
         )
 
     def _leader_changed(self, leader: str) -> None:
-        """Tells all clients, so that they go to the new leader if they can reach it."""
+        """Announces a new leader to all clients, so that they can connect to it directly."""
         if leader:
             frame = announcement(self._hello_reply())
             for session in self._sessions:
                 session.announce(frame)
 
-    # --- rounds -----------------------------------------------------------------------------------
+    # --- flushing ---------------------------------------------------------------------------------
 
     def mark_dirty(self, session: Requester) -> None:
-        """Calls `flush` of the session in the next round of the loop. Once for each `flush`."""
+        """Schedules one `flush` of the session for the next iteration of the event loop."""
         if not self._dirty:
             self.loop.call_soon(self._flush)
         self._dirty.append(session)
 
     def _flush(self) -> None:
-        dirty, self._dirty = self._dirty, []
+        dirty = self._dirty
+        self._dirty = []
         now = self.loop.time()
         for session in dirty:
             try:
@@ -250,8 +264,11 @@ class Sessions:
     # --- total size -------------------------------------------------------------------------------
 
     def must_wait(self, session: Requester) -> bool:
-        """Whether the node holds too much to read more for this session. Over the node's limit,
-        sessions that hold more than their share must wait. Over twice the limit, all must."""
+        """Returns whether the session must wait until the node uses less memory.
+
+        At the node's limit, only sessions that use more than their fair share must wait. At twice
+        the limit, all sessions must wait.
+        """
         if not self.is_over():
             return False
         quota = self.quota
@@ -260,23 +277,24 @@ class Sessions:
         return session.account.held_bytes() > quota.fair_size
 
     def is_over(self) -> bool:
-        """Whether the node holds as much as it may."""
+        """Returns whether the node has reached its memory limit for requests and answers."""
         size_max = self.quota.node_size_max
         return self.total.size >= size_max or self._dispatcher.replica.in_flight_bytes() >= size_max
 
     def is_promised(self) -> bool:
-        """Whether the node reaches its limit once the claims in the log are answered."""
+        """Returns whether used and reserved memory together reach the node's limit."""
         return self.total.size + self.total.reserved >= self.quota.node_size_max
 
     def pause_reading(self, session: Requester) -> None:
-        """Reads no more from a session, nor answers its large reads, until the node holds less."""
+        """Pauses a session until the node is below its memory limit."""
         if session not in self._paused:
             self._paused[session] = None
             session.pause_reading()
 
     def _resume_reading(self) -> None:
         if not self.is_over():
-            paused, self._paused = self._paused, {}
+            paused = self._paused
+            self._paused = {}
             for session in paused:
                 session.resume_reading()
 
@@ -294,6 +312,7 @@ class Sessions:
             self._sweeping = None
 
     def _sweep(self) -> None:
+        """Closes connections that have timed out, are abandoned, or use too much memory."""
         self._sweeping = self.loop.call_later(SWEEP_SECS, self._sweep)
         now = self.loop.time()
         for session in self.all():
@@ -317,30 +336,36 @@ class Sessions:
         self.uploads.give_turns()
 
     def _overdue(self, session: ClientSession, now: float) -> str:
-        """Why a session has to be closed; empty if it may stay."""
-        idle = self.quota.idle_secs
+        """Returns the reason why a session has timed out, or "" if it has not."""
+        idle_secs = self.quota.idle_secs
         if session.closing_at:
-            return "does not read" if now - session.closing_at > idle else ""
+            if now - session.closing_at > idle_secs:
+                return "does not read"
+            return ""
         if not session.open and now - session.opened_at > self.quota.hello_secs:
             return "no hello"
-        if session.stuck_at and now - session.stuck_at > idle:
+        if session.stuck_at and now - session.stuck_at > idle_secs:
             return "does not read"
-        return "idle" if session.reads() and now - session.frame_at > idle else ""
+        if session.reads() and now - session.frame_at > idle_secs:
+            return "idle"
+        return ""
 
     def _shed(self) -> None:
-        """If the node was over its limit at two sweeps in a row, nothing drains by itself. Then the
-        sessions that hold most (incomplete frames, unread answers) are closed until there is
-        room."""
-        over = self.total.size >= self.quota.node_size_max
-        if over and self._was_over:
+        """Closes the sessions that use the most memory, until the node is below its limit.
+
+        This happens only if the node was at its limit in two consecutive sweeps. Incomplete frames
+        and unread answers are then evidently not draining.
+        """
+        is_over = self.total.size >= self.quota.node_size_max
+        if is_over and self._was_over:
             everybody: list[Requester] = [*self.all(), *self.remotes.all()]
-            heaviest = sorted(everybody, key=lambda one: one.account.counted, reverse=True)
-            room = self.total.size - self.quota.node_size_max
+            heaviest = sorted(everybody, key=lambda holder: holder.account.counted, reverse=True)
+            excess = self.total.size - self.quota.node_size_max
             for session in heaviest:
-                if room < 0:
+                if excess < 0:
                     break
                 size = session.account.counted
-                room -= size
+                excess -= size
                 log.warning(
                     "a connection was closed: client buffers are full, and this connection used"
                     " the most memory. The client sends large requests or does not read its"
@@ -350,43 +375,47 @@ class Sessions:
                     size=size,
                 )
                 session.abort("memory")
-        self._was_over = over
+        self._was_over = is_over
 
 
 def _departed(sessions: Iterable[ClientSession]) -> list[ClientSession]:
-    """The sessions whose peers have closed the connection while the node was not reading from it.
+    """Returns the paused sessions whose clients have disconnected.
 
-    The end of a stream is seen only by reading. Without this check, claims of a worker that is gone
-    stay parked and are given tasks. Linux can tell without reading. On other systems such a session
-    ends with its requests.
+    Normally a disconnection is noticed only by reading. Without this check, a departed worker's
+    waiting claims would still be given tasks. The check needs Linux. On other systems, such a
+    session ends when its requests do.
     """
-    unread = {one.descriptor(): one for one in sessions if not one.reads()}
-    unread.pop(-1, None)  # those without a socket
-    if not unread or not _PEER_CLOSED:
+    paused = {session.descriptor(): session for session in sessions if not session.reads()}
+    paused.pop(-1, None)  # those without a socket
+    if not paused or not _PEER_CLOSED:
         return []
     poll = select.poll()
-    for fd in unread:
+    for fd in paused:
         poll.register(fd, _PEER_CLOSED)
-    return [unread[fd] for fd, _ in poll.poll(0)]
+    return [paused[fd] for fd, _ in poll.poll(0)]
 
 
 class _RefusalLog:
-    """Logs clients that were refused for one reason: the first one, then at most one line a minute,
-    with the number of the others. So clients cannot fill a disk by trying again and again."""
+    """Logs the clients that are refused for one reason, at most once a minute.
+
+    Each line says how many refusals were left out. So retrying clients cannot fill the disk.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, reason: str) -> None:
         self._loop = loop
         self._text = f"a client was refused: {reason}"
         self._quiet_until = 0.0
-        self._unsaid = 0
+        self._unlogged_count = 0
 
     def note(self, address: str, why: str) -> None:
-        """A client at `address` was refused."""
+        """Logs a refused client, or only counts it if a line was logged recently."""
         now = self._loop.time()
         if now < self._quiet_until:
-            self._unsaid += 1
+            self._unlogged_count += 1
             return
         self._quiet_until = now + QUIET_SECS
-        more = {"others_since": self._unsaid} if self._unsaid else {}
+        more = {}
+        if self._unlogged_count:
+            more["others_since"] = self._unlogged_count
         turned_away_log.warning(self._text, address=address, why=why, **more)
-        self._unsaid = 0
+        self._unlogged_count = 0

@@ -1,6 +1,7 @@
-"""The port for clients and workers. When it stops, every request gets its answer first.
+"""Runs the TCP server to which clients and workers connect.
 
-`BrokerServer` joins the parts of this package. `cluster/node.py` makes one for each node.
+`BrokerServer` wires together the parts of `cluster.server`, opens the port, and shuts down
+gracefully. `cluster/node.py` creates one for each node.
 """
 
 from __future__ import annotations
@@ -30,21 +31,22 @@ from taskq.errors import ErrorCode, refuse
 from taskq.protocol.connection import ServerConnection
 from taskq.protocol.foreign import BEGINNING_SIZE, foreign_answer, recognise
 
-# When all requests are answered, clients have this time to read the answers. Seconds.
+# At shutdown, clients have this long to read their last answers.
 CLOSE_SECS = 1.0
-# While stopping: how often to check whether all requests are answered. Seconds.
+# At shutdown, the server checks this often whether all requests are answered.
 POLL_SECS = 0.01
 RETRY_AFTER_MS = 1_000
-# TLS handshakes under way at once. Each costs a core a millisecond, and some 100 KiB for a moment.
-# They count as connections, except HANDSHAKE_COUNT_MIN of them: a full node still accepts those to
-# tell the clients that it is full.
-HANDSHAKE_COUNT_MAX, HANDSHAKE_COUNT_MIN = 256, 64
+# The maximum number of concurrent TLS handshakes. Each takes a millisecond of CPU time and about
+# 100 KiB. Handshakes count against the connection limit.
+HANDSHAKE_COUNT_MAX = 256
+# This many handshakes are always allowed, so that a full node can tell clients that it is full.
+HANDSHAKE_COUNT_MIN = 64
 
 
 class BrokerServer:
-    """One node's server. All of it runs on the loop on which it was made.
+    """The server of one node. It runs entirely on one event loop.
 
-    `on_failure` is called if the state cannot be read, after the request was refused.
+    If a request fails because the state cannot be read, `on_failure` is called with the error.
     """
 
     def __init__(
@@ -85,7 +87,7 @@ class BrokerServer:
         self._listener: ListeningPort | TlsPort | None = None
 
     def replace_keys(self, keys: Sequence[ApiKey]) -> int:
-        """Replaces the valid API keys. Returns how many sessions ended because theirs is gone."""
+        """Replaces the valid API keys. Returns how many sessions were closed as a result."""
         self._access.replace(keys)
         return self.sessions.revoke()
 
@@ -102,19 +104,26 @@ class BrokerServer:
         return self.sessions.is_over()
 
     def session(self) -> ClientSession:
-        """A protocol for one connection."""
+        """Creates the asyncio protocol for a new client connection."""
         return ClientSession(self.sessions)
 
     def gateway_session(self, caller: str) -> ClientSession:
-        """A protocol for one connection of this node's gateway. `caller`: the address of the client
-        for which it asks, with that client's key; empty: it asks for itself."""
-        return ClientSession(self.sessions, caller, None if caller else GATEWAY)
+        """Creates the asyncio protocol for a connection from this node's REST and gRPC gateway.
+
+        `caller` is the address of the gateway's client, whose API key applies. It is empty if the
+        gateway connects for itself, which needs no key.
+        """
+        grant = None if caller else GATEWAY
+        return ClientSession(self.sessions, caller, grant)
 
     async def start(
         self, host: str, port: int, context: Callable[[], SSLContext] | None = None
     ) -> int:
-        """Listens, with TLS if `context` is given: it returns the context for each handshake.
-        Returns the port, which the system chooses if `port` is 0. Raises OSError."""
+        """Starts listening, and returns the port number. If `port` is 0, the system chooses it.
+
+        To use TLS, pass a `context` function. It is called for each handshake. Raises `OSError` if
+        the port cannot be opened.
+        """
         if context is not None:
             text = "this port requires TLS: use taskqs:// instead of taskq://"
             answer = partial(_plain_answer, text)
@@ -122,20 +131,20 @@ class BrokerServer:
                 "broker.port", self._handshake_count_max, self.quota.hello_secs, answer
             )
             self._listener = TlsPort(context, self.session, rules, self.counters.drop)
-            taken = await self._listener.open(host, port)
+            bound_port = await self._listener.open(host, port)
         else:
             backlog = self.quota.unauthenticated_count_max
             self._listener = await open_port(self.session, host, port, backlog)
-            taken = self._listener.port
+            bound_port = self._listener.port
         self.sessions.start()
-        return taken
+        return bound_port
 
     def _handshake_count_max(self) -> int:
-        room = self.quota.connection_count_max - len(self.sessions)
-        return max(min(room, HANDSHAKE_COUNT_MAX), HANDSHAKE_COUNT_MIN)
+        free_count = self.quota.connection_count_max - len(self.sessions)
+        return max(min(free_count, HANDSHAKE_COUNT_MAX), HANDSHAKE_COUNT_MIN)
 
     async def stop(self, grace_secs: float = 5.0) -> None:
-        """Takes no more requests, answers the open ones for at most `grace_secs`, then closes."""
+        """Stops accepting requests, waits up to `grace_secs` for open ones, and disconnects."""
         if self._listener is not None:
             self._listener.close()
         self.sessions.stop()
@@ -156,8 +165,10 @@ class BrokerServer:
         self.dispatcher.backups.stop()
 
     def _close_idle(self) -> bool:
-        """Closes sessions that have all their answers: their clients go to another node. True if no
-        request is open."""
+        """Closes the sessions without open requests, so that their clients move to another node.
+
+        Returns whether all requests are answered, including those forwarded by other nodes.
+        """
         busy = [session for session in self.sessions.all() if session.account.in_flight]
         for session in self.sessions.all():
             if not session.account.in_flight:
@@ -166,13 +177,13 @@ class BrokerServer:
 
     async def _until(self, done: Callable[[], bool], secs: float) -> None:
         end = self._loop.time() + secs
-        while not done() and self._loop.time() < end:  # noqa: ASYNC110  # once, at the end
+        while not done() and self._loop.time() < end:  # noqa: ASYNC110  # polls only at shutdown
             await asyncio.sleep(POLL_SECS)
 
 
-def _plain_answer(text: str, said: bytes) -> bytes:
-    """Tells a client without TLS that the port speaks TLS, in the protocol of the client."""
-    foreign = recognise(said[:BEGINNING_SIZE])
+def _plain_answer(text: str, received: bytes) -> bytes:
+    """Encodes the error `text` for a client without TLS, in the protocol that it used."""
+    foreign = recognise(received[:BEGINNING_SIZE])
     if foreign is not None:
         return foreign_answer(foreign, text)
     return ServerConnection().goodbye(refuse(ErrorCode.INVALID_REQUEST, text))

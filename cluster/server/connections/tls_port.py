@@ -1,14 +1,11 @@
-"""A port that speaks TLS: accepts connections, checks that they speak TLS, does the handshake.
+"""Listens on a TLS port, and limits the number and duration of handshakes.
 
-    accepted --first byte--> handshake --> handed over (its protocol begins)
-         |                       |
-         +-- no TLS: told so     +-- refused, slow, crowded out: closed
+The port peeks at the first byte of each connection. TLS begins with the byte 22, which no taskq
+frame or HTTP request does. A client without TLS can therefore be sent a readable error. After a
+successful handshake, the connection is handed to an asyncio protocol.
 
-The first byte is looked at, not taken. Only TLS begins with 22: no frame and no HTTP request does.
-So a client that speaks without TLS is told why it is closed, in the port's own protocol.
-
-The TLS context and the limits are asked for at each handshake, so they are always the newest. Until
-its first byte a connection costs a socket and a timer, but no TLS.
+The TLS context and the limit are fetched for each handshake, so changes apply without a restart.
+Until its first byte arrives, a connection costs only a socket and a timer.
 """
 
 from __future__ import annotations
@@ -30,28 +27,32 @@ log = structlog.get_logger(__name__)
 
 # The first byte of a TLS connection: the content type "handshake" (RFC 8446, section 5.1).
 TLS_HANDSHAKE = b"\x16"
-# A burst of connections after a restart waits here instead of being refused by the kernel.
+# The kernel's listen backlog. It is large enough for the burst of connections after a restart.
 BACKLOG = 1024
-# If there are as many handshakes as allowed, the oldest one that has sent no byte is closed after
-# SILENT_SECS. If all have sent something, the oldest is closed after CROWDED_SECS. Until then newer
-# connections wait in the kernel. So a crowd of honest clients gets in, and silent connections block
-# the others only for a moment. Seconds.
+# At the limit of handshakes, the oldest connection that has sent nothing is closed once it is
+# SILENT_SECS old. If all have sent something, the oldest is closed once it is CROWDED_SECS old.
+# New connections wait in the kernel meanwhile. So a burst of real clients gets in, and silent
+# connections delay them only briefly.
 SILENT_SECS = 0.2
 CROWDED_SECS = 1.0
-# If no descriptor was free, or a connection broke before it was accepted. Seconds.
+# The pause after `accept` has failed, for example because no file descriptor was free.
 ACCEPT_PAUSE_SECS = 0.05
-# Failed connections get at most one log line in this time, with the number of the others. Seconds.
+# Failed connections are logged at most once in this time.
 LOG_SECS = 10.0
 # Bytes that are read from a client without TLS before it is closed. Closing a socket with unread
 # bytes would lose the answer.
 DRAIN_SIZE = 65_536
-# SO_RCVBUF of a connection before and after its client is authenticated. A TLS transport keeps two
-# buffers as large as its largest read until it ends, so this bounds the memory of a connection.
-# Linux doubles the value.
+# The socket's receive buffer (SO_RCVBUF) before and after authentication. It bounds a connection's
+# memory, because a TLS transport keeps two buffers of the size of its largest read. Linux doubles
+# the value.
 UNAUTHENTICATED_READ_SIZE = 16 * KIB
 AUTHENTICATED_READ_SIZE = 64 * KIB
 
-PLAIN, TLS_FAILED, SLOW, CROWDED = "no tls", "tls failed", "slow tls", "crowded"
+# The reasons for closing a connection, as they appear in metrics.
+PLAIN = "no tls"
+TLS_FAILED = "tls failed"
+SLOW = "slow tls"
+CROWDED = "crowded"
 _TEXTS = {
     PLAIN: "a connection was closed: the port requires TLS, and the client does not use it",
     TLS_FAILED: "a connection was closed: its TLS handshake failed",
@@ -62,12 +63,13 @@ _TEXTS = {
 
 
 class PortRules(NamedTuple):
-    """The limits of a TLS port and its words."""
+    """The configuration of a `TlsPort`."""
 
-    setting: str  # names the port in logs
-    count_max: Callable[[], int]  # handshakes at once
-    secs: float  # for each handshake
-    plain_answer: Callable[[bytes], bytes]  # first bytes of a client without TLS -> the answer
+    setting: str  # the name of the port's setting, for logs
+    count_max: Callable[[], int]  # returns the maximum number of concurrent handshakes
+    secs: float  # the timeout of each handshake
+    # Builds the error response for a client without TLS, given the first bytes that it sent.
+    plain_answer: Callable[[bytes], bytes]
 
 
 class _Handshake:
@@ -78,16 +80,17 @@ class _Handshake:
     def __init__(self, stream: socket.socket, address: str, since: float) -> None:
         self.stream = stream
         self.address = address
-        self.since = since
-        self.spoke = False  # it has sent a byte
-        self.crowded_out = False  # it is closed to make room
+        self.since = since  # when the connection was accepted
+        self.spoke = False  # whether the client has sent anything
+        self.crowded_out = False  # whether it is being closed in favour of a new connection
 
 
 class TlsPort:
-    """Listens, and hands each connection to its protocol once the handshake is done.
+    """Accepts connections, and hands each to an asyncio protocol after its TLS handshake.
 
-    `context()` returns the server's TLS context as it is now. `make()` returns the protocol of a
-    connection whose handshake succeeded. `dropped(kind)` is called for each one that failed.
+    - `context()`: returns the server's current TLS context.
+    - `make()`: creates the protocol for a connection.
+    - `dropped(reason)`: is called for each connection that fails.
     """
 
     def __init__(
@@ -105,22 +108,27 @@ class TlsPort:
         self._listeners: list[socket.socket] = []
         self._accepting: list[asyncio.Task[None]] = []
         self._handshakes: dict[asyncio.Task[None], _Handshake] = {}  # the oldest first
-        self._logged_at = float("-inf")
-        self._unlogged = 0
+        self._logged_at = float("-inf")  # when a failure was last logged
+        self._unlogged = 0  # the number of failures since then
 
     async def open(self, host: str, port: int) -> int:
-        """Listens on every address of `host`. Returns the port, which the system chooses if `port`
-        is 0. Raises OSError."""
+        """Listens on every address of `host`, and returns the port number.
+
+        If `port` is 0, the system chooses it. Raises `OSError` if the port cannot be opened.
+        """
         self._listeners = listen(await places_of(host, port), port, BACKLOG)
-        for listener in self._listeners:  # accepted sockets inherit it as their largest
+        for listener in self._listeners:
+            # Accepted sockets inherit this buffer size as their maximum.
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, AUTHENTICATED_READ_SIZE)
-        self._accepting = [self._loop.create_task(self._accept(one)) for one in self._listeners]
+        self._accepting = [
+            self._loop.create_task(self._accept(listener)) for listener in self._listeners
+        ]
         for task in self._accepting:
-            task.add_done_callback(_told)
+            task.add_done_callback(_log_crash)
         return int(self._listeners[0].getsockname()[1])
 
     def close(self) -> None:
-        """Accepts no more connections and ends the handshakes under way."""
+        """Stops accepting connections, and cancels the handshakes in progress."""
         for task in (*self._accepting, *self._handshakes):
             task.cancel()
         for listener in self._listeners:
@@ -129,7 +137,7 @@ class TlsPort:
 
     @property
     def handshake_count(self) -> int:
-        """Connections whose handshake has not ended."""
+        """The number of handshakes in progress."""
         return len(self._handshakes)
 
     async def _accept(self, listener: socket.socket) -> None:
@@ -149,28 +157,32 @@ class TlsPort:
             task.add_done_callback(self._handshakes.pop)
 
     async def _make_room(self) -> None:
+        """Waits until another handshake may start, and closes old ones if necessary."""
         while len(self._handshakes) >= max(1, self._rules.count_max()):
             handshakes = self._handshakes.items()
+            # Choose the oldest silent connection, or else the oldest of all.
             silent = ((task, handshake) for task, handshake in handshakes if not handshake.spoke)
             task, handshake = next(silent, None) or next(iter(handshakes))
             secs = CROWDED_SECS if handshake.spoke else SILENT_SECS
-            left = handshake.since + secs - self._loop.time()
-            if left <= 0:
+            remaining_secs = handshake.since + secs - self._loop.time()
+            if remaining_secs <= 0:
                 handshake.crowded_out = True
                 task.cancel()
-                left = CROWDED_SECS
-            await asyncio.wait(self._handshakes, timeout=left, return_when=asyncio.FIRST_COMPLETED)
+                remaining_secs = CROWDED_SECS
+            await asyncio.wait(
+                self._handshakes, timeout=remaining_secs, return_when=asyncio.FIRST_COMPLETED
+            )
 
     async def _welcome(self, handshake: _Handshake) -> None:
         """Takes a connection through its handshake, or closes it."""
         handed_over = False
         try:
             async with asyncio.timeout(self._rules.secs):
-                first = await self._peek(handshake)
-                if first == TLS_HANDSHAKE:
+                first_byte = await self._peek(handshake)
+                if first_byte == TLS_HANDSHAKE:
                     await self._shake_hands(handshake.stream)
                     handed_over = True
-                elif first:
+                elif first_byte:
                     self._turn_down(handshake)
         except asyncio.CancelledError:
             if not handshake.crowded_out:
@@ -179,10 +191,10 @@ class TlsPort:
         except TimeoutError:
             self._note(SLOW, handshake.address, f"not within {self._rules.secs:g} s")
         except ConnectionError:
-            # No alarm: a client that dials several nodes at once keeps only the first to answer.
+            # This is normal. A client that dials several nodes keeps only the first to answer.
             self._dropped(TLS_FAILED)
             log.debug("a client hung up during its TLS handshake", address=handshake.address)
-        except OSError as error:  # ssl.SSLError is one
+        except OSError as error:  # includes ssl.SSLError
             self._note(TLS_FAILED, handshake.address, reason_of(error))
         finally:
             if not handed_over:
@@ -190,7 +202,7 @@ class TlsPort:
                 handshake.stream.close()
 
     async def _peek(self, handshake: _Handshake) -> bytes:
-        """Waits for the first byte and leaves it in the socket. Empty at the end of the stream."""
+        """Returns the first byte without consuming it, or b"" if the client has disconnected."""
         stream = handshake.stream
         readable = asyncio.Event()
         self._loop.add_reader(stream, readable.set)
@@ -207,31 +219,34 @@ class TlsPort:
         )
 
     def _turn_down(self, handshake: _Handshake) -> None:
+        """Sends an error to a client that does not use TLS."""
         self._note(PLAIN, handshake.address, f"{self._rules.setting} requires TLS")
-        said = handshake.stream.recv(DRAIN_SIZE)
-        handshake.stream.send(self._rules.plain_answer(said))
+        received = handshake.stream.recv(DRAIN_SIZE)
+        handshake.stream.send(self._rules.plain_answer(received))
 
     def _note(self, kind: str, address: str, reason: str) -> None:
-        """Counts each failure, but logs few: clients must not be able to fill the log."""
+        """Counts a failure, and logs it with a rate limit, so that clients cannot fill the log."""
         if kind != "accept":
             self._dropped(kind)
         now = self._loop.time()
         if now - self._logged_at < LOG_SECS:
             self._unlogged += 1
             return
-        more, self._unlogged, self._logged_at = self._unlogged, 0, now
+        more = self._unlogged
+        self._unlogged = 0
+        self._logged_at = now
         log.warning(_TEXTS[kind], address=address, reason=reason, more=more)
 
 
 def read_more(transport: asyncio.BaseTransport) -> None:
-    """The client is authenticated: if it uses TLS, larger pieces are read from it."""
+    """Enlarges the receive buffer of a TLS connection whose client has authenticated."""
     stream = transport.get_extra_info("socket")
     if transport.get_extra_info("ssl_object") is not None and stream is not None:
-        with contextlib.suppress(OSError):  # it is gone
+        with contextlib.suppress(OSError):  # the socket may be closed already
             stream.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, AUTHENTICATED_READ_SIZE)
 
 
-def _told(task: asyncio.Task[None]) -> None:
+def _log_crash(task: asyncio.Task[None]) -> None:
     """Logs if a bug has ended the task that accepts connections."""
     error = None if task.cancelled() else task.exception()
     if error is not None:
@@ -242,7 +257,7 @@ def _told(task: asyncio.Task[None]) -> None:
         )
 
 
-# OpenSSL's reasons in words that name the setting to change.
+# Explanations of OpenSSL's error codes for operators.
 _REASONS = {
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": (
         "the client sent no certificate, and api.client_ca_file requires one"
@@ -257,7 +272,7 @@ _REASONS = {
 
 
 def reason_of(error: OSError) -> str:
-    """Why TLS failed, in words."""
+    """Returns a readable explanation of a failed TLS handshake."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"the client's certificate was refused: {error.verify_message}"
     reason = getattr(error, "reason", None) or ""
