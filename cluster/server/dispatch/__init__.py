@@ -1,1 +1,1 @@
-"""A request that was let in goes to the code that answers it."""
+"""Routes each accepted request to the code that answers it."""

@@ -1,9 +1,10 @@
-"""Backups that clients read from this node. Each belongs to the connection that began it.
+"""Streams backups of this node's state to clients.
 
-    BeginBackup --> open --ReadBackup, ReadBackup, ...--> the end --EndBackup--> closed
-                      `-- connection lost, or nothing read for 30 s --> closed
+A client sends `BeginBackup`, then one `ReadBackup` for each piece, and finally `EndBackup`. Because
+the client requests each piece, it is never sent more than it can handle.
 
-The client asks for each piece. So a slow client is never sent more than it can take.
+A backup belongs to the connection that began it. It is closed if that connection is lost, or if the
+client reads nothing for 30 seconds.
 """
 
 from __future__ import annotations
@@ -23,33 +24,32 @@ from taskq.results import BackupBegun, BackupChunk, Done
 
 log = structlog.get_logger(__name__)
 
-# Each one keeps data on disk that compactions could drop otherwise, and needs a core at times.
+# The maximum number of open backups. Each uses CPU time, and keeps obsolete data on disk.
 COUNT_MAX = 2
-# A backup is closed if nothing of it was read for this time. Seconds.
+# A backup is closed if its client reads nothing for this long.
 IDLE_SECS = 30.0
-# A chunk ends with a whole pair, which may fill a frame. So chunks are sent in pieces of this size.
-# With its other fields a piece fits into the 4 MiB that gRPC clients accept by default.
+# The disk is read in chunks of whole records, so a chunk can be very large. It is sent in pieces of
+# this size, which keeps each reply within the 4 MiB that gRPC clients accept by default.
 PIECE_SIZE = 3 * MIB
 RETRY_AFTER_MS = 5_000
 
 
 class _Backup:
-    """An open backup. `rest`: the part of the current chunk that is not sent. `crc`: the CRC-32 of
-    the whole chunk."""
+    """The progress of an open backup."""
 
     def __init__(self, number: int, session: Requester, export: Export) -> None:
         self.number = number
         self.session = session
         self.export = export
         self.tag: Tag | None = None  # the request that waits for the disk
-        self.rest = b""
-        self.crc = 0
-        self.size = 0
-        self.timer: asyncio.TimerHandle | None = None
+        self.rest = b""  # the unsent part of the current chunk
+        self.crc = 0  # the CRC-32 of the whole current chunk
+        self.size = 0  # the bytes read so far
+        self.timer: asyncio.TimerHandle | None = None  # the idle timeout
 
 
 class Backups:
-    """The open backups of a node, and the handlers of the three requests about them."""
+    """Handles the backup requests, and tracks the node's open backups."""
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, replica: ReplicaPort, server_version: str
@@ -57,9 +57,9 @@ class Backups:
         self._loop = loop
         self._replica = replica
         self._server_version = server_version
-        self._open: dict[int, _Backup] = {}
-        self._opening: dict[Requester, Tag] = {}
-        self._number = 0
+        self._open: dict[int, _Backup] = {}  # by backup number
+        self._opening: dict[Requester, Tag] = {}  # `BeginBackup` requests that wait for the disk
+        self._number = 0  # the number of the latest backup
 
     def __len__(self) -> int:
         return len(self._open) + len(self._opening)
@@ -67,7 +67,7 @@ class Backups:
     # --- requests ---------------------------------------------------------------------------------
 
     def begin(self, session: Requester, tag: Tag) -> None:
-        """BeginBackup: answered when the disk has the entry that is asked for."""
+        """Handles `BeginBackup`. Answers once the state on disk includes the requested entry."""
         if session.remote:
             session.answer(
                 tag,
@@ -87,6 +87,7 @@ class Backups:
             self._replica.exports.begin(request.command.least_index, deadline, opened)
 
     def _opened(self, session: Requester, tag: Tag, export: Export | Refusal) -> None:
+        """Answers `BeginBackup` after the replica has opened a snapshot, or has failed to."""
         del self._opening[session]
         if isinstance(export, Refusal):
             session.answer(tag, export)
@@ -95,13 +96,15 @@ class Backups:
             session.answer(tag, None)
         else:
             self._number += 1
-            backup = self._open[self._number] = _Backup(self._number, session, export)
-            self._watch(backup)
+            backup = _Backup(self._number, session, export)
+            self._open[self._number] = backup
+            self._reset_timeout(backup)
             log.info("backup started", index=export.index, size=export.size)
             session.answer(tag, self._begun(backup))
 
     def _begun(self, backup: _Backup) -> BackupBegun:
-        replica, export = self._replica, backup.export
+        replica = self._replica
+        export = backup.export
         return BackupBegun(
             backup=backup.number,
             cluster_id=replica.cluster_id,
@@ -116,7 +119,7 @@ class Backups:
         )
 
     def read(self, session: Requester, tag: Tag) -> None:
-        """ReadBackup: the next piece."""
+        """Handles `ReadBackup` by sending the next piece."""
         backup = self._find(session, tag)
         if backup is None:
             return
@@ -124,7 +127,7 @@ class Backups:
             text = "the previous piece has not been answered yet"
             session.answer(tag, refuse(ErrorCode.WRONG_STATE, text))
             return
-        self._watch(backup)
+        self._reset_timeout(backup)
         if backup.rest:
             self._send(backup, tag)
         else:
@@ -132,30 +135,36 @@ class Backups:
             self._replica.exports.read(backup.export, partial(self._read, backup))
 
     def _read(self, backup: _Backup, data: bytes | Refusal) -> None:
-        tag, backup.tag = backup.tag, None
+        """Receives a chunk from the disk, and sends its first piece."""
+        tag = backup.tag
+        backup.tag = None
         assert tag is not None
         if isinstance(data, Refusal):
             self._close(backup)
             backup.session.answer(tag, data)
             return
-        backup.rest, backup.crc = data, zlib.crc32(data)
+        backup.rest = data
+        backup.crc = zlib.crc32(data)
         backup.size += len(data)
         self._send(backup, tag)
 
     def _send(self, backup: _Backup, tag: Tag) -> None:
-        piece, backup.rest = backup.rest[:PIECE_SIZE], backup.rest[PIECE_SIZE:]
+        piece = backup.rest[:PIECE_SIZE]
+        backup.rest = backup.rest[PIECE_SIZE:]
         backup.session.answer(tag, BackupChunk(piece, bool(backup.rest), backup.crc))
 
     def end(self, session: Requester, tag: Tag) -> None:
-        """EndBackup."""
+        """Handles `EndBackup` by closing the backup."""
         backup = self._find(session, tag)
         if backup is not None:
             self._close(backup)
             session.answer(tag, Done())
 
     def _find(self, session: Requester, tag: Tag) -> _Backup | None:
-        """The backup that a request names. If it is not one of this connection, refuses the
-        request."""
+        """Returns the backup that a request refers to.
+
+        If the session has no such backup, refuses the request and returns None.
+        """
         backup = self._open.get(tag.request.command.backup)
         if backup is not None and backup.session is session:
             return backup
@@ -163,21 +172,23 @@ class Backups:
         session.answer(tag, refuse(ErrorCode.NOT_FOUND, text))
         return None
 
-    # --- the end ----------------------------------------------------------------------------------
+    # --- closing ----------------------------------------------------------------------------------
 
     def forget(self, session: Requester) -> None:
-        """The session's connection was lost."""
-        for backup in [one for one in self._open.values() if one.session is session]:
+        """Closes the backups of a session whose connection was lost."""
+        backups = [backup for backup in self._open.values() if backup.session is session]
+        for backup in backups:
             self._close(backup)
 
-    def _watch(self, backup: _Backup) -> None:
+    def _reset_timeout(self, backup: _Backup) -> None:
+        """Restarts the idle timeout of a backup."""
         if backup.timer is not None:
             backup.timer.cancel()
         backup.timer = self._loop.call_later(IDLE_SECS, self._abandoned, backup)
 
     def _abandoned(self, backup: _Backup) -> None:
-        if backup.tag is not None:  # the disk takes its time
-            self._watch(backup)
+        if backup.tag is not None:  # the client is waiting for the disk, so it is not idle
+            self._reset_timeout(backup)
             return
         log.warning(
             f"backup aborted: the client read nothing for {IDLE_SECS:g} s. Start it again",

@@ -1,10 +1,14 @@
-"""Decides where a request goes: into the log, to the applied state, or to a direct answer.
+"""Routes each request to the Raft log, to the state machine, or to a direct answer.
 
-On a node that does not lead, every request that needs the leader goes through `_elsewhere`. From
-there `Forwarding` passes it to the leader, or holds it until there is one.
+- A *command* changes the state. The leader *proposes* it, which means adding it to the log.
+- A *read* (or query) is answered from the state. It normally waits for a *read barrier*, in which a
+  majority confirms that this node is still the leader.
+- A claim or query that has to wait for a task or a result is *parked* in `Waiting`.
+- On a follower, requests that need the leader go to `Forwarding`.
 
-Checks that need no setting of the node belong into `taskq/checks.py`, where the broker in memory
-finds them, too. Those of keys and of the disk are here.
+This module checks free disk space and each request's *scope*, which is the set of queues that its
+API key may use. Checks that do not depend on the node belong in `taskq/checks.py`, where the
+in-memory test broker shares them.
 """
 
 from __future__ import annotations
@@ -54,18 +58,21 @@ log = structlog.get_logger(__name__)
 RETRY_AFTER_MS = 200
 
 _BATCHES = (commands.SubmitTasks, commands.TaskResults, commands.RedriveDead, Enqueue)
-# Listings read up to 2,000 records, or all queues or workers. So a round of the loop answers only
-# one of them, for all sessions together.
+# A listing reads up to 2,000 records, or all queues or workers. So the node answers only one
+# listing per iteration of the event loop. A "shape" is the class of a message.
 _LISTINGS = {row.shape for row in MESSAGES.values() if row.listing}
 _LISTINGS.add(ActOnTasks)
 _MAY_WAIT = frozenset(shape for shape in QUESTIONS if hasattr(shape, "wait_ms"))
-# The first may count the tasks that are before another; the second may read a page of steps.
+# `DescribeTask` may count the tasks ahead of a task, and `LoadSteps` may read a page of steps.
 _COSTLY = (commands.DescribeTask, LoadSteps)
 _DESCRIBE_COST = ROUND_COST // 10
 _CLAIM = MESSAGE_OF[commands.ClaimTask].code
 _SUBMIT = MESSAGE_OF[commands.SubmitTask].code
+# The positions of two fields of a `Child`, which arrives as a plain list.
+_CHILD_TASK = 1
+_CHILD_DENIED = 3
 
-# Otherwise the command would stop the node, after it has entered the log.
+# Detect missing handlers at import. A command without one would enter the log and stop the node.
 for _row in MESSAGES.values():
     assert _row.sort is not Sort.COMMAND or _row.shape in HANDLERS or _row.shape is ActOnTasks, (
         f"{_row.name} has no handler: add it to HANDLERS in taskq/machine/machine.py"
@@ -76,10 +83,10 @@ for _row in MESSAGES.values():
 
 
 class Dispatcher:
-    """Routes the requests of all sessions, by tables from the code of a message to its handler.
+    """Provides the request handlers for all sessions, in two tables keyed by message code.
 
-    `handlers` is for this node's clients, and `remote_handlers` for requests that other nodes pass
-    on.
+    `handlers` serves this node's clients. `remote_handlers` serves requests that other nodes have
+    forwarded.
     """
 
     def __init__(
@@ -95,14 +102,16 @@ class Dispatcher:
     ) -> None:
         self.replica = replica
         self._on_failure = on_failure
-        self._waiting, self._links = waiting, links
-        self._cursors, self._tenants = access.cursors, access.tenants
+        self._waiting = waiting
+        self._links = links
+        self._cursors = access.cursors
+        self._tenants = access.tenants
         self._after_barrier = _AfterBarrier(self)
         self._turns = Turns(waiting.loop, self._answer_now)
         self.history = history or Series()
         self.questions = ClusterQuestions(waiting.loop, replica, self._elsewhere)
         self.backups = Backups(waiting.loop, replica, server_version)
-        # The node replaces it with one that follows its settings.
+        # Returns why a webhook URL is refused. The node replaces this according to its settings.
         self.why_not_notify: WhyNotNotify = lambda _: "webhooks are off"
         common = self._common_handlers()
         self.handlers = common | _by_code(self._client_handlers())
@@ -117,7 +126,7 @@ class Dispatcher:
         replica.on_leadership(self._leadership)
 
     def _common_handlers(self) -> dict[int, Handler]:
-        """A command goes to the log and a question to the state, unless it is listed here."""
+        """Returns the handlers that both tables share."""
         by_sort: dict[Sort, Handler] = {Sort.COMMAND: self._command, Sort.READ: self._read}
         usual = {code: by_sort[row.sort] for code, row in MESSAGES.items() if row.sort in by_sort}
         special: dict[type, Handler] = {
@@ -146,7 +155,10 @@ class Dispatcher:
         return usual | _by_code(special)
 
     def _client_handlers(self) -> dict[type, Handler]:
-        """Only the node that a worker is connected to can push to it, so these note its session."""
+        """Returns the handlers that are specific to this node's own clients.
+
+        The handlers of workers' requests record each worker's session, for pushing messages to it.
+        """
         return {
             commands.Ping: self._ping,
             commands.Withdraw: _withdraw,
@@ -158,7 +170,11 @@ class Dispatcher:
         }
 
     def _forwarded_handlers(self) -> dict[type, Handler]:
-        """All clients of another node share one session, so those that wait get only half of it."""
+        """Returns the handlers that are specific to forwarded requests.
+
+        All clients of another node share one session. So these handlers let waiting requests use
+        only half of that session's memory.
+        """
         return {
             commands.ClaimTask: self._claim_remote,
             commands.Heartbeat: self._heartbeat_remote,
@@ -167,7 +183,7 @@ class Dispatcher:
         }
 
     def forget(self, session: Requester) -> None:
-        """The session's connection was lost."""
+        """Releases everything that belongs to a session whose connection was lost."""
         self._waiting.drop(session)
         self._links.drop(session)
         self.forwarding.drop(session)
@@ -182,7 +198,7 @@ class Dispatcher:
         if leads:
             self.forwarding.leads()
         else:
-            # Requests of clients here go on to the new leader. Those of other nodes are answered.
+            # After this refusal, each client's own node forwards the request to the new leader.
             self._waiting.refuse_all(
                 refuse(ErrorCode.NO_LEADER, "this node is not the leader any more")
             )
@@ -193,13 +209,16 @@ class Dispatcher:
         self.propose(session, tag, tag.request.command)
 
     def propose(self, session: Requester, tag: Tag, command: Any) -> None:
-        """Puts a command into the log, if this node leads and the disk has room."""
+        """Adds a command to the log, or forwards it if this node is not the leader.
+
+        Refuses a command that is outside its scope, or that needs space on a nearly full disk.
+        """
         replica = self.replica
         if not replica.is_leader():
             self._elsewhere(session, tag)
             return
-        refusal = replica.growth_refused()
-        if refusal is None and tag.request.scope is None:
+        disk_refusal = replica.growth_refused()
+        if disk_refusal is None and tag.request.scope is None:
             if type(command) is commands.TaskResults and self._waiting.outcomes.may_wait(command):
                 replica.propose_with_next(command, session, tag)
             else:
@@ -210,33 +229,40 @@ class Dispatcher:
         shape = type(command)
         if shape in _BATCHES or shape in BY_MEMBER:
             try:
-                refusals = self._refusals(tag, command, refusal)
-            except Exception as error:  # noqa: BLE001  # handed on
+                refusals = self._refusals(tag, command, disk_refusal)
+            except Exception as error:  # noqa: BLE001  # reported to the node
                 session.deliver(tag, self._cannot_read(command, error))
                 return
             pieces.propose_allowed(replica, refusals, session, tag, command)
-        elif refusal is not None and grows(replica.machine, command):
-            session.deliver(tag, refusal)
+        elif disk_refusal is not None and grows(replica.machine, command):
+            session.deliver(tag, disk_refusal)
         else:
             replica.propose(command, session, tag)
 
     def _refusals(
-        self, tag: Tag, command: Any, refusal: Refusal | None
+        self, tag: Tag, command: Any, disk_refusal: Refusal | None
     ) -> Sequence[Refusal | None]:
-        """One refusal or None for each member of a batch. A member is refused if it is out of the
-        key's scope, or if it makes the state grow while the disk is nearly full."""
-        machine, scope = self.replica.machine, tag.request.scope
-        limited: Sequence[Refusal | None] = [None] * len(command[0])
+        """Returns a refusal or None for each member of a batch.
+
+        A member is refused if it is outside the scope, or if it makes the state grow while the disk
+        is nearly full.
+        """
+        machine = self.replica.machine
+        scope = tag.request.scope
+        scope_refusals: Sequence[Refusal | None] = [None] * len(command[0])
         if scope is not None:
-            limited = refusals_of(scope, machine, command)
-        if refusal is None or type(command) not in _BATCHES:
-            return limited
-        grown = refuse_growing(machine, refusal, command)
-        return [one or other for one, other in zip(limited, grown, strict=True)]
+            scope_refusals = refusals_of(scope, machine, command)
+        if disk_refusal is None or type(command) not in _BATCHES:
+            return scope_refusals
+        disk_refusals = refuse_growing(machine, disk_refusal, command)
+        pairs = zip(scope_refusals, disk_refusals, strict=True)
+        return [by_scope or by_disk for by_scope, by_disk in pairs]
 
     def _is_out_of_scope(self, session: Requester, tag: Tag) -> bool:
-        """Whether the key of a request is limited to other queues. Then the request is refused.
-        Asked on the node that carries the request out."""
+        """Refuses a request that is outside its scope. Returns whether it was refused.
+
+        Only the node that executes the request makes this check.
+        """
         request = tag.request
         if request.scope is None:
             return False
@@ -246,14 +272,14 @@ class Dispatcher:
                 refusal = refusal_of(
                     request.scope, self.replica.machine, request.command, self._tenants
                 )
-            except Exception as error:  # noqa: BLE001  # handed on
+            except Exception as error:  # noqa: BLE001  # reported to the node
                 refusal = self._cannot_read(request.command, error)
         if refusal is not None:
             session.deliver(tag, refusal)
         return refusal is not None
 
     def _elsewhere(self, session: Requester, tag: Tag) -> None:
-        """Passes a request on, because this node does not lead."""
+        """Hands a request to `Forwarding`, because this node is not the leader."""
         refusal = self.replica.removed()
         if refusal is not None:
             session.answer(tag, refusal)
@@ -276,38 +302,50 @@ class Dispatcher:
             self.propose(session, tag, command)
 
     def _enqueue(self, session: Requester, tag: Tag) -> None:
-        if _CLAIM not in session.handlers:  # only a key that runs tasks can hold them up
+        # Only clients that may run tasks can exempt a new task from a queue's size cap.
+        if _CLAIM not in session.handlers:
             for fields in tag.request.command.tasks:
                 terms_in(fields).pop(PAST_CAPS, None)
         self._submit_many(session, tag)
 
     def _put_steps(self, session: Requester, tag: Tag) -> None:
-        """A child that is refused fails its own step. Only nodes know the API keys, so they write
-        into the `Child` whether it uses a limit that belongs to other keys."""
+        """Proposes a workflow's steps, after marking child tasks that use another tenant's limit.
+
+        The state machine cannot check this, because it does not know the API keys. A marked child
+        fails only its own step.
+        """
         command = check_tasks(tag.request.command, new_task_id, self.why_not_notify)
         for child in command.children:
-            fields = child[1]
-            if terms_in(fields) and (denied := self._tenants.why_denied(fields)):
-                if self.replica.unavailable() is None:  # its submitter may own the limit
-                    try:
-                        patterns = patterns_of(self.replica.machine, command.task_id)
-                    except Exception as error:  # noqa: BLE001  # handed on
-                        session.deliver(tag, self._cannot_read(command, error))
-                        return
-                    denied = self._tenants.why_denied(fields, patterns)
-                child[3] = denied
+            fields = child[_CHILD_TASK]
+            if not terms_in(fields):
+                continue
+            denied = self._tenants.why_denied(fields)
+            if not denied:
+                continue
+            if self.replica.unavailable() is None:
+                # Check again, because the workflow's submitter may own the limit.
+                try:
+                    patterns = patterns_of(self.replica.machine, command.task_id)
+                except Exception as error:  # noqa: BLE001  # reported to the node
+                    session.deliver(tag, self._cannot_read(command, error))
+                    return
+                denied = self._tenants.why_denied(fields, patterns)
+            child[_CHILD_DENIED] = denied
         self.propose(session, tag, command)
 
     def _write_output(self, session: Requester, tag: Tag) -> None:
+        """Proposes a task's output. If the disk is nearly full, the content is left out."""
         command = tag.request.command
         if self.replica.is_leader() and self.replica.growth_refused() is not None:
             command = without_content(command)
         self.propose(session, tag, command)
 
     def _schedule(self, session: Requester, tag: Tag) -> None:
-        replica, command = self.replica, tag.request.command
+        replica = self.replica
+        command = tag.request.command
         if replica.is_leader():
-            state, wall_ms = replica.machine.state, replica.wall_ms()
+            state = replica.machine.state
+            wall_ms = replica.wall_ms()
             command = check_schedules(command, state, wall_ms, self.why_not_notify)
         if type(command) is Refusal:
             session.deliver(tag, command)
@@ -315,14 +353,15 @@ class Dispatcher:
             self.propose(session, tag, command)
 
     def _act(self, session: Requester, tag: Tag) -> None:
-        """Selecting the tasks is a read: it waits for a barrier, and then for its turn."""
+        """Starts a bulk action. It is handled as a read first, because it must select its tasks."""
         replica = self.replica
         if not replica.is_leader():
             self._elsewhere(session, tag)
         elif replica.machine.runs(LEVEL):
             replica.read_barrier(self._after_barrier, (session, tag))
         else:
-            replica.propose(tag.request.command, session, tag)  # refused: it needs that level
+            # The cluster's feature level is too low for bulk actions, so `propose` refuses this.
+            replica.propose(tag.request.command, session, tag)
 
     def _stop_worker(self, session: Requester, tag: Tag) -> None:
         if not self.replica.is_leader():
@@ -371,7 +410,7 @@ class Dispatcher:
             self._read(session, tag)
 
     def _may_enter(self, session: Requester, tag: Tag) -> bool:
-        """Whether a request of another node's client may wait here. If not, it is answered."""
+        """Returns whether a forwarded request may wait here. If not, also answers the request."""
         if not session.wants(tag):
             session.answer(tag, None)
             return False
@@ -389,6 +428,7 @@ class Dispatcher:
         session.deliver(tag, reply)
 
     def _read(self, session: Requester, tag: Tag) -> None:
+        """Handles a read, with a read barrier if it needs one."""
         command = tag.request.command
         if command.stale:
             self.answer(session, tag)
@@ -400,16 +440,19 @@ class Dispatcher:
             self.replica.read_barrier(self._after_barrier, (session, tag))
 
     def _read_values(self, session: Requester, tag: Tag) -> None:
-        """Hidden values are for programs, which may submit, and not for viewers."""
+        """Handles `ReadValues`. Only clients that may submit tasks can see hidden values."""
         if _SUBMIT not in session.handlers:
             command = tag.request.command._replace(reveal=False)
             tag = tag._replace(request=tag.request._replace(command=command))
         self._read(session, tag)
 
     def _parks_at_once(self, session: Requester, tag: Tag) -> bool:
-        """Parks a query that has to wait, without a barrier, if no entry is under way. The entry
-        that ends its wait is then written after the query came. So a majority has followed this
-        leader since, which is all that a barrier shows (A6)."""
+        """Tries to park a waiting query without a read barrier. Returns whether it was handled.
+
+        This is safe if no log entry is in progress. The entry that ends the wait is then written
+        after the query arrived. Its commit proves that a majority still followed this leader, just
+        as a barrier would (rule A6 in `cluster/DESIGN.md`).
+        """
         request = tag.request
         if type(request.command) not in _MAY_WAIT or not request.command.wait_ms:
             return False
@@ -418,7 +461,7 @@ class Dispatcher:
         return self._turns.admits() and self._park(session, tag)
 
     def answer(self, session: Requester, tag: Tag) -> None:
-        """Answers a read from the applied state, when it is its turn."""
+        """Answers a read from the local state. Under load, the read first waits for its turn."""
         self._turns.come(session, tag, _cost(tag.request))
 
     def _answer_now(self, session: Requester, tag: Tag) -> None:
@@ -445,23 +488,29 @@ class Dispatcher:
             session.deliver(tag, self._ask(command, tag.request.scope))
 
     def _read_piece(self, page: pieces.PagedRead, session: Requester, tag: Tag) -> None:
+        """Reads one piece of a long listing, and then answers or schedules the next piece."""
         if not session.wants(tag):
             session.answer(tag, None)
             return
-        value = page.add(self.replica.unavailable() or self._ask(page.question, tag.request.scope))
+        piece: Any = self.replica.unavailable()
+        if piece is None:
+            piece = self._ask(page.question, tag.request.scope)
+        value = page.add(piece)
         if value is None:
             self._turns.go_on(session, tag, partial(self._read_piece, page))
         else:
             session.deliver(tag, value)
 
     def _park(self, session: Requester, tag: Tag) -> bool:
+        """Parks a query if it has to wait. Returns False if the caller should answer it now."""
         try:
             return self._waiting.query(session, tag)
-        except Exception as error:  # noqa: BLE001  # handed on
+        except Exception as error:  # noqa: BLE001  # reported to the node
             session.deliver(tag, self._cannot_read(tag.request.command, error))
             return True
 
     def _ask(self, question: Any, scope: Any) -> Any:
+        """Runs a query against the local state, and returns the reply or a refusal."""
         if type(question) is commands.GetHistory:
             return self.history.answer(question, None if scope is None else scope.covers)
         try:
@@ -470,12 +519,12 @@ class Dispatcher:
                 answer = self._cursors.ask(machine, question, scope)
             else:
                 answer = machine.ask(question)
-        except Exception as error:  # noqa: BLE001  # handed on
+        except Exception as error:  # noqa: BLE001  # reported to the node
             return self._cannot_read(question, error)
         return with_node(self.replica, answer)
 
     def _cannot_read(self, question: Any, error: Exception) -> Refusal:
-        """The disk is damaged, or there is a bug: refuses the request and tells the node."""
+        """Reports a failed read of the state to the node, and returns the client's refusal."""
         log.error(
             "the state could not be read: the disk is damaged, or taskq has a bug. The request was"
             " refused, and the node reopens its data folder or stops",
@@ -487,15 +536,16 @@ class Dispatcher:
 
 
 def _withdraw(session: Any, tag: Tag) -> None:
-    """Only clients send it: other nodes have a message of their own."""
+    """Handles `Withdraw`. Only clients send it, so `session` is always a `ClientSession`."""
     session.withdraw(tag)
 
 
 def _cost(request: Request) -> int:
+    """Estimates the work of a read, in units of reading one task."""
     shape = type(request.command)
-    # For a limited key the counts are added up over all its queues.
-    limited = shape is commands.GetStats and request.scope is not None
-    if limited or shape in _LISTINGS:
+    # With a scope, the statistics have to be added up queue by queue.
+    is_scoped_stats = shape is commands.GetStats and request.scope is not None
+    if is_scoped_stats or shape in _LISTINGS:
         return ROUND_COST
     if shape is GetKeys:
         return 1 + len(request.command.keys) // 10
@@ -507,7 +557,7 @@ def _by_code(handlers: dict[type, Handler]) -> dict[int, Handler]:
 
 
 class _AfterBarrier:
-    """Answers reads whose barrier was passed. A tag is (session, its tag)."""
+    """Receives the results of read barriers, and continues the reads that waited for them."""
 
     __slots__ = ("_dispatcher",)
 
@@ -515,7 +565,7 @@ class _AfterBarrier:
         self._dispatcher = dispatcher
 
     def deliver(self, tag: tuple[Requester, Tag], value: Any) -> None:
-        """Answers the read, or passes the refusal on."""
+        """Answers the read if `value` is None. Otherwise `value` is the barrier's refusal."""
         session, read = tag
         if value is None:
             self._dispatcher.answer(session, read)

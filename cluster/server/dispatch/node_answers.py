@@ -1,7 +1,7 @@
-"""Answers that the node knows, and the state machine does not.
+"""Provides the answers that depend on the node, and not only on the replicated state.
 
-These are the requests about the cluster itself (its status, leader, members and feature level), and
-the parts of other answers that depend on who leads, or on the disk.
+`ClusterQuestions` handles requests about the cluster's status, leader, members and upgrades.
+`with_node` adds facts such as the current leader to the state machine's answers.
 """
 
 from __future__ import annotations
@@ -26,14 +26,13 @@ from taskq.results import (
     WaitCode,
 )
 
-# How long a transfer waits for the new leader after the old one has stepped down. Seconds.
+# How long a leadership transfer waits for a new leader after this node has stepped down.
 SUCCESSOR_SECS = 5.0
 RETRY_AFTER_MS = 200
 
 
 class ClusterQuestions:
-    """Carries out requests about the cluster. `elsewhere` passes one to the leader. The results of
-    transfers come to `deliver`, with the tag (requester, its tag)."""
+    """Handles requests about the cluster. `elsewhere` forwards a request to the leader."""
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, replica: ReplicaPort, elsewhere: Handler
@@ -41,38 +40,42 @@ class ClusterQuestions:
         self._loop = loop
         self._replica = replica
         self._elsewhere = elsewhere
+        # The transfer requests that wait for a new leader, each with its timeout.
         self._waiting: dict[tuple[Requester, Tag], asyncio.TimerHandle] = {}
         replica.on_leader(self._leader_changed)
 
     def status(self, session: Requester, tag: Tag) -> None:
-        """GetCluster: the leader answers. With `stale` this node answers."""
+        """Handles `GetCluster`. The leader answers, unless the request accepts a stale answer."""
         if tag.request.command.stale or self._replica.is_leader():
             session.answer(tag, self._replica.cluster_status())
         else:
             self._elsewhere(session, tag)
 
     def transfer(self, session: Requester, tag: Tag) -> None:
-        """TransferLeadership: the leader begins, and the answer comes when another node leads."""
+        """Handles `TransferLeadership`. The answer is sent once the new leader is known."""
         target = tag.request.command.target
         if not self._replica.is_leader():
             self._elsewhere(session, tag)
         elif target == self._replica.node_id:
-            session.answer(tag, self._led())
+            session.answer(tag, self._transfer_reply())
         else:
             self._replica.transfer(target, self, (session, tag))
 
     def change_members(self, session: Requester, tag: Tag) -> None:
-        """AddMember, RemoveMember: the leader begins the change, or says how far it is."""
+        """Handles `AddMember` and `RemoveMember` by starting the change or reporting progress."""
         if self._replica.is_leader():
             session.answer(tag, self._replica.change_members(tag.request.command))
         else:
             self._elsewhere(session, tag)
 
     def upgrade(self, session: Requester, tag: Tag) -> None:
-        """UpgradeCluster: answered when the level was raised, or cannot be."""
+        """Handles `UpgradeCluster`, which enables new features by raising the feature level."""
 
         def answer(value: Any) -> None:
-            session.answer(tag, value if type(value) is Refusal else Upgraded(*value))
+            if type(value) is Refusal:
+                session.answer(tag, value)
+            else:
+                session.answer(tag, Upgraded(*value))
 
         if self._replica.is_leader():
             self._replica.level.raise_to(tag.request.command.level, CallbackSink(answer), None)
@@ -80,21 +83,22 @@ class ClusterQuestions:
             self._elsewhere(session, tag)
 
     def deliver(self, tag: tuple[Requester, Tag], value: Any) -> None:
-        """The result of a transfer: a refusal, or None if this node does not lead any more."""
+        """Receives the result of a transfer: None if this node has stepped down, or a refusal."""
         session, request = tag
         if type(value) is Refusal:
             session.answer(request, value)
         elif self._replica.leader not in ("", self._replica.node_id):
-            session.answer(request, self._led())
+            session.answer(request, self._transfer_reply())
         else:
             self._waiting[tag] = self._loop.call_later(SUCCESSOR_SECS, self._expire, tag)
 
     def _leader_changed(self, leader: str) -> None:
         if leader and self._waiting:
-            waiting, self._waiting = self._waiting, {}
+            waiting = self._waiting
+            self._waiting = {}
             for (session, request), timer in waiting.items():
                 timer.cancel()
-                session.answer(request, self._led())
+                session.answer(request, self._transfer_reply())
 
     def _expire(self, tag: tuple[Requester, Tag]) -> None:
         del self._waiting[tag]
@@ -107,12 +111,13 @@ class ClusterQuestions:
         for timer in self._waiting.values():
             timer.cancel()
 
-    def _led(self) -> Transferred:
+    def _transfer_reply(self) -> Transferred:
+        """Returns the reply to a transfer, which names the current leader."""
         return Transferred(self._replica.leader, self._replica.term)
 
 
 def with_node(replica: ReplicaPort, answer: Any) -> Any:
-    """The answer, completed by this node."""
+    """Completes an answer of the state machine with facts that only the node knows."""
     shape = type(answer)
     if shape is Stats:
         return answer._replace(
@@ -131,12 +136,12 @@ def with_node(replica: ReplicaPort, answer: Any) -> Any:
 
 
 def cause_here(replica: ReplicaPort, cause: Cause) -> Cause:
-    """Why a task waits, as this node knows it."""
+    """Corrects the reason why a task is waiting, if there is no leader or the disk is full."""
     if cause.code in (WaitCode.NONE, WaitCode.RUNNING):
         return cause
     if not replica.leader:
         return cause._replace(code=WaitCode.NO_LEADER.value)
-    # Tasks are handed out all the same. But large results are refused, and their workers stay busy.
+    # A full disk does not stop claims. But large results are refused, which keeps workers busy.
     is_stuck = cause.code == WaitCode.QUEUED and cause.busy == cause.workers
     if is_stuck and replica.is_leader() and replica.growth_refused() is not None:
         return cause._replace(code=WaitCode.DISK_FULL.value)

@@ -1,7 +1,7 @@
-"""Knows the connection of each worker, to push cancellations to it.
+"""Tracks each worker's connection, so that cancellations can be pushed to the worker.
 
-A worker that is not known here learns of a cancellation from the answer to its next heartbeat. So
-forgetting a worker only delays it.
+A worker also learns of a cancellation from the answer to its next heartbeat. So if a worker is
+missing here, its cancellations are only delayed.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from taskq.machine.live.state import CancelWanted
 
 
 class WorkerLinks:
-    """Worker id -> the session on which it last claimed, registered or sent a heartbeat."""
+    """Maps each worker's id to the session of its latest claim, registration or heartbeat."""
 
     __slots__ = ("_links",)
 
@@ -26,34 +26,35 @@ class WorkerLinks:
         return len(self._links)
 
     def note(self, worker_id: bytes, session: Requester) -> None:
-        """The worker has sent something on this session."""
-        known = self._links.get(worker_id)
-        if known is session:
+        """Records that a worker uses this session."""
+        previous = self._links.get(worker_id)
+        if previous is session:
             return
-        if known is not None:
-            known.workers.pop(worker_id, None)
+        if previous is not None:
+            previous.workers.pop(worker_id, None)
         elif len(self._links) >= WORKER_COUNT_MAX:
-            # Clients choose the ids. One that makes up many loses its own pushes first.
-            crowd = session.workers or self._links
-            self.forget(next(iter(crowd)))
+            # Evict a worker, from this session if possible. A client that invents many worker ids
+            # then harms mainly itself.
+            candidates = session.workers or self._links
+            self.forget(next(iter(candidates)))
         self._links[worker_id] = session
         session.workers[worker_id] = None
 
     def forget(self, worker_id: bytes) -> None:
-        """The worker has deregistered."""
+        """Removes a worker."""
         session = self._links.pop(worker_id, None)
         if session is not None:
             session.workers.pop(worker_id, None)
 
     def drop(self, session: Requester) -> None:
-        """The session's connection was lost."""
+        """Removes all workers of a session whose connection was lost."""
         for worker_id in session.workers:
             del self._links[worker_id]
         session.workers.clear()
 
     def push_cancels(self, cancels: Iterable[CancelWanted]) -> None:
-        """Tells the workers that run these tasks."""
-        for wanted in cancels:
-            session = self._links.get(wanted.worker_id)
+        """Sends each cancellation to the task's worker, if that is connected to this node."""
+        for cancellation in cancels:
+            session = self._links.get(cancellation.worker_id)
             if session is not None:
-                session.push(CancelRequested(wanted.task_id, wanted.token))
+                session.push(CancelRequested(cancellation.task_id, cancellation.token))
