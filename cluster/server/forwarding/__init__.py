@@ -1,1 +1,1 @@
-"""A node that does not lead passes requests to the leader, and its answers back."""
+"""Forwards clients' requests from a follower to the leader, and relays the answers."""

@@ -1,19 +1,15 @@
-"""The messages between two nodes about requests of clients. Pure.
+"""Encodes and decodes the messages with which a follower forwards requests to the leader.
 
     Requests   [1, stream, consumed, dropped, frames of requests]
     Answers    [2, stream, frames of answers]
-    Reset      [3, stream]    the leader does not know this stream, or has given it up
+    Reset      [3, stream]
 
-The follower passes on requests of its clients. It numbers its streams at random and its requests in
-order. So nothing from a lost process or connection is mistaken for something of the present one.
+A *stream* is a sequence of requests from one follower to one leader. It has a random number, so
+that messages from an earlier process or connection are never mistaken for current ones.
 
-`consumed` counts the bytes of all answers of this stream that the follower has handed to its
-clients. It bounds the bytes that are between the two nodes. `dropped` has the numbers of requests
-whose clients are gone.
-
-The frames are those of the protocol, with the follower's numbers as request ids. A frame of type 0
-gives the scope of the requests after it: a pattern of queues, or empty for no limit. A message
-begins without a limit.
+The frames are those of the client protocol, but the follower assigns its own request ids. An extra
+frame of type `SCOPE` limits the requests after it to the queues that match a pattern. An empty
+pattern means all queues, which is also the default at the start of each message.
 """
 
 from __future__ import annotations
@@ -25,36 +21,41 @@ from typing import NamedTuple
 from taskq.errors import ProtocolError
 from taskq.protocol.frame import Frame, FrameReader, pack_frame
 
-_REQUESTS, _ANSWERS, _RESET = 1, 2, 3
-# The type of a frame with a scope. No message of the protocol has this code.
+# The first byte of each kind of message.
+_REQUESTS = 1
+_ANSWERS = 2
+_RESET = 3
+# The type of a scope frame. No message of the client protocol has this code.
 SCOPE = 0
-_HEAD = struct.Struct(">BQ")
-_REQUESTS_HEAD = struct.Struct(">BQQI")
+_HEAD = struct.Struct(">BQ")  # kind, stream
+_REQUESTS_HEAD = struct.Struct(">BQQI")  # kind, stream, consumed, number of dropped ids
 ID_SIZE = 8
 
-# A message has at most this size, except that one larger frame may fill a message alone. Raft uses
-# the same connection, and its messages must not wait long behind one of these.
+# The maximum size of a message, unless it holds a single larger frame. Raft shares the connection,
+# and must not be delayed by long messages.
 MESSAGE_SIZE = 1 << 20
 
 
 class Requests(NamedTuple):
-    """From a follower to the leader: requests of clients, and what became of earlier ones."""
+    """A message from a follower with new requests, and with updates on earlier ones."""
 
     stream: int
+    # The total bytes of this stream's answers that the follower has passed to its clients. The
+    # leader uses it for flow control.
     consumed: int
-    dropped: tuple[int, ...]
+    dropped: tuple[int, ...]  # the ids of the requests whose clients have left
     frames: list[Frame]
 
 
 class Answers(NamedTuple):
-    """From the leader to a follower: answers, each with the number of its request."""
+    """A message from the leader with answers, each of which carries its request's id."""
 
     stream: int
     frames: list[Frame]
 
 
 class Reset(NamedTuple):
-    """From the leader: the stream has ended, and the outcome of its open requests is unknown."""
+    """A message from the leader that ends a stream. Open requests have an unknown outcome."""
 
     stream: int
 
@@ -62,18 +63,18 @@ class Reset(NamedTuple):
 def pack_requests(
     stream: int, consumed: int, dropped: Sequence[int], frames: Sequence[bytes]
 ) -> bytes:
-    """The message with packed frames of requests."""
+    """Encodes a `Requests` message from already encoded frames."""
     head = _REQUESTS_HEAD.pack(_REQUESTS, stream, consumed, len(dropped))
     return b"".join((head, struct.pack(f">{len(dropped)}Q", *dropped), *frames))
 
 
 def pack_scope(pattern: str) -> bytes:
-    """The frame with the scope of the requests after it."""
+    """Encodes the frame that sets the queue pattern for the following requests."""
     return pack_frame(SCOPE, pattern.encode())
 
 
 def read_scope(payload: bytes) -> str:
-    """The pattern in a frame with a scope. Raises ProtocolError."""
+    """Returns the queue pattern in a scope frame. Raises `ProtocolError` if it is invalid."""
     try:
         return payload.decode()
     except UnicodeDecodeError as error:
@@ -81,12 +82,12 @@ def read_scope(payload: bytes) -> str:
 
 
 def pack_answers(stream: int, frames: Sequence[bytes]) -> bytes:
-    """The message with packed frames of answers."""
+    """Encodes an `Answers` message from already encoded frames."""
     return b"".join((_HEAD.pack(_ANSWERS, stream), *frames))
 
 
 def pack_reset(stream: int) -> bytes:
-    """The message that ends a stream."""
+    """Encodes a `Reset` message."""
     return _HEAD.pack(_RESET, stream)
 
 

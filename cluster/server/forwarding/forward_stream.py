@@ -1,11 +1,13 @@
-"""Requests that this node passed to one other node, which led at that time, and their answers.
+"""Sends clients' requests from a follower to one leader, with flow control in both directions.
 
-    handed --sent--> under way --answer--> handed back      each exactly once
-       ^                 +--stream lost--> outcome unknown
-       +-- not sent
+`Forwarding` keeps one `ForwardStream` for each node that it sends requests to. If a stream is lost,
+its unanswered requests have an unknown outcome.
 
-What is under way is bounded. Requests that want an answer at once share a window of bytes. Requests
-that wait for a task or a result have few bytes each, and the quota of their sessions bounds them.
+The *window* limits the total size of unanswered requests. Requests that wait for a task or a result
+are exempt, because they are small and their sessions already limit them.
+
+In the other direction, this node *confirms* how many bytes of answers it has passed to clients. The
+leader holds back large answers while too many bytes are unconfirmed.
 """
 
 from __future__ import annotations
@@ -22,22 +24,24 @@ from taskq.limits import MIB
 from taskq.protocol.codec import encode_request, make_pack
 from taskq.protocol.frame import HEAD_SIZE, Frame
 
-# Bytes of requests under way to one node. If there are more, further requests wait here. With 1 ms
-# for an answer this allows 16 GB/s, so only a leader that cannot keep up reaches it.
+# The size of the window. At 1 ms per answer it allows 16 GB/s, so it fills only if the leader
+# cannot keep up.
 WINDOW_SIZE = 16 * MIB
-# If so many bytes of answers are not confirmed, they are confirmed at once; else with the next
-# request.
+# A confirmation normally travels with the next request. If this many bytes are unconfirmed, it is
+# sent immediately.
 CONFIRM_SIZE = 2 * MIB
 
-# Requests in one message: some milliseconds of work at either end, then other work has its turn.
+# The maximum number of requests in one message. They take a few milliseconds on each node.
 REQUEST_COUNT_MAX = 1_000
 
 _pack = make_pack()
 
 
 class Forwarded:
-    """A request of a client on its way to the leader. `deadline`, `expire`, `timed` and `answered`
-    are for `WaitClock`."""
+    """A client's request that is being forwarded to the leader.
+
+    `WaitClock` uses `deadline`, `expire`, `timed` and `answered` to time out an unsent request.
+    """
 
     __slots__ = (
         "answered",
@@ -63,29 +67,33 @@ class Forwarded:
         doubtful: bool = False,
     ) -> None:
         self.session = session
-        self.doubtful = doubtful  # an earlier leader may have carried it out
+        self.doubtful = doubtful  # whether an earlier leader may have executed the request
         self.tag = tag
         self.deadline = deadline
         self.expire = expire
         self.answered = False
         self.timed = False
-        self.waits = getattr(tag.request.command, "wait_ms", 0) > 0  # for a task or a result
-        self.number = 0  # in its stream, set when it is sent
-        self.size = 0  # of its frame, set when it is sent
-        self.stream: ForwardStream | None = None  # while it is under way
+        # Whether the request waits for a task or a result.
+        self.waits = getattr(tag.request.command, "wait_ms", 0) > 0
+        # The remaining attributes are set when the request is sent.
+        self.number = 0  # the request's id within the stream
+        self.size = 0  # the size of its frame
+        self.stream: ForwardStream | None = None
 
     def refuse(self, refusal: Refusal) -> None:
-        """Refuses it without an answer of the leader. If it is doubtful, its outcome is unknown."""
+        """Refuses the request locally. The outcome is unknown if it may have been executed."""
         unknown = refusal.unknown or self.doubtful
         self.session.answer(self.tag, refusal._replace(unknown=unknown))
 
 
 class ForwardStream:
-    """Numbers the requests that go to one leader, and matches its answers to them.
+    """Numbers the requests that go to one leader, and matches the answers to them.
 
-    `post(message)` returns false if the message was not sent. `clock` watches requests that wait
-    here. `is_over()`: this node holds so much that it should get no more answers.
-    `refusal_of(command)`: why the other node must not get it, or None.
+    - `post(message)`: sends a message, and returns whether it was sent.
+    - `clock`: tracks the deadlines of unsent requests.
+    - `is_over()`: returns whether this node is at its memory limit. No further answers are
+      confirmed while it is.
+    - `refusal_of(command)`: returns a refusal if the command must not be sent to this leader.
     """
 
     def __init__(
@@ -97,78 +105,88 @@ class ForwardStream:
         refusal_of: Callable[[Any], Refusal | None],
     ) -> None:
         self.number = number
-        self.under_way: dict[int, Forwarded] = {}
-        self.size = 0  # bytes of those that do not wait
+        self.under_way: dict[int, Forwarded] = {}  # the sent, unanswered requests by number
+        self.size = 0  # the bytes of the window that are in use
         self._post_message = post
         self._clock = clock
         self._is_over = is_over
         self._refusal_of = refusal_of
         self._last_number = 0
-        self._dropped: list[int] = []  # numbers to tell the other node
-        self._handed = 0  # bytes of answers that were handed to clients
-        self._consumed = 0  # of those, the bytes that the other node may know of
-        self._confirmed = 0  # of those, the bytes that it was told of
+        self._dropped: list[int] = []  # abandoned requests to report in the next message
+        self._handed = 0  # the total bytes of answers passed to clients
+        self._consumed = 0  # the part of `_handed` that may be confirmed
+        self._confirmed = 0  # the part of `_consumed` that has been confirmed
 
-    def has_room(self, one: Forwarded) -> bool:
-        """Whether the window takes one more request. If it is empty, it takes one of any size."""
-        return one.waits or self.size < WINDOW_SIZE
+    def has_room(self, pending: Forwarded) -> bool:
+        """Returns whether the window allows another request. The last request may exceed it."""
+        return pending.waits or self.size < WINDOW_SIZE
 
     def send(self, queue: deque[Forwarded], now: float) -> bool:
-        """Sends one message with requests from the left of the queue, as many as message and window
-        take. False if the connection did not take the message."""
+        """Sends one message with as many requests from the front of `queue` as fit.
+
+        If the message cannot be sent, puts the requests back and returns False.
+        """
         batch, frames = self._encode(queue, now)
         if not batch:
             return self.confirm()
         if not self._post(frames):
-            for one in reversed(batch):
-                self.size -= 0 if one.waits else one.size
-                queue.appendleft(one)
+            for pending in reversed(batch):
+                if not pending.waits:
+                    self.size -= pending.size
+                queue.appendleft(pending)
             return False
-        for one in batch:
-            if one.timed:
-                self._clock.remove(one)
-            one.stream = self
-            self.under_way[one.number] = one
+        for pending in batch:
+            if pending.timed:
+                self._clock.remove(pending)
+            pending.stream = self
+            self.under_way[pending.number] = pending
         return True
 
-    def _frame_of(self, one: Forwarded, now: float, number: int) -> bytes | Refusal:
-        refusal = self._refusal_of(one.tag.request.command)
+    def _frame_of(self, pending: Forwarded, now: float, number: int) -> bytes | Refusal:
+        refusal = self._refusal_of(pending.tag.request.command)
         if refusal is not None:
             return refusal
         try:
-            return encode_request(_pack, *_as_of(one, now, number))
+            return encode_request(_pack, *_as_of(pending, now, number))
         except ProtocolError as error:
             return refuse(ErrorCode.PAYLOAD_TOO_LARGE, str(error))
 
     def _encode(self, queue: deque[Forwarded], now: float) -> tuple[list[Forwarded], list[bytes]]:
+        """Takes one message's requests from `queue`, and returns them and their frames.
+
+        A request that cannot be forwarded is refused here.
+        """
         batch: list[Forwarded] = []
         frames: list[bytes] = []
         size = 0
-        said = None  # the scope that was written last
+        current_scope = None  # the permitted queues, as last written into this message
         while queue and len(batch) < REQUEST_COUNT_MAX:
-            one = queue[0]
-            if one.answered:
+            pending = queue[0]
+            if pending.answered:
                 queue.popleft()
                 continue
-            if not self.has_room(one) or (batch and size + one.tag.request.size > MESSAGE_SIZE):
+            if not self.has_room(pending):
+                break
+            if batch and size + pending.tag.request.size > MESSAGE_SIZE:
                 break
             queue.popleft()
             number = self._last_number + 1
-            frame = self._frame_of(one, now, number)
+            frame = self._frame_of(pending, now, number)
             if not isinstance(frame, bytes):
-                self._clock.remove(one)
-                one.session.forwarded.discard(one)
-                one.session.answer(one.tag, frame)
+                self._clock.remove(pending)
+                pending.session.forwarded.discard(pending)
+                pending.session.answer(pending.tag, frame)
                 continue
-            self._last_number = one.number = number
-            one.size = len(frame)
-            if not one.waits:
-                self.size += one.size
-            size += one.size
-            batch.append(one)
-            scope = one.tag.request.scope
-            if scope is not said:
-                said = scope
+            self._last_number = number
+            pending.number = number
+            pending.size = len(frame)
+            if not pending.waits:
+                self.size += pending.size
+            size += pending.size
+            batch.append(pending)
+            scope = pending.tag.request.scope
+            if scope is not current_scope:
+                current_scope = scope
                 frames.append(pack_scope("" if scope is None else scope.pattern))
             frames.append(frame)
         return batch, frames
@@ -184,40 +202,47 @@ class ForwardStream:
         return True
 
     def take(self, number: int) -> Forwarded | None:
-        """The request with this number, which is answered now. None if its client is gone."""
-        one = self.under_way.pop(number, None)
-        if one is not None and not one.waits:
-            self.size -= one.size
-        return one
+        """Removes and returns the request with this number, or None if it was already dropped."""
+        pending = self.under_way.pop(number, None)
+        if pending is not None and not pending.waits:
+            self.size -= pending.size
+        return pending
 
-    def drop(self, one: Forwarded) -> None:
-        """The client is gone: the leader need not carry the request out any more."""
-        if self.take(one.number) is not None:
-            self._dropped.append(one.number)
+    def drop(self, pending: Forwarded) -> None:
+        """Abandons a request. The next message tells the leader that it need not execute it."""
+        if self.take(pending.number) is not None:
+            self._dropped.append(pending.number)
 
     def handed(self, frames: list[Frame]) -> None:
-        """Answers were handed to clients."""
+        """Counts answers that were passed to clients."""
         self._handed += sum([len(payload) for _, payload in frames]) + HEAD_SIZE * len(frames)
 
     @property
     def withholds(self) -> bool:
-        """Whether many handed bytes are not confirmed."""
+        """Whether at least `CONFIRM_SIZE` bytes of answers are still unconfirmed."""
         return self._handed - self._confirmed >= CONFIRM_SIZE
 
     def confirm(self) -> bool:
-        """Sends a message without requests, if there is enough to confirm or a request to drop.
-        False if the connection did not take it."""
+        """Sends a message without requests, if there are confirmations or drops to report.
+
+        Returns False if such a message was needed but could not be sent.
+        """
         if not self._is_over():
             self._consumed = self._handed
-        owes = self._dropped or self._consumed - self._confirmed >= CONFIRM_SIZE
-        return not owes or self._post([])
+        if self._dropped or self._consumed - self._confirmed >= CONFIRM_SIZE:
+            return self._post([])
+        return True
 
 
-def _as_of(one: Forwarded, now: float, number: int) -> tuple[Any, int, int]:
-    """(command, request id, deadline_ms), with the rest of its wait and its deadline."""
-    arrival, request = one.tag
+def _as_of(pending: Forwarded, now: float, number: int) -> tuple[Any, int, int]:
+    """Returns the command, request id and `deadline_ms` to send.
+
+    The time already spent on this node is subtracted from the wait and from the deadline.
+    """
+    arrival, request = pending.tag
     command = request.command
     spent_ms = int((now - arrival) * 1000)
-    if spent_ms and one.waits:
+    if spent_ms and pending.waits:
         command = command._replace(wait_ms=max(0, command.wait_ms - spent_ms))
-    return command, number, max(1, int((one.deadline - now) * 1000))
+    remaining_ms = int((pending.deadline - now) * 1000)
+    return command, number, max(1, remaining_ms)

@@ -1,13 +1,16 @@
-"""Requests that need the leader: passed to it, or held while there is none.
+"""Forwards clients' requests to the leader, and holds them while there is no leader.
 
-    elsewhere --end of the round--> under way at the leader --> answered
-       ^  |                            |  |
-       |  +-- no leader: held, until its deadline at most
-       +--------- not carried out -----+  +-- connection lost, or another leads: outcome unknown
+A request is first *held* in a queue. Normally it is sent in the next iteration of the event loop,
+on the `ForwardStream` to the leader. Without a leader it stays held, until its deadline at most. If
+the receiver turns out not to be the leader, the request is held again.
 
-If the outcome of a command is unknown, it is not sent again: only the client may repeat it. Reads
-are sent again. So are claims, because the next leader knows by a claim's number which tasks it got.
-Requests count in the quota of their session until they are answered.
+If the connection is lost or the leader changes, sent requests have an unknown outcome:
+
+- Reads are sent again, because they change nothing.
+- Claims for tasks are sent again, because the next leader recognizes a retry by its number.
+- Other commands are reported as unknown. Only the client may retry them.
+
+A request counts against the limits of its session until it is answered.
 """
 
 from __future__ import annotations
@@ -30,23 +33,23 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import DEADLINE_MS_DEFAULT
 from taskq.protocol.codec import REFUSAL_TYPE, Request, decode_refusal, split_reply
 
-# If the leader refused a request, or cannot be reached, it is tried again after the first of these
-# times, which doubles up to the second. If another node becomes leader, there is no pause. Seconds.
+# The initial and the maximum backoff when the leader is unavailable. The backoff doubles at each
+# retry, and is reset when the leader changes.
 PAUSE_SECS = (0.002, 0.05)
-# When this node becomes the leader, it carries out so many held requests in one round of the loop.
+# A new leader executes at most this many held requests per iteration of the event loop.
 ROUND_COUNT_MAX = 1_000
-# A node that holds too much checks this often whether it can take answers again. Seconds.
+# A node at its memory limit checks this often whether it can accept more answers.
 CONFIRM_SECS = 0.05
-# Another node may pass requests to this one just before it leads: it was elected, and its first
-# entry is on its way. So it holds them for this time. Seconds.
+# A newly elected node may receive forwarded requests before it is ready to act as leader. It holds
+# them for this long.
 CANDIDATE_SECS = 0.1
-# A former leader has this time to answer what it has carried out. Seconds.
+# How long a former leader has to answer the requests that it has executed.
 FORMER_LEADER_SECS = 0.05
-# A removed node waits so long for answers that are on their way. Seconds.
+# How long a node that was removed from the cluster waits for outstanding answers.
 LAST_ANSWERS_SECS = 0.2
-# How often to look for requests that the leader has not answered in time. Seconds.
+# How often to check for requests that the leader has not answered in time.
 REVIEW_SECS = 1.0
-# Ended requests are removed from the queue only if there are more than this.
+# A margin that keeps `HeldRequests.prune` from rebuilding a short queue too often.
 PRUNE_COUNT = 64
 RETRY_AFTER_MS = 100
 
@@ -55,10 +58,11 @@ _NOT_HERE = (ErrorCode.NO_LEADER.value, ErrorCode.UNAVAILABLE.value)
 
 
 class Forwarding:
-    """Takes the requests that this node cannot carry out, and sees that each is answered.
+    """Takes the requests that need the leader, and ensures that each is answered.
 
-    `route(session)` returns the handlers that carry out its requests on this node. `is_over()`:
-    this node holds as much as it may.
+    - `count_max`: the maximum number of held requests.
+    - `route(session)`: returns the session's request handlers, for when this node becomes leader.
+    - `is_over()`: returns whether this node is at its memory limit.
     """
 
     def __init__(
@@ -76,11 +80,11 @@ class Forwarding:
         self._route = route
         self._is_over = is_over
         self._held = HeldRequests(loop, count_max)
-        self._streams: dict[str, ForwardStream] = {}
-        self._scheduled = False
-        self._timer: asyncio.TimerHandle | None = None
-        self._reviewing: asyncio.TimerHandle | None = None
-        self._pause_secs = PAUSE_SECS[0]
+        self._streams: dict[str, ForwardStream] = {}  # by node id
+        self._scheduled = False  # whether an immediate `_flush` is pending
+        self._timer: asyncio.TimerHandle | None = None  # the timer of a delayed `_flush`
+        self._reviewing: asyncio.TimerHandle | None = None  # the timer of the next `_review`
+        self._pause_secs = PAUSE_SECS[0]  # the length of the next backoff
         self._paused_until = 0.0
         self._stopped = False
         replica.on_leader(self._leader_changed)
@@ -89,18 +93,18 @@ class Forwarding:
 
     @property
     def held_count(self) -> int:
-        """Requests that wait for a leader."""
+        """The number of requests that are waiting for a leader."""
         return self._held.clock.count
 
     @property
     def under_way_count(self) -> int:
-        """Requests that another node has and has not answered."""
+        """The number of requests that were sent and are not answered yet."""
         return sum(len(stream.under_way) for stream in self._streams.values())
 
-    # --- in ---------------------------------------------------------------------------------------
+    # --- accepting requests -----------------------------------------------------------------------
 
     def take(self, session: Requester, tag: Tag) -> None:
-        """Takes a request that needs the leader. This node does not lead, or not yet."""
+        """Accepts a request from a client of this node for forwarding."""
         if not session.wants(tag):
             session.answer(tag, None)
             return
@@ -111,14 +115,16 @@ class Forwarding:
         self._enter(Forwarded(session, tag, arrival + _timeout_ms(request) / 1000, self._expire))
 
     def take_again(self, session: Requester, tag: Tag) -> None:
-        """Takes a claim that was in this node's log when it stopped leading, or when its disk
-        failed."""
+        """Accepts a claim with an unknown outcome, to retry it at the next leader.
+
+        The claim was in this node's log when the node lost leadership or its disk failed.
+        """
         arrival, request = tag
         deadline = arrival + _timeout_ms(request) / 1000
         self._hold(Forwarded(session, tag, deadline, self._expire, doubtful=True))
 
     def take_remote(self, session: Requester, tag: Tag) -> None:
-        """Takes a request from another node, which thinks that this one leads."""
+        """Briefly holds a request from another node, in case this node is about to be leader."""
         leader = self._replica.leader
         if self._stopped or leader not in ("", self._replica.node_id):
             session.answer(tag, self._no_leader())
@@ -128,36 +134,36 @@ class Forwarding:
             self._enter(Forwarded(session, tag, self._loop.time() + CANDIDATE_SECS, self._expire))
 
     def refused(self, session: Requester, tag: Tag) -> None:
-        """Takes a request that this node could not carry out, because it does not lead any more."""
+        """Accepts a request that this node failed to execute because it lost leadership."""
         if self._replica.is_leader():
-            # It is about to step down. Without a pause the request would come back at once.
+            # This node is about to step down. Without a pause, it would retry the request itself.
             self._pause()
         self.take(session, tag)
 
-    def _enter(self, one: Forwarded) -> None:
+    def _enter(self, pending: Forwarded) -> None:
         if self._held.full:
             text = "too many requests are waiting for the leader on this node"
-            one.refuse(refuse(ErrorCode.TOO_MANY_REQUESTS, text, RETRY_AFTER_MS))
+            pending.refuse(refuse(ErrorCode.TOO_MANY_REQUESTS, text, RETRY_AFTER_MS))
             return
-        self._held.add(one)
-        self._soon()
+        self._held.add(pending)
+        self._flush_soon()
 
-    # --- out --------------------------------------------------------------------------------------
+    # --- sending ----------------------------------------------------------------------------------
 
-    def _soon(self) -> None:
+    def _flush_soon(self) -> None:
+        """Schedules `_flush` for the next iteration of the event loop."""
         if not self._scheduled:
             self._scheduled = True
             self._loop.call_soon(self._flush)
 
     def _flush(self) -> None:
-        """Once per round of the loop: sends requests to the leader, or carries them out as
-        leader."""
+        """Sends the held requests to the leader, or executes them if this node is the leader."""
         self._scheduled = False
         replica = self._replica
         leader = replica.leader
         now = self._loop.time()
         if now < self._paused_until:
-            self._later(self._paused_until - now)
+            self._flush_later(self._paused_until - now)
         elif replica.is_leader():
             self._carry_out()
         elif leader and leader != replica.node_id:
@@ -165,27 +171,28 @@ class Forwarding:
         self._held.watch()
 
     def _carry_out(self) -> None:
+        """Executes held requests locally, because this node has become the leader."""
         for _ in range(ROUND_COUNT_MAX):
-            one = self._held.take_next()
-            if one is None:
+            pending = self._held.take_next()
+            if pending is None:
                 return
-            handlers = self._route(one.session)
-            handlers[one.tag.request.message.code](one.session, one.tag)
+            handlers = self._route(pending.session)
+            handlers[pending.tag.request.message.code](pending.session, pending.tag)
             if self._paused_until > self._loop.time():
                 break  # this node does not lead any more
-        self._soon()
+        self._flush_soon()
 
     def _send(self, stream: ForwardStream, now: float) -> None:
         before = len(stream.under_way)
         queue = self._held.queue
         if not stream.send(queue, now):
             self._pause()
-            self._later(self._paused_until - now)
+            self._flush_later(self._paused_until - now)
         elif queue and stream.has_room(queue[0]):
-            self._soon()
+            self._flush_soon()
         self._counters.forwarded += len(stream.under_way) - before
         if stream.withholds:
-            self._later(CONFIRM_SECS)
+            self._flush_later(CONFIRM_SECS)
         if self._reviewing is None and stream.under_way:
             self._reviewing = self._loop.call_later(REVIEW_SECS, self._review)
 
@@ -204,7 +211,8 @@ class Forwarding:
             self._streams[peer_id] = stream
         return stream
 
-    def _later(self, secs: float) -> None:
+    def _flush_later(self, secs: float) -> None:
+        """Schedules `_flush` after `secs`, unless a timer is already set."""
         if self._timer is None:
             self._timer = self._loop.call_later(secs, self._ring)
 
@@ -213,6 +221,7 @@ class Forwarding:
         self._flush()
 
     def _pause(self) -> None:
+        """Starts a backoff unless one is running, and doubles the length of the next."""
         now = self._loop.time()
         if now >= self._paused_until:
             self._paused_until = now + self._pause_secs
@@ -221,51 +230,60 @@ class Forwarding:
     # --- answers ----------------------------------------------------------------------------------
 
     def receive(self, peer_id: str, message: Answers | Reset) -> None:
-        """Takes answers of another node, or the end of a stream."""
+        """Relays another node's answers to the clients, or handles its reset of the stream."""
         stream = self._streams.get(peer_id)
         if stream is None or stream.number != message.stream:
             return
         if isinstance(message, Reset):
-            # If it could not read a request now, it could not read it again at once.
+            # The leader may have failed to decode a request, so an immediate retry would fail, too.
             self._pause()
-            self._end_stream(peer_id, _is_question)
+            self._end_stream(peer_id, _is_read)
             return
         for kind, payload in message.frames:
             number, body = split_reply(payload)
-            one = stream.take(number)
-            if one is None:
+            pending = stream.take(number)
+            if pending is None:
                 continue
-            one.session.forwarded.discard(one)
+            pending.session.forwarded.discard(pending)
             if kind != REFUSAL_TYPE:
                 self._pause_secs = PAUSE_SECS[0]
-                one.session.pass_on(one.tag, kind, body)
+                pending.session.pass_on(pending.tag, kind, body)
             else:
-                self._refused_by(peer_id, one, decode_refusal(body))
+                self._refused_by(peer_id, pending, decode_refusal(body))
         stream.handed(message.frames)
         if not stream.confirm() or stream.withholds:
-            self._later(CONFIRM_SECS)
+            self._flush_later(CONFIRM_SECS)
         if len(self._held):
-            self._soon()  # there may be room in the window now
+            self._flush_soon()  # the answers may have freed capacity for more requests
 
-    def _refused_by(self, peer_id: str, one: Forwarded, refusal: Refusal) -> None:
-        if refusal.code not in _NOT_HERE or (refusal.unknown and not _may_repeat(one)):
-            one.session.answer(one.tag, refusal)
+    def _refused_by(self, peer_id: str, pending: Forwarded, refusal: Refusal) -> None:
+        """Retries a refused request if that is useful and safe, or else relays the refusal."""
+        is_safe_to_retry = not refusal.unknown or _may_repeat(pending)
+        if refusal.code not in _NOT_HERE or not is_safe_to_retry:
+            pending.session.answer(pending.tag, refusal)
             return
         if self._replica.leader == peer_id:
             self._pause()
-        self._hold_again(one, doubtful=refusal.unknown)
+        self._hold_again(pending, doubtful=refusal.unknown)
 
-    def _hold_again(self, one: Forwarded, *, doubtful: bool) -> None:
-        doubtful = one.doubtful or (doubtful and not _is_question(one))
-        self._hold(Forwarded(one.session, one.tag, one.deadline, self._expire, doubtful=doubtful))
+    def _hold_again(self, pending: Forwarded, *, doubtful: bool) -> None:
+        """Queues a request for a retry. `doubtful` means that it may have been executed."""
+        doubtful = pending.doubtful or (doubtful and not _is_read(pending))
+        self._hold(
+            Forwarded(
+                pending.session, pending.tag, pending.deadline, self._expire, doubtful=doubtful
+            )
+        )
 
-    def _hold(self, one: Forwarded) -> None:
-        if refusal := _stopping() if self._stopped else self._replica.removed():
-            one.refuse(refusal)
+    def _hold(self, pending: Forwarded) -> None:
+        """Holds a request, or refuses it if this node is stopping or has left the cluster."""
+        refusal = _stopping() if self._stopped else self._replica.removed()
+        if refusal is not None:
+            pending.refuse(refusal)
         else:
-            self._enter(one)
+            self._enter(pending)
 
-    # --- what happens meanwhile -------------------------------------------------------------------
+    # --- leader changes, timeouts and shutdown ----------------------------------------------------
 
     def _leader_changed(self, leader: str) -> None:
         self._paused_until = 0.0
@@ -274,13 +292,14 @@ class Forwarding:
             if leader and peer_id != leader:
                 self._loop.call_later(FORMER_LEADER_SECS, self._give_up_former_leader, peer_id)
         if leader not in ("", self._replica.node_id):
-            for one in self._held.take_remote():  # other nodes send them to the new leader
-                one.refuse(self._no_leader())
+            # Other nodes send their own requests to the new leader.
+            for pending in self._held.take_remote():
+                pending.refuse(self._no_leader())
         if len(self._held):
-            self._soon()
+            self._flush_soon()
 
     def leads(self) -> None:
-        """This node leads now and carries requests out."""
+        """Starts executing the held requests, because this node has become the leader."""
         self._leader_changed(self._replica.node_id)
 
     def _give_up_former_leader(self, peer_id: str) -> None:
@@ -288,81 +307,88 @@ class Forwarding:
             self.lost(peer_id)
 
     def lost(self, peer_id: str) -> None:
-        """A connection with a node was lost. Requests and answers on it may be lost, too."""
+        """Ends the stream to a node after the connection, and any messages on it, were lost."""
         self._end_stream(peer_id, _may_repeat)
 
-    def _end_stream(self, peer_id: str, goes_on: Callable[[Forwarded], bool]) -> None:
-        """`goes_on(one)`: whether a request under way is sent again. Others end as unknown."""
+    def _end_stream(self, peer_id: str, should_retry: Callable[[Forwarded], bool]) -> None:
+        """Ends a stream. Each unanswered request is retried, or gets an unknown outcome."""
         stream = self._streams.pop(peer_id, None)
         if stream is None:
             return
-        for one in stream.under_way.values():
-            one.session.forwarded.discard(one)
-            if goes_on(one):
-                self._hold_again(one, doubtful=True)
+        for pending in stream.under_way.values():
+            pending.session.forwarded.discard(pending)
+            if should_retry(pending):
+                self._hold_again(pending, doubtful=True)
             else:
                 self._counters.forwarded_lost += 1
-                one.session.answer(one.tag, _unknown(peer_id))
-        stream.under_way.clear()  # as a reference cycle, they would stay until a rare collection
+                pending.session.answer(pending.tag, _unknown(peer_id))
+        # Break the reference cycle, so that the requests are freed without the garbage collector.
+        stream.under_way.clear()
 
     def _review(self) -> None:
-        """Ends requests that a connected node has not answered in time. Their clients have given
-        up."""
+        """Ends sent requests that are well past their deadline. Their clients have given up."""
         self._reviewing = None
         overdue = self._loop.time() - REVIEW_SECS
         for peer_id, stream in self._streams.items():
-            for one in [one for one in stream.under_way.values() if one.deadline < overdue]:
-                stream.drop(one)
-                one.session.forwarded.discard(one)
-                one.session.answer(one.tag, _unknown(peer_id))
+            late = [pending for pending in stream.under_way.values() if pending.deadline < overdue]
+            for pending in late:
+                stream.drop(pending)
+                pending.session.forwarded.discard(pending)
+                pending.session.answer(pending.tag, _unknown(peer_id))
             stream.confirm()
             if stream.under_way and self._reviewing is None:
                 self._reviewing = self._loop.call_later(REVIEW_SECS, self._review)
 
-    def _expire(self, one: Forwarded) -> None:
-        self._held.end(one)
+    def _expire(self, pending: Forwarded) -> None:
+        self._held.end(pending)
         self._held.prune()
-        one.refuse(self._no_leader())
+        pending.refuse(self._no_leader())
 
     def drop(self, session: Requester) -> None:
-        """A client's connection was lost: its requests need not be carried out any more."""
-        for one in list(session.forwarded):
-            self.drop_one(one)
+        """Abandons all requests of a session whose connection was lost."""
+        for pending in list(session.forwarded):
+            self.drop_one(pending)
 
-    def drop_one(self, one: Forwarded) -> None:
-        """The client of this request is gone."""
-        if one.stream is None:
-            self._held.end(one)
+    def drop_one(self, pending: Forwarded) -> None:
+        """Abandons a request whose client is no longer waiting."""
+        if pending.stream is None:
+            self._held.end(pending)
             self._held.prune()
         else:
-            one.stream.drop(one)
-            one.session.forwarded.discard(one)
-            self._soon()
-        one.session.answer(one.tag, None)
+            pending.stream.drop(pending)
+            pending.session.forwarded.discard(pending)
+            self._flush_soon()
+        pending.session.answer(pending.tag, None)
 
     def refuse_all(self) -> None:
-        """The node stops, and takes no more requests."""
+        """Refuses all waiting and future requests, because the node is stopping."""
         self._stopped = True
         self._refuse_waiting(_stopping())
 
     def _removed(self) -> None:
-        """The node was removed. The leader answers it no more, or only for a moment."""
+        """Ends forwarding after this node was removed from the cluster.
+
+        The leader will stop answering, so sent requests get only a short time to finish.
+        """
         if refusal := self._replica.removed():
             self._refuse_waiting(refusal)
             for peer_id in self._streams:
                 self._loop.call_later(LAST_ANSWERS_SECS, self.lost, peer_id)
 
     def _refuse_waiting(self, refusal: Refusal) -> None:
-        """Held requests are refused. Requests under way that wait for a task or a result are
-        refused, too, and their outcome is unknown. The others get their answers."""
+        """Refuses all held requests, and the sent requests that wait for a task or a result.
+
+        A sent claim gets an unknown outcome. All other sent requests still get their answers.
+        """
         while (held := self._held.take_next()) is not None:
             held.refuse(refusal)
         for stream in self._streams.values():
-            for one in [one for one in stream.under_way.values() if one.waits]:
-                stream.drop(one)
-                one.session.forwarded.discard(one)
-                one.session.answer(one.tag, refusal._replace(unknown=not _is_question(one)))
-        self._soon()
+            waiting = [pending for pending in stream.under_way.values() if pending.waits]
+            for pending in waiting:
+                stream.drop(pending)
+                pending.session.forwarded.discard(pending)
+                pending.session.answer(pending.tag, refusal._replace(unknown=not _is_read(pending)))
+        self._flush_soon()
 
     def stop(self) -> None:
         """Cancels all timers."""
@@ -382,20 +408,20 @@ class Forwarding:
         return refuse(ErrorCode.NO_LEADER, text, RETRY_AFTER_MS)
 
 
-def _is_question(one: Forwarded) -> bool:
-    """Whether it is a read, which may be sent any number of times."""
-    return hasattr(one.tag.request.command, "stale")
+def _is_read(pending: Forwarded) -> bool:
+    """Returns whether the request is a read. Only reads have the field `stale`."""
+    return hasattr(pending.tag.request.command, "stale")
 
 
-def _may_repeat(one: Forwarded) -> bool:
-    """Whether the next leader may get it, although the last one may have carried it out."""
-    return _is_question(one) or type(one.tag.request.command) is ClaimTask
+def _may_repeat(pending: Forwarded) -> bool:
+    """Returns whether the request is safe to retry even if it was already executed."""
+    return _is_read(pending) or type(pending.tag.request.command) is ClaimTask
 
 
 def _timeout_ms(request: Request) -> int:
-    """How long after its arrival a client waits for the answer."""
+    """Returns how long the client waits for the answer, counted from the request's arrival."""
     wait_ms: int = getattr(request.command, "wait_ms", 0)
-    return request.deadline_ms or DEADLINE_MS_DEFAULT + wait_ms
+    return request.deadline_ms or (DEADLINE_MS_DEFAULT + wait_ms)
 
 
 def _stopping() -> Refusal:
@@ -404,79 +430,82 @@ def _stopping() -> Refusal:
 
 def _unknown(peer_id: str) -> Refusal:
     text = f"the request was forwarded to {peer_id}, and the reply was lost"
-    return Refusal(ErrorCode.UNAVAILABLE.value, text, 0, True)
+    return Refusal(ErrorCode.UNAVAILABLE.value, text, retry_after_ms=0, unknown=True)
 
 
 class HeldRequests:
-    """Requests that wait on this node until they can be sent to the leader, in order.
+    """The queue of requests that have not been sent to the leader yet.
 
-    Most wait for one round of the loop: `ForwardStream.send` takes them from the left of `queue`.
-    `clock` watches the deadlines of those that wait longer, at most `count_max` of them.
+    `ForwardStream.send` takes most requests from `queue` within one iteration of the event loop.
+    `clock` tracks the deadlines of up to `count_max` requests that stay longer.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, count_max: int) -> None:
         self.clock = WaitClock(loop, count_max)
         self.queue: deque[Forwarded] = deque()
-        self._ended_count = 0  # since the queue was last cleaned
-        self._has_ended_large = False  # whether a large request is among those
+        self._ended_count = 0  # the requests that have ended since the queue was last rebuilt
+        self._has_ended_large = False  # whether any of them was large
 
     def __len__(self) -> int:
         return len(self.queue)
 
     @property
     def full(self) -> bool:
-        """Whether no more can wait."""
+        """Whether the maximum number of requests is waiting."""
         return self.clock.full
 
-    def add(self, one: Forwarded) -> None:
-        """The request waits from now on."""
-        one.session.forwarded.add(one)
-        self.queue.append(one)
+    def add(self, pending: Forwarded) -> None:
+        """Appends a request to the queue."""
+        pending.session.forwarded.add(pending)
+        self.queue.append(pending)
 
-    def end(self, one: Forwarded) -> None:
-        """The request waits no more. The caller answers it or carries it out."""
+    def end(self, pending: Forwarded) -> None:
+        """Marks a request as no longer held. The caller must answer or execute it."""
         self._ended_count += 1
-        self._has_ended_large |= one.tag.size > LARGE_REQUEST_SIZE
-        self.clock.remove(one)
-        one.session.forwarded.discard(one)
+        if pending.tag.size > LARGE_REQUEST_SIZE:
+            self._has_ended_large = True
+        self.clock.remove(pending)
+        pending.session.forwarded.discard(pending)
 
     def watch(self) -> None:
-        """Called at the end of a round: requests that are still here are watched from now on. All
-        in front of a watched one are watched already."""
-        for one in reversed(self.queue):
-            if one.timed:
-                break
-            if not one.answered:
-                self.clock.add(one)
+        """Starts tracking the deadlines of the requests that could not be sent right away."""
+        for pending in reversed(self.queue):
+            if pending.timed:
+                break  # all older requests are tracked already
+            if not pending.answered:
+                self.clock.add(pending)
 
     def take_next(self) -> Forwarded | None:
         """Removes and returns the oldest request, or returns None if no request is held."""
         while self.queue:
-            one = self.queue.popleft()
-            if not one.answered:
-                self.end(one)
-                return one
+            pending = self.queue.popleft()
+            if not pending.answered:
+                self.end(pending)
+                return pending
         return None
 
     def take_remote(self) -> list[Forwarded]:
-        """Takes out the requests of other nodes."""
-        found = [one for one in self.queue if one.session.remote and not one.answered]
-        for one in found:
-            self.end(one)
+        """Removes and returns the requests that came from other nodes."""
+        found = [
+            pending for pending in self.queue if pending.session.remote and not pending.answered
+        ]
+        for pending in found:
+            self.end(pending)
         self.prune()
         return found
 
     def prune(self) -> None:
-        """Removes requests that have ended: there may be no leader for long."""
+        """Frees ended requests, which would otherwise pile up while there is no leader."""
         queue = self.queue
         while queue and queue[0].answered:
             queue.popleft()
-        if self._has_ended_large or 2 * self._ended_count > len(queue) + PRUNE_COUNT:
+        have_many_ended = 2 * self._ended_count > len(queue) + PRUNE_COUNT
+        if self._has_ended_large or have_many_ended:
             self._ended_count = 0
             self._has_ended_large = False
-            left = [one for one in queue if not one.answered]
+            remaining = [pending for pending in queue if not pending.answered]
             queue.clear()
-            queue.extend(left)
+            queue.extend(remaining)
 
     def stop(self) -> None:
         """Cancels all timers."""
