@@ -1,1 +1,1 @@
-"""The monitoring port of a node: metrics and probes."""
+"""Serves a node's Prometheus metrics and health probes over HTTP."""

@@ -1,4 +1,8 @@
-"""Reports the submits that the cap of a queue or lane has refused, in the log and as a metric."""
+"""Reports submits that were refused because of a cap, in the log and as a metric.
+
+A *cap* is the maximum number of waiting tasks in a queue or in a *lane*, which is one tenant's part
+of a queue.
+"""
 
 from __future__ import annotations
 
@@ -16,22 +20,25 @@ log = structlog.get_logger("cluster.server.monitoring.cap_refusals")
 
 # The first refusal is logged at once. Later ones are summed up, and logged this often.
 LOG_SECS = 60.0
-# So many queues get a line each time. The others share one.
+# At most this many queues get their own log line each time. The rest share one line.
 LOGGED_QUEUE_COUNT_MAX = 10
 
 
 class CapRefusals:
-    """A collector. Each node counts the refusals while it leads, so a sum over nodes is right."""
+    """A Prometheus collector for refused submits.
+
+    A node counts refusals only while it is the leader, so the sum over all nodes is correct.
+    """
 
     def __init__(self, replica: ReplicaPort) -> None:
         self._replica = replica
-        # Refused tasks by queue: since the node has started, and since the last lines in the log.
-        self._totals: Counter[str] = Counter()
-        self._unlogged: Counter[str] = Counter()
-        self._is_log_due_later = False
+        self._totals: Counter[str] = Counter()  # refused tasks by queue, since the node started
+        self._unlogged: Counter[str] = Counter()  # the same since the last log lines
+        self._is_log_due_later = False  # whether a call of `_log` is scheduled
         replica.subscribe(self._applied)
 
     def _applied(self, _applied: Applied) -> None:
+        """Takes over the refusals that the state machine counted while applying an entry."""
         refused = self._replica.machine.state.queues.cap_refusals
         if not refused:
             return
@@ -65,20 +72,22 @@ class CapRefusals:
         asyncio.get_running_loop().call_later(LOG_SECS, self._log)
 
     def _forget_deleted_queues(self) -> None:
-        """Keeps the number of series within that of the queues."""
+        """Drops the counts of deleted queues, so that the number of time series stays bounded."""
         if self._replica.unavailable() is None:
             for name in self._totals.keys() - self._replica.machine.state.queues.by_name.keys():
                 del self._totals[name]
 
     def collect(self) -> Iterator[Metric]:
-        """One family. A capped queue starts at 0, so that its first refusal is an increase."""
+        """Yields the metric. Capped queues start at 0, so a first refusal shows as an increase."""
         counts = dict(self._totals)
         if self._replica.unavailable() is None:
             for queue in self._replica.machine.state.queues.by_name.values():
                 if queue.max_waiting or queue.lane_max_waiting:
                     counts.setdefault(queue.name, 0)
-        about = "Tasks that the cap of a queue or of one of its lanes has refused, at each attempt."
-        family = CounterMetricFamily("tq_queue_cap_refusals", about, labels=["queue"])
+        help_text = (
+            "Tasks that the cap of a queue or of one of its lanes has refused, at each attempt."
+        )
+        family = CounterMetricFamily("tq_queue_cap_refusals", help_text, labels=["queue"])
         for name, count in sorted(counts.items()):
             family.add_metric([name], count)
         yield family

@@ -1,4 +1,9 @@
-"""How many tasks of a queue could start if there were enough workers. Autoscalers go by this."""
+"""Estimates how many tasks of a queue could start if there were enough workers, for autoscalers.
+
+A ready task may be held back by a paused queue, by an operator's *block*, by a named rate or
+concurrency *limit*, or by the limits of its *lane* (its tenant). The state machine groups such
+tasks into *bands* by priority, and within a band into *kinds* with the same task name and limits.
+"""
 
 from __future__ import annotations
 
@@ -8,16 +13,18 @@ from taskq.machine.live.state import State
 
 
 def startable_tasks(state: State, queue_name: str) -> int:
-    """The ready tasks that no pause, block, lane or limit holds back.
+    """Returns the number of ready tasks in a queue that nothing holds back.
 
-    It is an upper bound: the free capacity of a limit counts in each queue that waits for it, and
-    that of a lane for each of its task names and priorities.
+    The result is an upper bound, because some capacity is counted more than once. A limit's free
+    capacity counts in every queue that uses it. A lane's free capacity counts once for every task
+    name and priority.
     """
     queue = state.queues.by_name[queue_name]
     if queue.paused:
         return 0
     bands = state.memory(Flow).bands.get(queue_name, {}).values()
-    count = queue.ready - sum(band.ready for band in bands)  # those without a lane or limit
+    # Tasks outside the bands have no lane or limit, so all of them can start.
+    count = queue.ready - sum(band.ready for band in bands)
     taken: dict[str, int] = {}
     for band in bands:
         for kind in band.kinds.values():
@@ -26,9 +33,11 @@ def startable_tasks(state: State, queue_name: str) -> int:
 
 
 def _take_capacity(kind: Kind, taken: dict[str, int]) -> int:
-    """Returns how many tasks of a kind could start, and adds them to `taken`, which has the
-    capacity of each limit that other kinds have used."""
-    if not kind.barrier.is_open:
+    """Returns how many tasks of a kind could start, and adds that number to `taken`.
+
+    `taken` maps each limit's name to the capacity that earlier kinds have used.
+    """
+    if not kind.barrier.is_open:  # for example, the task name is blocked
         return 0
     count = kind.free
     for limit in kind.limits:

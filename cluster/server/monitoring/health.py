@@ -1,8 +1,7 @@
-"""Answers probes: whether this node is live, has started and is ready for requests, and whether its
-cluster can spare a member.
+"""Answers health probes, such as the liveness, startup and readiness probes of Kubernetes.
 
-Looks at the node twice a second, because one look does not show a stall.
-`Readiness` and `StallDetector` judge what it sees. They have no clock of their own.
+`Health` polls the node's progress (`Vitals`) twice a second, because a single sample cannot show a
+stall. `Readiness` and `StallDetector` evaluate the samples, and are given the time with each.
 """
 
 from __future__ import annotations
@@ -17,29 +16,30 @@ from taskq.errors import Refusal
 from taskq.membership.quorum import headcount, majority, relied_on, voters
 from taskq.results import ClusterStatus, MemberRole
 
+# The polling interval.
 LOOK_SECS = 0.5
-# An empty node has heard of an existing cluster after so long.
+# If a cluster already exists, a new, empty node will have discovered it within this time.
 FOUNDING_SECS = 10.0
 
 
 class Monitored(Protocol):
-    """The part of `cluster/replication`'s Replica that is looked at."""
+    """The methods of the node's replica that the health checks use."""
 
     def vitals(self) -> Vitals:
-        """How far the node has come, and what it owes."""
+        """Returns the node's progress and its pending work."""
 
     def growth_refused(self) -> Refusal | None:
-        """Why what grows is refused (the disk is full), or None."""
+        """Returns a refusal if the disk is too full for new tasks."""
 
     def cluster_status(self) -> ClusterStatus:
-        """The cluster as this node knows it now."""
+        """Returns this node's current view of the cluster."""
 
 
 class Health:
-    """Watches one node. Each probe returns an empty string for yes, else the reason.
+    """Monitors one node. Each check returns "" if it passes, and otherwise the reason why not.
 
-    The node sets `started` when its ports are open, `stopping` and `gateway_trouble`.
-    `stall_limit_secs`: see `StallDetector`."""
+    The liveness check fails once some work has been stalled for `stall_limit_secs`.
+    """
 
     def __init__(self, replica: Monitored, stall_limit_secs: float) -> None:
         self._replica = replica
@@ -47,78 +47,98 @@ class Health:
         self._readiness = Readiness()
         self._readiness_but_for_disk = Readiness()
         self._loop = asyncio.get_running_loop()
-        self._made_at = self._loop.time()
+        self._created_at = self._loop.time()
         self._timer: asyncio.TimerHandle | None = None
-        self._missing = "opening the data folder"
-        self.started = False
+        self._startup_step = "opening the data folder"  # the current startup step; "" after startup
+        # The node sets the remaining attributes.
+        self.started = False  # whether the ports are open
         self.stopping = False
         self.gateway_trouble: Callable[[], str] = lambda: "this node runs no gateway"
 
     def watch(self) -> None:
-        """Looks now, and twice a second from now on."""
+        """Polls the node now, and schedules the next poll."""
         self._timer = self._loop.call_later(LOOK_SECS, self.watch)
-        self._look()
+        self._poll()
 
     def stop(self) -> None:
-        """Looks no more."""
+        """Stops polling."""
         if self._timer is not None:
             self._timer.cancel()
 
-    def _look(self) -> None:
-        vitals, now = self._replica.vitals(), self._loop.time()
-        self._missing = self._missing and self._start_lacks(vitals)
-        if not self._missing:
+    def _poll(self) -> None:
+        """Takes a sample of the node's vitals, and updates all checks."""
+        vitals = self._replica.vitals()
+        now = self._loop.time()
+        if self._startup_step:
+            self._startup_step = self._current_startup_step(vitals)
+        if not self._startup_step:
             refusal = self._replica.growth_refused()
             self._stall_detector.look(vitals, now)
             self._readiness.look(vitals, "" if refusal is None else refusal.message, now)
             self._readiness_but_for_disk.look(vitals, "", now)
 
-    def _start_lacks(self, vitals: Vitals) -> str:
+    def _current_startup_step(self, vitals: Vitals) -> str:
+        """Returns the startup step that is in progress, or "" if startup is complete."""
         if not self.started:
             return vitals.recovery or "opening the ports"
-        return "" if vitals.obstacle else vitals.recovery  # a cluster that is founded has no log
+        if vitals.obstacle:
+            return ""  # for example, a node that waits to found a cluster has no log to replay
+        return vitals.recovery
 
     def live(self) -> str:
-        """Whether all waiting work makes progress. A node that starts, stops, recovers or has
-        no quorum is live. If the event loop hangs, the probe gets no answer."""
+        """Checks that all pending work is making progress.
+
+        A node that is starting, stopping, recovering or without a quorum counts as live. If the
+        event loop hangs, the probe gets no answer at all.
+        """
         return "" if self.stopping else self._stall_detector.wedged()
 
     def started_up(self) -> str:
-        """Whether the log is replayed and the ports are open. Once true, it stays true."""
-        if self._missing:
-            self._look()
-        return self._missing
+        """Checks that the log is replayed and the ports are open. Once passed, it always passes."""
+        if self._startup_step:
+            self._poll()
+        return self._startup_step
 
     def ready(self) -> str:
-        """Whether requests sent here would be served."""
-        return self._lacking(self._readiness)
+        """Checks that this node can serve requests."""
+        return self._check_readiness(self._readiness)
 
     def ready_but_for_disk(self) -> str:
-        """As `ready`, but a full disk is no obstacle: the node still votes, and serves workers."""
-        return self._lacking(self._readiness_but_for_disk)
+        """Checks readiness, ignoring a full disk. Such a node still votes and serves workers."""
+        return self._check_readiness(self._readiness_but_for_disk)
 
     def ready_or_founding(self) -> str:
-        """As `ready_but_for_disk`, but also if the node waits in vain to found the cluster. The
-        others may have a wrong image, and a StatefulSet replaces a pod only when those after it
-        are ready. The first node is never ready like this, so neither is the StatefulSet. Nor
-        is a node that others refuse, because they may be a cluster that it cannot join."""
-        why = self.ready_but_for_disk()
-        if not why or self.stopping or self._loop.time() < self._made_at + FOUNDING_SECS:
-            return why
-        status = self._replica.cluster_status()
-        if any(one.condition for one in status.members):
-            return why
-        later = [(one.node_id, one.role) for one in status.members[1:]]
-        return "" if (status.node_id, MemberRole.FOUNDING) in later else why
+        """Checks like `ready_but_for_disk`, but also passes a node that waits to found a cluster.
 
-    def _lacking(self, readiness: Readiness) -> str:
+        The other founders may be failing because of a wrong image. A Kubernetes StatefulSet
+        replaces a pod only when all later pods are ready, so the waiting nodes must pass. There are
+        two exceptions:
+
+        - The first node does not pass, so that the StatefulSet as a whole stays unready.
+        - A node that others refuse does not pass, because they may be a cluster that it cannot
+          join.
+        """
+        reason = self.ready_but_for_disk()
+        if not reason or self.stopping or self._loop.time() < self._created_at + FOUNDING_SECS:
+            return reason
+        status = self._replica.cluster_status()
+        if any(member.condition for member in status.members):
+            return reason
+        later_members = [(member.node_id, member.role) for member in status.members[1:]]
+        if (status.node_id, MemberRole.FOUNDING) in later_members:
+            return ""
+        return reason
+
+    def _check_readiness(self, readiness: Readiness) -> str:
         if self.stopping:
             return "stopping"
-        self._look()
-        return f"starting: {self._missing}" if self._missing else readiness.lacking()
+        self._poll()
+        if self._startup_step:
+            return f"starting: {self._startup_step}"
+        return readiness.lacking()
 
     def spare(self) -> str:
-        """Whether a majority of healthy members would remain if any one member were stopped."""
+        """Checks that a healthy majority would remain if any one member were stopped."""
         if unready := self.ready_but_for_disk():
             return f"this node is not ready: {unready}"
         status = self._replica.cluster_status()
@@ -129,19 +149,24 @@ class Health:
         if count.spare:
             return ""
         text = f"healthy members: {count.healthy} of {count.members}, needed: {majority(members)}"
-        ailing = [
-            f"{one.node_id}: {one.state or one.role}" for one in members if not relied_on(one)
+        unhealthy = [
+            f"{member.node_id}: {member.state or member.role}"
+            for member in members
+            if not relied_on(member)
         ]
-        return "; ".join([text, *ailing])
+        return "; ".join([text, *unhealthy])
 
     def gateway_ready(self) -> str:
-        """Whether REST and gRPC requests sent here would be served. `ready` does not ask the
-        gateway: a fault that all gateways share must not cut off the node's own clients."""
+        """Checks that the node and its gateway process can serve REST and gRPC requests.
+
+        `ready` ignores the gateway, so that a fault in all gateways does not cut off the clients
+        that connect to nodes directly.
+        """
         return self.ready() or self.gateway_trouble()
 
 
 def probes(health: Health) -> dict[str, PageMaker]:
-    """The pages for probes. They are there from the start, before there are metrics."""
+    """Returns the probes' HTTP handlers by path. They are served even during startup."""
     return {
         "/livez": probe(health.live),
         "/readyz": probe(health.ready),
@@ -153,14 +178,14 @@ def probes(health: Health) -> dict[str, PageMaker]:
     }
 
 
-# A node that was behind is ready when it has kept up for this time. Seconds.
+# A node that was lagging becomes ready after it has kept up for this long.
 HELD_SECS = 1.0
-# A node stays ready if it is behind, or knows no leader, for less than this: an election, or a
-# burst of entries, is soon over. Seconds.
+# A node stays ready for this long while it lags or knows no leader, because elections and bursts of
+# entries are brief.
 GRACE_SECS = 5.0
-# A node under load may always be so far behind the leader's commit index. Entries.
+# A node lags if it is more than this many entries behind the leader's commit index.
 LAG_MAX = 1_000
-# A longer time between two looks counts as this: the process may have been stopped. Seconds.
+# The time between two samples is capped at this, because the process may have been suspended.
 READY_LOOK_SECS_MAX = 0.75
 
 LOST_LOG = "has no vote until it has caught up: it lost its log, or is not a member yet"
@@ -170,49 +195,55 @@ NO_LEADER = "no leader is known"
 class Readiness:
     """Decides whether requests should be sent to a node.
 
-        not ready --whole and caught up for 1 s; a leader at once--> ready
-        ready --cannot serve (stopping, removed, disk, log lost)--> not ready, at once
-              --no leader known, or behind, for 5 s--> not ready
-
-    So an election makes no node unready. A node that was just started becomes ready only after it
-    has kept up for a while.
+    - A follower becomes ready after keeping up with the leader for 1 second. A leader needs no such
+      wait.
+    - A node becomes unready immediately if it is stopping, was removed, has a disk problem, or has
+      lost its log.
+    - A node becomes unready after lagging or knowing no leader for 5 seconds. So a normal election
+      does not affect readiness.
     """
 
     def __init__(self) -> None:
         self._ready = False
-        self._looked_at: float | None = None
-        self._held_secs = 0.0  # how long it has been behind, or has kept up
-        self._lacks = ""
+        self._sampled_at: float | None = None
+        self._held_secs = 0.0  # the time since a problem last appeared or disappeared
+        self._problem = ""  # the current problem, or "" if there is none
 
     def look(self, vitals: Vitals, refusal: str, now: float) -> None:
-        """Takes the node's vitals at `now`, in seconds. Called at least twice a second. `refusal`:
-        why new tasks are refused (the disk is full), or empty."""
-        passed = 0.0 if self._looked_at is None else now - self._looked_at
-        passed = min(max(passed, 0.0), READY_LOOK_SECS_MAX)
-        self._looked_at = now
-        cannot = vitals.obstacle or refusal
-        cannot = cannot or (LOST_LOG if vitals.lost_log else "")
-        before, self._lacks = self._lacks, cannot or _waits_for(vitals)
-        if bool(before) != bool(self._lacks):
+        """Evaluates a sample taken at `now`, in seconds. Call this at least twice a second.
+
+        `refusal` is the error text for a full disk, or "" if the disk has space.
+        """
+        elapsed_secs = 0.0 if self._sampled_at is None else now - self._sampled_at
+        elapsed_secs = min(max(elapsed_secs, 0.0), READY_LOOK_SECS_MAX)
+        self._sampled_at = now
+        obstacle = vitals.obstacle or refusal
+        if not obstacle and vitals.lost_log:
+            obstacle = LOST_LOG
+        had_problem = bool(self._problem)
+        self._problem = obstacle or _temporary_problem(vitals)
+        if had_problem != bool(self._problem):
             self._held_secs = 0.0
         else:
-            self._held_secs += passed
-        if cannot:
+            self._held_secs += elapsed_secs
+        if obstacle:
             self._ready = False
-        elif self._lacks:
+        elif self._problem:
             self._ready = self._ready and self._held_secs < GRACE_SECS
         else:
             self._ready = self._ready or vitals.leads or self._held_secs >= HELD_SECS
 
     def lacking(self) -> str:
-        """Why it is not ready, or empty."""
+        """Returns why the node is not ready, or "" if it is ready."""
         if self._ready:
             return ""
-        return self._lacks or f"caught up for {self._held_secs:.1f} s; ready after {HELD_SECS:g} s"
+        return (
+            self._problem or f"caught up for {self._held_secs:.1f} s; ready after {HELD_SECS:g} s"
+        )
 
 
-def _waits_for(vitals: Vitals) -> str:
-    """What is missing and may come by itself within a moment; or empty."""
+def _temporary_problem(vitals: Vitals) -> str:
+    """Returns a problem that is usually temporary (no leader, or lag), or "" if there is none."""
     if not vitals.leader:
         return NO_LEADER
     behind = vitals.target - vitals.applied
@@ -221,8 +252,7 @@ def _waits_for(vitals: Vitals) -> str:
     return ""
 
 
-# Between two looks at most this time counts. A machine that was suspended has not stood still.
-# Seconds.
+# The time between two samples is capped at this, so that a suspended machine does not seem stalled.
 STALL_LOOK_SECS_MAX = 1.0
 
 DRIVER = "the replication loop makes no progress"
@@ -232,49 +262,58 @@ ENTRIES = "the applied index does not advance, although a majority is available"
 
 
 class StallDetector:
-    """Detects a wedged node: work that should move has stood still for `limit_secs` (A14).
+    """Detects work that has made no progress for `limit_secs` (rule A14 in `cluster/DESIGN.md`).
 
-        driver     runs at least four times a second
-        log, state a write that has begun comes to an end
-        entries    committed entries are applied; if a majority can take them, proposed entries are
-                   committed
+    On a healthy node:
 
-    A node without a quorum, one that opens its folder again and one that waits for a snapshot are
-    not wedged: a restart would not help them.
+    - The replication loop runs at least four times a second.
+    - Every write to the log or the state finishes.
+    - Committed entries are applied, and new entries are committed if a majority is available.
+
+    A node is not stalled if it lacks a quorum, is reopening its data folder, or is waiting for a
+    snapshot. A restart would not help in those cases.
     """
 
     def __init__(self, limit_secs: float) -> None:
         self._limit_secs = limit_secs
-        self._looked_at: float | None = None
-        self._seen: dict[str, tuple[int, ...]] = {}
-        self._still_secs: dict[str, float] = {}
+        self._sampled_at: float | None = None
+        # Both are keyed by the description of a stall, such as `LOG`.
+        self._seen: dict[str, tuple[int, ...]] = {}  # the progress counters in the last sample
+        self._still_secs: dict[str, float] = {}  # how long those counters have been unchanged
 
     def look(self, vitals: Vitals, now: float) -> None:
-        """Takes the node's vitals at `now`, in seconds. Called at least twice a second."""
-        passed = 0.0 if self._looked_at is None else now - self._looked_at
-        passed = min(max(passed, 0.0), STALL_LOOK_SECS_MAX)
-        self._looked_at = now
-        owed = {} if vitals.obstacle else _owed(vitals)
-        for what, moved in owed.items():
-            still = self._still_secs.get(what, 0.0) + passed
-            self._still_secs[what] = still if self._seen.get(what) == moved else 0.0
-        self._still_secs = {what: secs for what, secs in self._still_secs.items() if what in owed}
-        self._seen = owed
+        """Evaluates a sample taken at `now`, in seconds. Call this at least twice a second."""
+        elapsed_secs = 0.0 if self._sampled_at is None else now - self._sampled_at
+        elapsed_secs = min(max(elapsed_secs, 0.0), STALL_LOOK_SECS_MAX)
+        self._sampled_at = now
+        pending = {} if vitals.obstacle else _pending_work(vitals)
+        for description, progress in pending.items():
+            if self._seen.get(description) == progress:
+                still_secs = self._still_secs.get(description, 0.0) + elapsed_secs
+            else:
+                still_secs = 0.0
+            self._still_secs[description] = still_secs
+        self._still_secs = {
+            description: secs
+            for description, secs in self._still_secs.items()
+            if description in pending
+        }
+        self._seen = pending
 
     def wedged(self) -> str:
-        """What has stood still for too long, and for how long; or empty."""
-        for what, secs in self._still_secs.items():
+        """Describes the stalled work and the duration of the stall. Returns "" if there is none."""
+        for description, secs in self._still_secs.items():
             if secs >= self._limit_secs:
-                return f"{what}, for {secs:.0f} s"
+                return f"{description}, for {secs:.0f} s"
         return ""
 
 
-def _owed(vitals: Vitals) -> dict[str, tuple[int, ...]]:
-    """Work that should move -> numbers that change when it does."""
-    owed: dict[str, tuple[int, ...]] = {DRIVER: (vitals.rounds,)}
-    for what, (writing, ended) in zip((LOG, STATE), vitals.writes, strict=True):
+def _pending_work(vitals: Vitals) -> dict[str, tuple[int, ...]]:
+    """Returns the progress counters of all pending work, keyed by the description of its stall."""
+    pending: dict[str, tuple[int, ...]] = {DRIVER: (vitals.rounds,)}
+    for description, (writing, ended) in zip((LOG, STATE), vitals.writes, strict=True):
         if writing:
-            owed[what] = (ended,)
+            pending[description] = (ended,)
     if vitals.owed:
-        owed[ENTRIES] = vitals.moved
-    return owed
+        pending[ENTRIES] = vitals.moved
+    return pending

@@ -1,8 +1,9 @@
-"""An HTTP port that answers GET for a few paths: metrics and probes.
+"""A minimal HTTP server for metrics and health probes.
 
-It speaks as much of HTTP/1.1 as scrapers and probes need: one request per connection, headers are
-ignored, the answer has `Connection: close`. Connections are limited in number and time. Pages are
-made by coroutines in the node's loop, so that a long page can let other work have its turn.
+It supports only as much of HTTP/1.1 as scrapers and probes need. Each connection serves one GET or
+HEAD request, and standard headers are ignored. Connections are limited in number and duration.
+
+Pages are produced by coroutines on the node's event loop, so a long page can yield to other work.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ log = structlog.get_logger(__name__)
 REQUEST_SIZE_MAX = 8 * KIB
 # Enough for Prometheus, probes and some people.
 CONNECTION_COUNT_MAX = 32
-# From connection to the last byte of the answer.
+# The time limit for a whole connection, up to the last byte of the response.
 CONNECTION_SECS = 10.0
 # Connections that wait in the kernel.
 BACKLOG = 100
@@ -34,7 +35,8 @@ BACKLOG = 100
 Page = tuple[int, str, bytes]
 PageMaker = Callable[[], Awaitable[Page]]
 
-# Adds to `?exclude=`. Older nodes ignore the header, but would ignore all of a longer query.
+# The value of this header is appended to the query `?exclude=...`. This is for compatibility.
+# An older node ignores just the header, whereas it would ignore an unknown query entirely.
 _EXCLUDE = re.compile(rb"\ntaskq-exclude: *([a-z]+)", re.IGNORECASE)
 TEXT = "text/plain; charset=utf-8"
 _REASONS = {
@@ -49,10 +51,10 @@ _REASONS = {
 
 
 class HttpPort:
-    """Serves a few pages, one request for each connection.
+    """Serves a few pages over HTTP or HTTPS.
 
-    `pages`: path -> the coroutine that makes the page. A query is ignored, unless there is a page
-    for the path with exactly that query.
+    `pages` maps each path to the coroutine function that produces its page. A query string is
+    ignored, unless `pages` has a key with exactly that path and query.
     """
 
     def __init__(self, pages: dict[str, PageMaker]) -> None:
@@ -63,28 +65,38 @@ class HttpPort:
     async def start(
         self, host: str, port: int, context: Callable[[], ssl.SSLContext] | None = None
     ) -> int:
-        """Listens, with TLS if `context` is given: it returns the context for each handshake.
-        Returns the port, which the system chooses if `port` is 0. Raises OSError."""
+        """Starts listening, and returns the port number. If `port` is 0, the system chooses it.
+
+        To use TLS, pass a `context` function. It is called for each handshake. Raises `OSError` if
+        the port cannot be opened.
+        """
         if context is not None:
             answer = _packed((400, TEXT, b"this port requires TLS: use https://\n"))
-            setting = "monitoring.prometheus_port"
-            count_max, secs = lambda: CONNECTION_COUNT_MAX, CONNECTION_SECS
-            rules = PortRules(setting, count_max, secs, lambda _: answer)
+            rules = PortRules(
+                setting="monitoring.prometheus_port",
+                count_max=lambda: CONNECTION_COUNT_MAX,
+                secs=CONNECTION_SECS,
+                plain_answer=lambda _: answer,
+            )
             self._listener = TlsPort(context, lambda: _Connection(self), rules)
             return await self._listener.open(host, port)
         self._listener = await open_port(lambda: _Connection(self), host, port, BACKLOG)
         return self._listener.port
 
     def has_room(self) -> bool:
-        """Whether one more connection can be accepted. If all places are taken, the oldest
-        connection without a request is closed for it: idle connections must not keep probes out."""
+        """Returns whether another connection can be accepted.
+
+        At the limit, this closes the oldest connection that has sent no request, so that idle
+        connections cannot block probes.
+        """
         if len(self.connections) < CONNECTION_COUNT_MAX:
             return True
-        silent = next((each for each in self.connections if not each.has_asked), None)
-        if silent is not None:
-            self.connections.pop(silent)
-            silent.abort()
-        return silent is not None
+        for connection in self.connections:
+            if not connection.has_asked:
+                self.connections.pop(connection)
+                connection.abort()
+                return True
+        return False
 
     async def stop(self) -> None:
         """Closes the port and its connections."""
@@ -95,11 +107,11 @@ class HttpPort:
 
 
 class _Connection(asyncio.Protocol):
-    """One request and its answer."""
+    """Reads one request, writes the response, and closes the connection."""
 
     def __init__(self, port: HttpPort) -> None:
         self._port = port
-        self._head = b""
+        self._head = b""  # the request line and headers received so far
         self._transport: asyncio.Transport | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._task: asyncio.Task[None] | None = None
@@ -141,15 +153,18 @@ class _Connection(asyncio.Protocol):
             self._transport.abort()
 
     async def _answer(self, head: bytes) -> None:
-        method, _, rest = head.partition(b"\n")[0].decode("latin-1").strip().partition(" ")
+        request_line = head.partition(b"\n")[0].decode("latin-1").strip()
+        method, _, rest = request_line.partition(" ")
         target, _, version = rest.partition(" ")
         if not version.startswith("HTTP/1."):
             page: Page = (400, TEXT, b"bad request\n")
         elif method not in ("GET", "HEAD"):
             page = (405, TEXT, b"only GET\n")
         else:
-            more = _EXCLUDE.search(head)
-            page = await self._page(f"{target},{more[1].decode()}" if more else target)
+            exclusion = _EXCLUDE.search(head)
+            if exclusion:
+                target = f"{target},{exclusion[1].decode()}"
+            page = await self._page(target)
         self._write(page, head_only=method == "HEAD")
 
     async def _page(self, target: str) -> Page:
@@ -178,20 +193,27 @@ class _Connection(asyncio.Protocol):
 
 
 def _packed(page: Page, *, head_only: bool = False) -> bytes:
-    status, kind, body = page
+    """Encodes a page as an HTTP response."""
+    status, content_type, body = page
     allow = "Allow: GET, HEAD\r\n" if status == 405 else ""
     head = (
-        f"HTTP/1.1 {status} {_REASONS[status]}\r\nContent-Type: {kind}\r\n"
+        f"HTTP/1.1 {status} {_REASONS[status]}\r\nContent-Type: {content_type}\r\n"
         f"Content-Length: {len(body)}\r\n{allow}Connection: close\r\n\r\n"
     )
     return head.encode() + (b"" if head_only else body)
 
 
-def probe(question: Callable[[], str]) -> PageMaker:
-    """A page that has status 200 if `question` returns "", else 503 with what it returns."""
+def probe(check: Callable[[], str]) -> PageMaker:
+    """Turns a health check into a page.
+
+    The status is 200 if `check` returns "". Otherwise it is 503, with the returned text as the
+    body.
+    """
 
     async def page() -> Page:
-        missing = question()
-        return (503, TEXT, f"{missing}\n".encode()) if missing else (200, TEXT, b"ok\n")
+        problem = check()
+        if problem:
+            return 503, TEXT, f"{problem}\n".encode()
+        return 200, TEXT, b"ok\n"
 
     return page

@@ -1,7 +1,7 @@
-"""The page /metrics for Prometheus, and the metrics that every node has of itself.
+"""Builds the Prometheus page /metrics, and collects the metrics about the node itself.
 
-All values are read at the time of the scrape, so metrics cost requests nothing. Those of the
-replicated state are in `state_metrics.py`.
+All values are read during the scrape, so metrics do not slow down requests. The metrics about tasks
+and queues are in `state_metrics.py`.
 """
 
 from __future__ import annotations
@@ -31,17 +31,17 @@ from taskq.registry import MESSAGES
 from taskq.results import ClusterStatus
 
 OK = "ok"
-# For frames that were no valid request.
+# The "message" label for frames that were not valid requests.
 NO_MESSAGE = "none"
 
 
 class Metrics:
-    """Makes /metrics. `free_size()`: free bytes on the disk of the data folder."""
+    """Builds the page /metrics. `free_size()` returns the free bytes on the data folder's disk."""
 
     def __init__(
         self, replica: ReplicaPort, server: BrokerServer, free_size: Callable[[], int]
     ) -> None:
-        # Without descriptions: making them would read the state at the start.
+        # `auto_describe` would run each collector, and so read the state, during startup.
         self.registry = CollectorRegistry(auto_describe=False)
         self._tasks = TaskMetrics(replica)
         self.registry.register(NodeMetrics(replica, server, free_size))
@@ -54,17 +54,17 @@ class Metrics:
         self._turn = asyncio.Lock()
 
     async def page(self) -> Page:
-        """The text for Prometheus. Requests for it are answered one after the other."""
+        """Returns the page in Prometheus's text format. Concurrent scrapes run one at a time."""
         async with self._turn:
             parts = [generate_latest(self.registry)]
             for part in self._tasks.queue_depths():
                 parts.append(part)
-                await asyncio.sleep(0)  # lets requests have their turn
+                await asyncio.sleep(0)  # lets the event loop serve clients
         return 200, CONTENT_TYPE_LATEST, b"".join(parts)
 
 
 class NodeMetrics:
-    """Connections, requests, the log and the disk. `free_size()` is in bytes."""
+    """Collects metrics about connections, requests, the Raft log and the disk."""
 
     def __init__(
         self, replica: ReplicaPort, server: BrokerServer, free_size: Callable[[], int]
@@ -74,15 +74,17 @@ class NodeMetrics:
         self._free_size = free_size
 
     def collect(self) -> Iterator[Metric]:
-        """All families."""
+        """Yields the node's gauges, counters and latency histogram."""
         yield from self._gauges()
         yield from self._counts()
         yield self._requests()
         yield self._latency()
 
     def _gauges(self) -> Iterator[Metric]:
-        replica, server = self._replica, self._server
-        waiting, status = server.waiting, replica.cluster_status()
+        replica = self._replica
+        server = self._server
+        waiting = server.waiting
+        status = replica.cluster_status()
         disk_size, live_size = replica.state_sizes()
         rows = (
             ("tq_is_leader", "1 if this node is the leader.", int(replica.is_leader())),
@@ -131,12 +133,12 @@ class NodeMetrics:
                 int(replica.growth_refused() is not None),
             ),
         )
-        for name, about, value in rows:
-            yield GaugeMetricFamily(name, about, value=value)
+        for name, help_text, value in rows:
+            yield GaugeMetricFamily(name, help_text, value=value)
 
-        own = [one for one in status.members if one.node_id == status.node_id]
-        about = "Always 1; the labels describe the build that this node runs."
-        build = GaugeMetricFamily("tq_build_info", about, labels=["version", "build"])
+        own = [member for member in status.members if member.node_id == status.node_id]
+        help_text = "Always 1; the labels describe the build that this node runs."
+        build = GaugeMetricFamily("tq_build_info", help_text, labels=["version", "build"])
         for member in own:
             build.add_metric([member.version, member.build], 1)
         yield build
@@ -165,23 +167,23 @@ class NodeMetrics:
             ),
             ("tq_pushes", "Messages sent without a request.", counters.pushed),
         )
-        for name, about, value in rows:
-            yield CounterMetricFamily(name, about, value=value)
-        about = "Connections whose API key was missing, unknown or revoked."
-        kept_out = CounterMetricFamily("tq_authentications_refused", about, labels=["reason"])
+        for name, help_text, value in rows:
+            yield CounterMetricFamily(name, help_text, value=value)
+        help_text = "Connections whose API key was missing, unknown or revoked."
+        refused = CounterMetricFamily("tq_authentications_refused", help_text, labels=["reason"])
         for reason, count in sorted(counters.unauthenticated.items()):
-            kept_out.add_metric([reason], count)
-        yield kept_out
-        about = "Connections that the node closed, by reason."
-        dropped = CounterMetricFamily("tq_connections_dropped", about, labels=["reason"])
+            refused.add_metric([reason], count)
+        yield refused
+        help_text = "Connections that the node closed, by reason."
+        dropped = CounterMetricFamily("tq_connections_dropped", help_text, labels=["reason"])
         for reason, count in sorted(counters.dropped.items()):
             dropped.add_metric([reason], count)
         yield dropped
 
     def _requests(self) -> Metric:
         counters = self._server.counters
-        about = "Answered requests by message type; outcome is ok or the error code."
-        family = CounterMetricFamily("tq_requests", about, labels=["message", "outcome"])
+        help_text = "Answered requests by message type; outcome is ok or the error code."
+        family = CounterMetricFamily("tq_requests", help_text, labels=["message", "outcome"])
         for code, count in enumerate(counters.answered):
             if count:
                 family.add_metric([MESSAGES[code].name, OK], count)
@@ -191,24 +193,27 @@ class NodeMetrics:
 
     def _latency(self) -> Metric:
         counters = self._server.counters
-        about = "Time from the arrival of a request to its reply, including waits for tasks."
+        help_text = "Time from the arrival of a request to its reply, including waits for tasks."
         buckets = cumulative(LATENCY_BOUNDS, counters.latencies)
         return HistogramMetricFamily(
-            "tq_request_duration_seconds", about, buckets=buckets, sum_value=counters.latency_sum
+            "tq_request_duration_seconds",
+            help_text,
+            buckets=buckets,
+            sum_value=counters.latency_sum,
         )
 
 
 class MemberMetrics:
-    """Counts the members. `status()` returns the cluster as this node knows it.
+    """Collects metrics about the cluster's members. `status()` returns this node's view of them.
 
-    Prometheus sees only the nodes that run, so a member whose node is gone shows here alone.
+    Prometheus scrapes only running nodes, so only these metrics reveal a missing member.
     """
 
     def __init__(self, status: Callable[[], ClusterStatus]) -> None:
         self._status = status
 
     def collect(self) -> Iterator[Metric]:
-        """All families. A node that is not a member counts nothing: its list may be out of date."""
+        """Yields the member counts. A non-member omits them, because its view may be outdated."""
         status = self._status()
         belongs = is_member(status)
         yield GaugeMetricFamily("tq_is_member", "1 if this node is a member.", value=int(belongs))
@@ -221,44 +226,44 @@ class MemberMetrics:
             ("tq_members_healthy", "Voting members that have no problem.", count.healthy),
             ("tq_members_spare", "How many more members may fail.", count.spare),
         )
-        for name, about, value in rows:
-            yield GaugeMetricFamily(name, about, value=value)
+        for name, help_text, value in rows:
+            yield GaugeMetricFamily(name, help_text, value=value)
         if status.leader == status.node_id:
-            about = "1 if the member votes and has no problem, as the leader sees it."
-            each = GaugeMetricFamily("tq_member_healthy", about, labels=["member"])
+            help_text = "1 if the member votes and has no problem, as the leader sees it."
+            health = GaugeMetricFamily("tq_member_healthy", help_text, labels=["member"])
             for member in voters(status.members):
-                each.add_metric([member.node_id], int(relied_on(member)))
-            yield each
+                health.add_metric([member.node_id], int(relied_on(member)))
+            yield health
 
 
 class _CertifiedPort(Protocol):
     """The part of `PortCertificates` that is read here."""
 
     def expiries(self) -> Mapping[str, datetime]:
-        """Setting -> when its certificate expires."""
+        """Returns the expiry time of each certificate, keyed by the name of its setting."""
 
 
 class CertificateMetrics:
-    """When the certificates of the node's ports expire."""
+    """Collects the expiry times of the node's TLS certificates."""
 
     def __init__(self, ports: Sequence[_CertifiedPort]) -> None:
         self._ports = ports
 
     def collect(self) -> Iterator[Metric]:
-        """One family, with a sample for each file."""
-        about = "Expiry time of the certificate in a setting, in seconds since 1970."
-        family = GaugeMetricFamily("tq_certificate_expiry_seconds", about, labels=["setting"])
+        """Yields one metric, with a sample for each certificate file."""
+        help_text = "Expiry time of the certificate in a setting, in seconds since 1970."
+        family = GaugeMetricFamily("tq_certificate_expiry_seconds", help_text, labels=["setting"])
         for port in self._ports:
-            for setting, end in port.expiries().items():
-                family.add_metric([setting], end.timestamp())
+            for setting, expiry in port.expiries().items():
+                family.add_metric([setting], expiry.timestamp())
         yield family
 
 
 class _WatchedGateway(Protocol):
-    """What the node knows of its gateway (`cluster/gateway/process.py`)."""
+    """The status of the gateway, which serves REST and gRPC (see `cluster/gateway/process.py`)."""
 
-    waiting_count: int
-    refused_count: int
+    waiting_count: int  # the calls that are waiting now
+    refused_count: int  # the waiting calls that were refused at a limit
 
     @property
     def is_wanted(self) -> bool:
@@ -266,32 +271,32 @@ class _WatchedGateway(Protocol):
 
     @property
     def restarts(self) -> Mapping[str, int]:
-        """How often it was started again, by reason."""
+        """The number of the gateway's restarts, by reason."""
 
     def trouble(self) -> str:
-        """Why it does not serve; empty if it does."""
+        """Returns why the gateway is not serving, or "" if it is serving."""
 
 
 class GatewayMetrics:
-    """The state of this node's gateway. A node that has none reports nothing."""
+    """Collects metrics about this node's gateway process."""
 
     def __init__(self, gateway: _WatchedGateway) -> None:
         self._gateway = gateway
 
     def collect(self) -> Iterator[Metric]:
-        """All families."""
+        """Yields the gateway's metrics, or nothing if the node has no gateway."""
         gateway = self._gateway
         if not gateway.is_wanted:
             return
-        about = "1 while the gateway responds; 0 while it is starting, frozen or has exited."
-        yield GaugeMetricFamily("tq_gateway_up", about, value=not gateway.trouble())
-        about = "Restarts of the gateway by reason."
-        restarts = CounterMetricFamily("tq_gateway_restarts", about, labels=["reason"])
+        help_text = "1 while the gateway responds; 0 while it is starting, frozen or has exited."
+        yield GaugeMetricFamily("tq_gateway_up", help_text, value=not gateway.trouble())
+        help_text = "Restarts of the gateway by reason."
+        restarts = CounterMetricFamily("tq_gateway_restarts", help_text, labels=["reason"])
         for reason, count in gateway.restarts.items():
             restarts.add_metric([reason], count)
         yield restarts
-        about = "REST and gRPC calls that are waiting, streams included."
-        yield GaugeMetricFamily("tq_gateway_waiting_calls", about, value=gateway.waiting_count)
-        about = "Waiting calls that were refused at a limit."
+        help_text = "REST and gRPC calls that are waiting, streams included."
+        yield GaugeMetricFamily("tq_gateway_waiting_calls", help_text, value=gateway.waiting_count)
+        help_text = "Waiting calls that were refused at a limit."
         name = "tq_gateway_waiting_calls_refused"
-        yield CounterMetricFamily(name, about, value=gateway.refused_count)
+        yield CounterMetricFamily(name, help_text, value=gateway.refused_count)

@@ -1,8 +1,11 @@
-"""Metrics from the replicated state: tasks, queues, workers, and each feature.
+"""Collects Prometheus metrics about tasks, queues, workers and the rest of the replicated state.
 
-Only the leader reports them, so that a sum over all nodes is right. They survive restarts and
-changes of leader. The number of series is bounded: there may be 100,000 schedules or lanes, so
-these have none of their own, and of limits and task names only the busiest have.
+Only the leader reports these metrics, so the sum over all nodes is correct. The values survive
+restarts and changes of leader.
+
+The number of time series is bounded. Schedules and lanes (the tenants of a queue) have no
+individual series, because there may be 100,000 of them. Among task names and rate or concurrency
+limits, only the busiest have individual series.
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ from taskq.results import QueueView, Stats, TaskState, WaitCode
 
 log = structlog.get_logger("cluster.server.monitoring.webhook_backlog")
 
-# The totals that are outcomes of tasks. The others are metrics of their own.
+# These totals are labels of the metric `tq_tasks`. Every other total is a separate metric.
 _OUTCOMES = (
     "submitted",
     "completed",
@@ -45,9 +48,9 @@ _OUTCOMES = (
     "expired",
     "released",
 )
-# Leases are checked now and then, so one may be a little over its deadline.
+# A lease counts as overdue this long after its deadline. A short delay in expiring it is normal.
 OVER_AGE_MS = 15_000
-# Queues of one page of `queue_depths`: some milliseconds.
+# The number of queues that `queue_depths` formats at a time. This takes a few milliseconds.
 PAGE_COUNT = 200
 
 _BOUNDS = tuple(bound / 1000 for bound in DURATION_BUCKETS_MS)
@@ -57,13 +60,13 @@ _DEMAND = "tq_queue_demand"
 
 
 class TaskMetrics:
-    """A collector. Yields nothing on a node that does not lead."""
+    """Collects the metrics of the replicated state. It yields nothing on a follower."""
 
     def __init__(self, replica: ReplicaPort) -> None:
         self._replica = replica
 
     def collect(self) -> Iterator[Metric]:
-        """All families except those by queue (`queue_depths`)."""
+        """Yields all metrics except the per-queue ones, which come from `queue_depths`."""
         replica = self._replica
         if not replica.is_leader() or replica.unavailable() is not None:
             return
@@ -74,14 +77,15 @@ class TaskMetrics:
         yield from _name_metrics(replica.machine)
         yield from _step_metrics(replica.machine, stats)
         yield from _output_metrics(replica.machine)
-        about = "Run time of completed tasks."
+        help_text = "Run time of completed tasks."
         buckets = cumulative(_BOUNDS, stats.durations)
         seconds = stats.duration_sum_ms / 1000
         name = "tq_task_processing_duration_seconds"
-        yield HistogramMetricFamily(name, about, buckets=buckets, sum_value=seconds)
+        yield HistogramMetricFamily(name, help_text, buckets=buckets, sum_value=seconds)
 
     def _sizes(self, stats: Stats) -> Iterator[Metric]:
-        settings, counters = self._replica.machine.settings, self._replica.machine.state.counters
+        settings = self._replica.machine.settings
+        counters = self._replica.machine.state.counters
         rows = (
             ("tq_workers_connected", "Live workers.", stats.workers),
             ("tq_queues", "Queues.", stats.queues),
@@ -107,10 +111,11 @@ class TaskMetrics:
             ),
             ("tq_cluster_time_seconds", "Cluster time in the log.", stats.elapsed_ms / 1000),
         )
-        for name, about, value in rows:
-            yield GaugeMetricFamily(name, about, value=value)
+        for name, help_text, value in rows:
+            yield GaugeMetricFamily(name, help_text, value=value)
 
     def _over_age(self) -> int:
+        """Returns the number of leases that are more than `OVER_AGE_MS` past their deadline."""
         machine = self._replica.machine
         until_ms = self._replica.cluster_time_ms() - OVER_AGE_MS
         if machine.next_due()[0] >= until_ms:
@@ -118,23 +123,28 @@ class TaskMetrics:
         return machine.overdue_leases(until_ms)
 
     def queue_depths(self) -> Iterator[bytes]:
-        """The families by queue as text, in pieces: there may be 10,000 queues, and the library
-        takes 5 µs for each line. Names need no escapes: their pattern allows nothing special."""
+        """Yields the per-queue metrics as pieces of text.
+
+        They are formatted here because there may be 10,000 queues, and `prometheus_client` takes 5
+        µs per line. Queue names never contain characters that need escaping.
+        """
         replica = self._replica
         if not replica.is_leader() or replica.unavailable() is not None:
             return
         head = f"# HELP {_DEPTH} Ready tasks by queue and tier.\n# TYPE {_DEPTH} gauge\n"
-        about = "How long the oldest ready task of a queue has been ready."
-        ages = [f"# HELP {_OLDEST} {about}\n# TYPE {_OLDEST} gauge\n"]
-        about = "Tasks of a queue that are running, or that could start on a free worker."
-        demands = [f"# HELP {_DEMAND} {about}\n# TYPE {_DEMAND} gauge\n"]
+        help_text = "How long the oldest ready task of a queue has been ready."
+        ages = [f"# HELP {_OLDEST} {help_text}\n# TYPE {_OLDEST} gauge\n"]
+        help_text = "Tasks of a queue that are running, or that could start on a free worker."
+        demands = [f"# HELP {_DEMAND} {help_text}\n# TYPE {_DEMAND} gauge\n"]
         after: bytes | None = None
         while True:
             page = replica.machine.ask(ListQueues(after, PAGE_COUNT))
             demands += [_demand(replica.machine, queue) for queue in page.queues]
             yield (head + "".join(map(_depth, page.queues))).encode()
-            ages += map(_oldest, aged(page, replica.wall_ms() - replica.machine.wall_ms).queues)
-            head, after = "", page.after
+            since_last_entry_ms = replica.wall_ms() - replica.machine.wall_ms
+            ages += map(_oldest, aged(page, since_last_entry_ms).queues)
+            head = ""
+            after = page.after
             if after is None or replica.unavailable() is not None:
                 break
         yield "".join(ages + demands).encode()
@@ -142,24 +152,24 @@ class TaskMetrics:
 
 def _tasks(stats: Stats) -> Iterator[Metric]:
     states = stats.states
-    about = "Tasks by outcome; a retried task is counted under several."
-    total = CounterMetricFamily("tq_tasks", about, labels=["outcome"])
+    help_text = "Tasks by outcome; a retried task is counted under several."
+    total = CounterMetricFamily("tq_tasks", help_text, labels=["outcome"])
     for outcome in _OUTCOMES:
         total.add_metric([outcome], stats.totals[outcome])
     yield total
     pending = states["ready"] + states["scheduled"] + states["retrying"] - stats.suspended
-    about = "Tasks that are ready, scheduled or retrying, without suspended workflows."
-    yield GaugeMetricFamily("tq_tasks_pending", about, value=pending)
-    about = "Leased tasks."
-    yield GaugeMetricFamily("tq_tasks_in_progress", about, value=states["leased"])
+    help_text = "Tasks that are ready, scheduled or retrying, without suspended workflows."
+    yield GaugeMetricFamily("tq_tasks_pending", help_text, value=pending)
+    help_text = "Leased tasks."
+    yield GaugeMetricFamily("tq_tasks_in_progress", help_text, value=states["leased"])
     by_state = GaugeMetricFamily("tq_tasks_by_state", "Tasks by state.", labels=["state"])
     for state, count in states.items():
         by_state.add_metric([state], count)
     yield by_state
     for name, count in stats.totals.items():
         if name not in _OUTCOMES and name not in _STEP_TOTALS:
-            about = f"Total count of {name.replace('_', ' ')}."
-            yield CounterMetricFamily(f"tq_{name}", about, value=count)
+            help_text = f"Total count of {name.replace('_', ' ')}."
+            yield CounterMetricFamily(f"tq_{name}", help_text, value=count)
 
 
 def _oldest(queue: QueueView) -> str:
@@ -181,33 +191,38 @@ def _depth(queue: QueueView) -> str:
     )
 
 
-# Limits with series of their own: those with most tasks. The library takes 5 µs for each line.
+# This many limits, those with the most tasks, get individual series.
 LIMIT_COUNT_SHOWN = 200
 
+# The metrics of each limit, as (name suffix, help text, function that returns the value).
 _OF_LIMIT: tuple[tuple[str, str, Callable[[LimitView], int]], ...] = (
     (
         "held_tasks",
         "Ready tasks that the limit holds back.",
-        lambda one: one.waiting * bool(one.holding),
+        lambda limit: limit.waiting if limit.holding else 0,
     ),
-    ("running", "Running tasks that count against the limit.", lambda one: one.running),
+    ("running", "Running tasks that count against the limit.", lambda limit: limit.running),
     (
         "concurrency",
         "Maximum number of concurrent tasks; 0 means unlimited.",
-        lambda one: one.concurrency,
+        lambda limit: limit.concurrency,
     ),
-    ("started", "Runs that started in the limit's last period.", lambda one: one.started),
-    ("rate", "Maximum number of starts per period; 0 means unlimited.", lambda one: one.rate),
-    ("closed", "1 while the limit is closed.", lambda one: one.holding == WaitCode.LIMIT_CLOSED),
+    ("started", "Runs that started in the limit's last period.", lambda limit: limit.started),
+    ("rate", "Maximum number of starts per period; 0 means unlimited.", lambda limit: limit.rate),
+    (
+        "closed",
+        "1 while the limit is closed.",
+        lambda limit: limit.holding == WaitCode.LIMIT_CLOSED,
+    ),
 )
 
 
 def _flow_metrics(machine: Machine, wall_ms: int) -> Iterator[Metric]:
-    """Schedules, limits, lanes, blocks and maps. Schedules are late relative to `wall_ms`."""
+    """Yields the metrics of schedules, limits, lanes, blocks and maps at the time `wall_ms`."""
     state = machine.state
     figures = state.memory(Schedules).figures(wall_ms)
     blocks = machine.ask(ListBlocks(limit=RULE_COUNT_MAX)).blocks
-    blocked = sum(one.waiting for one in blocks)
+    blocked = sum(block.waiting for block in blocks)
     late_secs = figures.late_ms_max / 1000
     rows = (
         ("tq_schedules", "Schedules.", figures.schedules),
@@ -219,10 +234,10 @@ def _flow_metrics(machine: Machine, wall_ms: int) -> Iterator[Metric]:
         ("tq_blocked_tasks", "Ready tasks that are blocked, counted once per block.", blocked),
         ("tq_map_bytes", "Size of all maps.", state.memory(Maps).size),
     )
-    for name, about, value in rows:
-        yield GaugeMetricFamily(name, about, value=value)
-    about = "Due times of schedules by outcome."
-    due = CounterMetricFamily("tq_schedule_due_times", about, labels=["outcome"])
+    for name, help_text, value in rows:
+        yield GaugeMetricFamily(name, help_text, value=value)
+    help_text = "Due times of schedules by outcome."
+    due = CounterMetricFamily("tq_schedule_due_times", help_text, labels=["outcome"])
     due.add_metric(["submitted"], figures.runs)
     due.add_metric(["skipped"], figures.skipped)
     due.add_metric(["missed"], figures.missed)
@@ -234,41 +249,44 @@ def _limits(limits: list[LimitView]) -> Iterator[Metric]:
     yield GaugeMetricFamily(
         "tq_limits", "Number of rate and concurrency limits.", value=len(limits)
     )
-    shown = nlargest(LIMIT_COUNT_SHOWN, limits, key=lambda one: one.waiting + one.running)
-    for name, about, value_of in _OF_LIMIT:
-        family = GaugeMetricFamily(f"tq_limit_{name}", about, labels=["limit"])
-        for one in shown:
-            family.add_metric([one.name], value_of(one))
+    busiest = nlargest(LIMIT_COUNT_SHOWN, limits, key=lambda limit: limit.waiting + limit.running)
+    for name, help_text, value_of in _OF_LIMIT:
+        family = GaugeMetricFamily(f"tq_limit_{name}", help_text, labels=["limit"])
+        for limit in busiest:
+            family.add_metric([limit.name], value_of(limit))
         yield family
 
 
-# Pairs of a queue and a name with series of their own: those with most tasks. Each has 8 lines.
+# This many (queue, task name) pairs, those with the most tasks, get individual series (8 each).
 NAME_COUNT_SHOWN = 100
 
 _STATES = (
-    *(TaskState.SCHEDULED, TaskState.READY, TaskState.LEASED),
-    *(TaskState.RETRYING, TaskState.DEAD),
+    TaskState.SCHEDULED,
+    TaskState.READY,
+    TaskState.LEASED,
+    TaskState.RETRYING,
+    TaskState.DEAD,
 )
 _LABELS = ("queue", "name")
 
 
 def _name_metrics(machine: Machine) -> Iterator[Metric]:
-    """Tasks and runs by task name; nothing below feature level 3."""
+    """Yields the metrics per task name. Clusters below feature level 3 do not track names."""
     names = machine.state.names
     if names is None:
         return
     rows = [row for of_queue in names.rows.values() for row in of_queue.values()]
-    about = "Task names that are counted, once for each queue."
-    yield GaugeMetricFamily("tq_task_names", about, value=len(rows))
-    about = "Tasks that are not counted by name, because there are too many names."
+    help_text = "Task names that are counted, once for each queue."
+    yield GaugeMetricFamily("tq_task_names", help_text, value=len(rows))
+    help_text = "Tasks that are not counted by name, because there are too many names."
     unlisted = sum(row.task_count for row in names.rests.values())
-    yield GaugeMetricFamily("tq_task_names_unlisted_tasks", about, value=unlisted)
-    about = "Tasks of a name by state."
-    tasks = GaugeMetricFamily("tq_task_name_tasks", about, labels=[*_LABELS, "state"])
-    about = "Runs of a name by outcome."
-    runs = CounterMetricFamily("tq_task_name_runs", about, labels=[*_LABELS, "outcome"])
-    about = "Sum of the run times of a name's completed runs."
-    seconds = CounterMetricFamily("tq_task_name_run_seconds", about, labels=_LABELS)
+    yield GaugeMetricFamily("tq_task_names_unlisted_tasks", help_text, value=unlisted)
+    help_text = "Tasks of a name by state."
+    tasks = GaugeMetricFamily("tq_task_name_tasks", help_text, labels=[*_LABELS, "state"])
+    help_text = "Runs of a name by outcome."
+    runs = CounterMetricFamily("tq_task_name_runs", help_text, labels=[*_LABELS, "outcome"])
+    help_text = "Sum of the run times of a name's completed runs."
+    seconds = CounterMetricFamily("tq_task_name_run_seconds", help_text, labels=_LABELS)
     for row in nlargest(NAME_COUNT_SHOWN, rows, key=lambda row: row.task_count):
         labels = [row.queue, row.name or ""]
         for state in _STATES:
@@ -289,7 +307,7 @@ _STEP_TOTALS = {
 
 
 def _step_metrics(machine: Machine, stats: Stats) -> Iterator[Metric]:
-    """Workflows. The series are there before the first workflow is."""
+    """Yields the metrics of workflows, even if no workflow has run yet."""
     settings = machine.settings
     rows = (
         ("tq_workflows_suspended", "Workflows that wait for a result.", stats.suspended),
@@ -302,49 +320,52 @@ def _step_metrics(machine: Machine, stats: Stats) -> Iterator[Metric]:
         ("tq_step_bytes", "Size of workflows that have begun and not ended.", stats.step_size),
         ("tq_step_bytes_limit", "steps_max_bytes.", settings.steps_size_max),
     )
-    for name, about, value in rows:
-        yield GaugeMetricFamily(name, about, value=value)
-    for name, about in _STEP_TOTALS.items():
-        yield CounterMetricFamily(f"tq_{name}", about, value=stats.totals.get(name, 0))
+    for name, help_text, value in rows:
+        yield GaugeMetricFamily(name, help_text, value=value)
+    for name, help_text in _STEP_TOTALS.items():
+        yield CounterMetricFamily(f"tq_{name}", help_text, value=stats.totals.get(name, 0))
 
 
 def _output_metrics(machine: Machine) -> Iterator[Metric]:
-    """Output and kept logs."""
+    """Yields the metrics of tasks' stored output and logs."""
     counts = machine.state.output_counts
-    about = "Size of the output and kept logs of tasks that have not ended."
-    yield GaugeMetricFamily("tq_output_bytes", about, value=counts.sizes[OPEN])
+    help_text = "Size of the output and kept logs of tasks that have not ended."
+    yield GaugeMetricFamily("tq_output_bytes", help_text, value=counts.sizes[OPEN])
     size_max = machine.settings.output_size_max
     yield GaugeMetricFamily("tq_output_bytes_limit", "output_max_bytes.", value=size_max)
-    for name, about, value in (
+    for name, help_text, value in (
         ("tq_output_pieces", "Pieces of output that were stored.", counts.pieces),
         ("tq_output_log_lines", "Lines of logs that were stored.", counts.lines),
         ("tq_output_losses", "Places at which pieces could not be stored.", counts.losses),
     ):
-        yield CounterMetricFamily(name, about, value=value)
+        yield CounterMetricFamily(name, help_text, value=value)
 
 
-# Overflows of webhooks are logged at most once in this time. Seconds.
+# Webhook overflows are logged at most once in this time.
 LOG_SECS = 10.0
 
 
 class WebhookBacklog:
-    """Reports webhook deliveries that wait, and logs those beyond a receiver's bound.
+    """Collects metrics about webhook deliveries, and logs overflows.
 
-    Each node counts what overflowed while it led, so a sum over all nodes is right.
+    A delivery *overflows* if too many are already waiting for its receiver. A node counts overflows
+    only while it is the leader, so the sum over all nodes is correct.
     """
 
     def __init__(self, replica: ReplicaPort) -> None:
         self._replica = replica
-        self._count = self._logged = 0
-        self._receiver = ""
-        self._is_quiet = False
+        self._count = 0  # the overflows since the node started
+        self._logged = 0  # the part of `_count` that has been logged
+        self._receiver = ""  # the receiver of the latest overflow
+        self._is_quiet = False  # whether logging is postponed until a timer fires
         replica.subscribe(self._applied)
 
     def _applied(self, applied: Applied) -> None:
         if not applied.ended:
             return
         flow = self._replica.machine.state.memory(Flow)
-        count, flow.overflow_count = flow.overflow_count, 0
+        count = flow.overflow_count
+        flow.overflow_count = 0
         if count and self._replica.is_leader():
             self._count += count
             self._receiver = flow.overflow_receiver
@@ -367,22 +388,24 @@ class WebhookBacklog:
         asyncio.get_running_loop().call_later(LOG_SECS, self._log)
 
     def collect(self) -> Iterator[Metric]:
-        """All families. Only the leader tells of the deliveries in the state."""
-        about = "Webhook deliveries that became dead letters because their receiver had too many."
-        yield CounterMetricFamily("tq_webhook_overflows", about, value=self._count)
+        """Yields the overflow count and, on the leader, the number of deliveries in each state."""
+        help_text = (
+            "Webhook deliveries that became dead letters because their receiver had too many."
+        )
+        yield CounterMetricFamily("tq_webhook_overflows", help_text, value=self._count)
         replica = self._replica
         if not replica.is_leader() or replica.unavailable() is not None:
             return
         queue = replica.machine.state.queues.find(WEBHOOK_QUEUE)
-        about = "Webhook deliveries by state. They are part of tq_tasks_by_state."
-        family = GaugeMetricFamily("tq_webhook_deliveries", about, labels=["state"])
+        help_text = "Webhook deliveries by state. They are part of tq_tasks_by_state."
+        family = GaugeMetricFamily("tq_webhook_deliveries", help_text, labels=["state"])
         for state in ("scheduled", "ready", "leased", "retrying", "dead"):
             family.add_metric([state], 0 if queue is None else getattr(queue.by_state, state))
         yield family
 
 
 def cumulative(bounds: tuple[float, ...], counts: list[int]) -> list[tuple[str, float]]:
-    """Buckets as Prometheus wants them: (upper bound, count of all values up to it)."""
+    """Converts histogram counts to Prometheus's cumulative (upper bound, count) buckets."""
     buckets: list[tuple[str, float]] = []
     total = 0
     for bound, count in zip(bounds, counts, strict=False):
