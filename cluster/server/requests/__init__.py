@@ -1,1 +1,1 @@
-"""Requests, their sources, and the limits of each: memory, deadline, turns in the loop."""
+"""Limits the memory and event loop time that requests use, and shares both among clients."""

@@ -1,9 +1,7 @@
-"""The memory that the node holds for one requester, in bytes, and the sum over all requesters.
+"""Tracks how much memory the node uses for each session, and for all sessions together.
 
-    held = requests in flight + reserved (answers that are expected) + unread (answers on their way)
-
-Each `ClientSession` and each `RemoteSession` has one `Account`. All accounts of a node share one
-`Total`.
+A session serves either a client or another node that forwards requests. Each session has one
+`Account`, and all accounts of a node share one `Total`. Sizes are in bytes.
 """
 
 from __future__ import annotations
@@ -24,13 +22,13 @@ class Total:
     __slots__ = ("large_size", "reserved", "size")
 
     def __init__(self) -> None:
-        self.size = 0  # held now, without what is reserved
-        self.reserved = 0  # what the answers to claims on their way through the log may take
-        self.large_size = 0  # of the large requests that are started and not answered
+        self.size = 0  # bytes in memory now, excluding reservations
+        self.reserved = 0  # bytes reserved for the answers to claims in progress
+        self.large_size = 0  # bytes of the large requests in progress
 
 
 class Account:
-    """What one requester holds. `held` and `in_flight` may pass their limits by one request."""
+    """The memory use of one session. Each of its limits may be exceeded by one request."""
 
     __slots__ = (
         "_total",
@@ -50,55 +48,56 @@ class Account:
     def __init__(self, total: Total, size_max: int, request_count_max: int = UNLIMITED) -> None:
         self._total = total
         self.size_max = size_max  # no request is started while `held` is at least this
-        self.request_count_max = request_count_max  # nor while so many are in flight
+        self.request_count_max = request_count_max  # the same kind of limit for `in_flight`
         self.backlog = Backlog()  # requests that have arrived and are not started
         self.in_flight = 0  # requests that are started and not answered
-        self.held = 0
+        self.held = 0  # bytes of the requests in flight, plus `reserved` and `unread`
         self.reserved = 0  # the part of `held` for answers that do not exist yet
         self.unread = 0  # the part of `held` for answers that the peer has not read
-        self.incomplete = 0  # bytes of a frame that has not arrived whole
-        self.counted = 0  # what `Total.size` has of this account
-        self.weights: dict[int, int] = {}  # by request id, of what `Admission` has started
-        self.weight = 0  # their sum
+        self.incomplete = 0  # bytes of a partly received frame
+        self.counted = 0  # this account's share of `Total.size`, as of the last `update`
+        # The weight (estimated work) of each command that `Admission` has started, by request id.
+        self.weights: dict[int, int] = {}
+        self.weight = 0  # the sum of `weights`
 
     def begin(self, request: Request) -> None:
-        """A request is started."""
+        """Charges the account for a request that is being started."""
         self.in_flight += 1
         self.held += request.size + REQUEST_COST
         if request.size > LARGE_REQUEST_SIZE:
             self._total.large_size += request.size
 
     def end(self, request: Request) -> None:
-        """A request has ended; its answer counts apart (`add_unread`)."""
+        """Releases the charge for a request. `add_unread` counts its answer separately."""
         self.in_flight -= 1
         self.held -= request.size + REQUEST_COST
         if request.size > LARGE_REQUEST_SIZE:
             self._total.large_size -= request.size
 
     def add_unread(self, size: int) -> None:
-        """An answer of `size` bytes is on its way."""
+        """Charges the account for an answer of `size` bytes that is being sent."""
         self.unread += size
         self.held += size
 
     def set_unread(self, size: int) -> None:
-        """The peer has yet to read `size` bytes of answers."""
+        """Records that the peer has yet to read `size` bytes of answers."""
         self.held += size - self.unread
         self.unread = size
 
     def clear(self) -> None:
-        """The connection is gone: nothing more of it is started or read."""
+        """Releases the backlog, the partial frame and the unread answers of a closed connection."""
         self.backlog.clear()
         self.incomplete = 0
         self.set_unread(0)
 
     def reserve(self, size: int) -> None:
-        """Expects an answer of `size` bytes. A negative size takes that back."""
+        """Reserves `size` bytes for an expected answer. A negative size releases a reservation."""
         self.reserved += size
         self.held += size
         self._total.reserved += size
 
     def held_bytes(self) -> int:
-        """Bytes that are in memory now: without what is reserved, with what has not started."""
+        """Returns the bytes in memory now, including the backlog and excluding reservations."""
         return self.held - self.reserved + self.incomplete + self.backlog.size
 
     def update(self) -> None:
@@ -109,18 +108,17 @@ class Account:
 
 
 class Backlog:
-    """Requests of one connection that have arrived and could not be started yet, in order.
+    """The requests of one connection that have arrived but could not be started yet, in order.
 
-    It stays small: when a request cannot be started, the session stops reading. `arrival` is that
-    of the oldest request, in loop time. `size` is in bytes.
+    The backlog stays small, because the session stops reading when it cannot start a request.
     """
 
     __slots__ = ("_requests", "arrival", "size")
 
     def __init__(self) -> None:
         self._requests: deque[Request | Rejected] = deque()
-        self.arrival = 0.0
-        self.size = 0
+        self.arrival = 0.0  # when the oldest request arrived, in event loop time
+        self.size = 0  # the bytes charged for all requests
 
     def __len__(self) -> int:
         return len(self._requests)
@@ -139,7 +137,7 @@ class Backlog:
         self.size += sum(map(_cost, requests))
 
     def take(self, now: float) -> tuple[list[Request], list[Request | Rejected]]:
-        """Takes out all: (requests whose deadline has passed, the others)."""
+        """Empties the backlog. Returns the requests that are past their deadline, and the rest."""
         waited_ms = (now - self.arrival) * 1000
         late: list[Request] = []
         fresh: list[Request | Rejected] = []
@@ -162,4 +160,7 @@ def _timeout_ms(request: Request) -> int:
 
 
 def _cost(request: Request | Rejected) -> int:
-    return REQUEST_COST + (request.size if isinstance(request, Request) else 0)
+    """Returns the bytes that are charged for a request in the backlog."""
+    if isinstance(request, Request):
+        return REQUEST_COST + request.size
+    return REQUEST_COST

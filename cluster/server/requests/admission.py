@@ -1,9 +1,11 @@
-"""Lets large commands into the log in turns, connection by connection.
+"""Admits large commands to the Raft log in round-robin order, so that small ones stay fast.
 
-The log is first in, first out, so a single submit waits for everything that entered before it.
-Each node therefore keeps only a few batches of its clients under way. The others wait here, where
-small commands of other connections pass them. The commands of one connection keep their order,
+The log is first in, first out, so a single submit waits for everything that entered before it. Each
+node therefore allows only a few batches to be in progress. Further batches wait here, where small
+commands of other connections can overtake them. The commands of one connection keep their order,
 except that claims and reads never wait here.
+
+The *weight* of a command estimates its work. One unit is the work of applying one task.
 """
 
 from __future__ import annotations
@@ -19,71 +21,80 @@ from taskq.errors import ErrorCode, refuse
 from taskq.limits import DEADLINE_MS_DEFAULT, ENTRY_WEIGHT, KIB
 from taskq.protocol.codec import Request
 
-# The weight that each connection may have under way without waiting for a turn.
+# The weight that each connection may have in progress without waiting for a turn.
 OWN_WEIGHT: Final = 64
-# What all connections share beyond that; the last command may exceed it. It admits two full
-# batches, so that one is written while the other is applied.
+# The additional weight that all connections share. The last command may exceed it. It allows two
+# full batches, so that one is written while the other is applied.
 SHARED_WEIGHT: Final = 2 * ENTRY_WEIGHT
 # To send and write this many bytes takes about as long as to apply one task.
 _SIZE_PER_WEIGHT: Final = 8 * KIB
 
 
 class Admission:
-    """Starts the commands of this node's clients, whether it leads or forwards them."""
+    """Decides when the commands of this node's clients start, on leaders and followers alike."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, replica: ReplicaPort) -> None:
         self._loop = loop
         self._replica = replica
-        self._shared = 0  # the weight under way beyond each connection's own
+        self._shared = 0  # the part of `SHARED_WEIGHT` that is in use
         # Waiting commands with their weights. The first session has the next turn.
-        self._lines: dict[Requester, deque[tuple[Tag, int, Handler]]] = {}
-        self._scheduled = False
+        self._queues: dict[Requester, deque[tuple[Tag, int, Handler]]] = {}
+        self._scheduled = False  # whether a call of `_next_turn` is pending
         replica.on_leader(lambda _: self._wake())
 
     def come(self, session: Requester, tag: Tag, handler: Handler) -> None:
-        """Calls `handler` now, or in the session's turn."""
-        if tag.request.message.may_wait:  # a claim would keep its room for as long as it waits
+        """Passes a new command to `handler`, either now or in the session's next turn."""
+        if tag.request.message.may_wait:
+            # Claims are exempt, because they would occupy capacity while they wait for a task.
             handler(session, tag)
             return
         weight = _weight_of(tag.request)
-        if session in self._lines:
-            self._lines[session].append((tag, weight, handler))
+        if session in self._queues:
+            self._queues[session].append((tag, weight, handler))
         elif not weight:
             handler(session, tag)
-        elif session.account.weight + weight <= OWN_WEIGHT or (
-            not self._lines and self._has_room()
-        ):
+        elif session.account.weight + weight <= OWN_WEIGHT:
+            self._start(session, tag, weight, handler)
+        elif not self._queues and self._has_capacity():
+            # The command needs shared capacity, and no other session is waiting for that.
             self._start(session, tag, weight, handler)
         else:
-            self._lines[session] = deque([(tag, weight, handler)])
+            self._queues[session] = deque([(tag, weight, handler)])
 
     def holds(self, session: Requester) -> bool:
-        """Whether commands of the session wait for a turn."""
-        return session in self._lines
+        """Returns whether any command of the session is waiting for a turn."""
+        return session in self._queues
 
     def end(self, account: Account, request: Request) -> None:
-        """A request was answered."""
-        self._count(account, -account.weights.pop(request.request_id, 0))
+        """Releases the weight of a request that was answered."""
+        weight = account.weights.pop(request.request_id, 0)
+        self._add_weight(account, -weight)
         self._wake()
 
     def _wake(self) -> None:
-        """Gives the next session its turn in the next round of the loop, if there is room."""
-        if self._lines and not self._scheduled and self._has_room():
+        """Schedules the next turn, if a session is waiting and there is capacity."""
+        if self._queues and not self._scheduled and self._has_capacity():
             self._scheduled = True
             self._loop.call_soon(self._next_turn)
 
-    def _has_room(self) -> bool:
-        """Without a leader, commands wait in `Forwarding`, which refuses them at their deadline."""
+    def _has_capacity(self) -> bool:
+        """Returns whether another large command may start.
+
+        While there is no leader, all commands may start. They then wait in `Forwarding`, which
+        refuses them at their deadline.
+        """
         return self._shared < SHARED_WEIGHT or not self._replica.leader
 
     def _next_turn(self) -> None:
+        """Starts about one log entry's worth of the first waiting session's commands."""
         self._scheduled = False
-        session = next(iter(self._lines))
-        line, room = self._lines.pop(session), ENTRY_WEIGHT
+        session = next(iter(self._queues))
+        commands = self._queues.pop(session)
+        capacity = ENTRY_WEIGHT
         try:
-            while line and room > 0:
-                tag, weight, handler = line.popleft()
-                room -= weight or 1
+            while commands and capacity > 0:
+                tag, weight, handler = commands.popleft()
+                capacity -= weight or 1
                 waited_secs = self._loop.time() - tag.arrival
                 if not session.wants(tag):
                     session.answer(tag, None)
@@ -93,23 +104,31 @@ class Admission:
                 else:
                     self._start(session, tag, weight, handler)
         finally:
-            if line:
-                self._lines[session] = line
+            if commands:
+                self._queues[session] = commands
             self._wake()
 
     def _start(self, session: Requester, tag: Tag, weight: int, handler: Handler) -> None:
-        account, request_id = session.account, tag.request.request_id
+        account = session.account
+        request_id = tag.request.request_id
         account.weights[request_id] = account.weights.get(request_id, 0) + weight
-        self._count(account, weight)
+        self._add_weight(account, weight)
         handler(session, tag)
 
-    def _count(self, account: Account, weight: int) -> None:
-        self._shared += max(account.weight + weight, OWN_WEIGHT) - max(account.weight, OWN_WEIGHT)
+    def _add_weight(self, account: Account, weight: int) -> None:
+        """Adds weight to an account. Any part above `OWN_WEIGHT` uses the shared capacity."""
+        shared_before = max(account.weight - OWN_WEIGHT, 0)
         account.weight += weight
+        shared_after = max(account.weight - OWN_WEIGHT, 0)
+        self._shared += shared_after - shared_before
 
 
 def _weight_of(request: Request) -> int:
-    """The work that a request carries beyond one task. The quota bounds the number of requests."""
+    """Returns the weight of a request, based on its number of tasks and its size.
+
+    The first task is free, because `Quota` already limits the number of requests.
+    """
     weight = request.message.weight
+    # For a batch, the message's `weight` is a function that counts its tasks.
     count: int = 1 if isinstance(weight, int) else weight(request.command)
     return count - 1 + request.size // _SIZE_PER_WEIGHT

@@ -1,4 +1,4 @@
-"""Counts of all sessions: plain integers, read when metrics are asked for."""
+"""Counts a node's connections and requests. The metrics page reads these counters."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ LATENCY_BOUNDS = (
 
 
 class Counters:
-    """Counts of one node since it started."""
+    """The totals of all sessions since the node started."""
 
     __slots__ = (
         "accepted",
@@ -44,35 +44,35 @@ class Counters:
     )
 
     def __init__(self) -> None:
-        self.answered = [0] * 256  # by message code
-        # (message code, error code) -> count. The message code is 0 if the frame was no request.
+        self.answered = [0] * 256  # successful requests, indexed by message code
+        # Refused requests by (message code, error code). An invalid request has message code 0.
         self.refused: dict[tuple[int, str], int] = {}
         self.bytes_in = 0
         self.bytes_out = 0
-        self.accepted = 0  # connections
-        self.turned_away = 0  # connections over the limit
-        self.unauthenticated: dict[str, int] = {}  # reason -> connections without a valid key
-        self.dropped: dict[str, int] = {}  # reason -> connections that the node ended
-        self.pushed = 0
-        self.forwarded = 0  # requests passed on to the leader
-        self.forwarded_lost = 0  # of those, commands whose answer was lost with a connection
-        self.latencies = [0] * (len(LATENCY_BOUNDS) + 1)
-        self.latency_sum = 0.0
+        self.accepted = 0  # connections that were accepted
+        self.turned_away = 0  # connections that were refused at a connection limit
+        self.unauthenticated: dict[str, int] = {}  # connections without a valid key, by reason
+        self.dropped: dict[str, int] = {}  # connections that the node closed, by reason
+        self.pushed = 0  # messages that were sent without a request
+        self.forwarded = 0  # requests that were forwarded to the leader
+        self.forwarded_lost = 0  # forwarded commands whose answer was lost
+        self.latencies = [0] * (len(LATENCY_BOUNDS) + 1)  # requests in each latency bucket
+        self.latency_sum = 0.0  # in seconds
 
     def refuse(self, code: int, error: str) -> None:
-        """A request was refused."""
+        """Counts a refused request."""
         key = (code, error)
         self.refused[key] = self.refused.get(key, 0) + 1
 
     def keep_out(self, reason: str) -> None:
-        """A client had no valid key."""
+        """Counts a client that had no valid API key."""
         self.unauthenticated[reason] = self.unauthenticated.get(reason, 0) + 1
 
     def drop(self, reason: str) -> None:
-        """The node ended a connection."""
+        """Counts a connection that the node closed."""
         self.dropped[reason] = self.dropped.get(reason, 0) + 1
 
     def observe(self, seconds: float, count: int) -> None:
-        """`count` requests that arrived together were answered after `seconds`."""
+        """Records a latency of `seconds` for each of `count` requests."""
         self.latencies[bisect_left(LATENCY_BOUNDS, seconds)] += count
         self.latency_sum += seconds * count

@@ -1,8 +1,8 @@
-"""While the disk is nearly full: tells which commands make the state grow, and are refused.
+"""Identifies commands that make the state grow. A node refuses them when its disk is nearly full.
 
-Commands that end tasks pass. So do submits of ids that are known already, because they change
-nothing, and small steps, so that workflows can end. Each member of a batch is judged by itself
-(`pieces.propose_allowed`).
+Commands that end tasks stay allowed, and so do small workflow steps, so that work can finish. A
+submit with a known id is allowed, because it changes nothing. Each member of a batch is checked
+separately (see `pieces.propose_allowed`).
 """
 
 from __future__ import annotations
@@ -17,36 +17,43 @@ from taskq.machine.machine import Machine
 from taskq.messages.flow import Enqueue
 from taskq.messages.steps import PutSteps, Wait
 
-# A completion with a smaller result frees more than it adds.
+# Completing a task with a result of up to this size frees more space than it uses.
 SMALL_RESULT_SIZE = 4 * KIB
 
 _ALWAYS_GROWING = frozenset(shape for feature in FEATURES for shape in feature.growing)
-# Positions of fields in the members of batches.
-_ID, _TOKEN, _RESULT, _VALUE = 0, 1, 3, 2
+# Records inside a command are plain lists. These are the positions of their fields.
+_ID = 0  # in a submitted task
+_TOKEN = 1  # in a task's outcome
+_RESULT = 3  # in a task's outcome
+_VALUE = 2  # in the result of a workflow step
 
 
 def grows(machine: Machine, command: Any) -> bool:
-    """Whether a command makes the state grow. Not for batches."""
+    """Returns whether a command makes the state grow. For batches, use `refuse_growing`."""
     if type(command) in _ALWAYS_GROWING:
         return True
     if type(command) is SubmitTask:
         return command.id is None or not machine.knows(command.id)
     if type(command) in (PutSteps, Wait):
-        values = [one[_VALUE] or b"" for one in command.results if len(one) > _VALUE]
+        values = [step[_VALUE] or b"" for step in command.results if len(step) > _VALUE]
         is_large = bool(command.children) or sum(map(len, values)) > SMALL_RESULT_SIZE
         return is_large and machine.is_valid(command.token)
     return type(command) is TaskResult and _adds_result(machine, command.token, command.result)
 
 
 def _adds_result(machine: Machine, token: int, result: bytes | None) -> bool:
-    """Whether a result is stored. If the token is invalid, it is a repeat and changes nothing."""
+    """Returns whether an outcome would store a large result.
+
+    An outcome with an invalid lease token, such as a retried one, changes nothing.
+    """
     return len(result or b"") > SMALL_RESULT_SIZE and machine.is_valid(token)
 
 
 def refuse_growing(machine: Machine, refusal: Refusal, command: Any) -> list[Refusal | None]:
-    """For each member of a batch: `refusal` if it makes the state grow, else None."""
+    """Returns `refusal` for each member of a batch that makes the state grow, None for others."""
     shape = type(command)
-    return [refusal if _member_grows(machine, shape, member) else None for member in command[0]]
+    members = command[0]
+    return [refusal if _member_grows(machine, shape, member) else None for member in members]
 
 
 def _member_grows(machine: Machine, shape: type, member: Any) -> bool:

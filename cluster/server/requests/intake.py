@@ -1,6 +1,10 @@
-"""Starts the requests of a requester until one of its limits is reached. The rest waits.
+"""Starts the requests of a session, and applies backpressure when the session reaches a limit.
 
-These are functions, because clients and other nodes share them.
+Requests that cannot start yet wait in the session's *backlog*. Reads that have started are
+*deferred* while there is no memory for their answers. A session also gets only a limited share of
+each *round* (iteration) of the event loop.
+
+Both `ClientSession` and `RemoteSession` use these functions.
 """
 
 from __future__ import annotations
@@ -15,7 +19,10 @@ from taskq.protocol.codec import Rejected, Request
 
 
 def take(session: Requester, requests: Sequence[Request | Rejected], arrival: float) -> None:
-    """Starts requests that arrived at `arrival` (loop time)."""
+    """Starts as many requests as the limits allow, and puts the rest into the backlog.
+
+    `arrival` is when the requests arrived, in event loop time.
+    """
     account = session.account
     if len(requests) > TAKE_COUNT_MAX:
         account.backlog.append(requests[TAKE_COUNT_MAX:], arrival)
@@ -23,17 +30,18 @@ def take(session: Requester, requests: Sequence[Request | Rejected], arrival: fl
         session.mark_dirty()
         session.apply_reading_state()
     sessions = session.sessions
-    count_max, size_max = account.request_count_max, account.size_max
+    count_max = account.request_count_max
+    size_max = account.size_max
     if sessions.must_wait(session):
-        size_max = 0
+        size_max = 0  # sends all requests to the backlog
         sessions.pause_reading(session)
-    round_end = account.held - account.reserved + ROUND_SIZE_MAX
+    round_size_limit = account.held - account.reserved + ROUND_SIZE_MAX
     handlers = session.handlers
     for position, request in enumerate(requests):
         if account.in_flight >= count_max or account.held >= size_max or session.stuck_at:
             _put_back(session, requests[position:], arrival)
             return
-        if account.held - account.reserved >= round_end:
+        if account.held - account.reserved >= round_size_limit:
             _put_back(session, requests[position:], arrival)
             session.mark_dirty()
             return
@@ -42,10 +50,11 @@ def take(session: Requester, requests: Sequence[Request | Rejected], arrival: fl
             continue
         account.begin(request)
         handler = handlers.get(request.message.code)
-        tag = tuple.__new__(Tag, (arrival, request))  # the call takes twice as long
+        tag = tuple.__new__(Tag, (arrival, request))  # twice as fast as `Tag(arrival, request)`
         if handler is None:
-            session.answer(tag, lacking(request.message))
-        elif request.message.weight and not session.remote:  # else its own node has admitted it
+            session.answer(tag, lacking(request.message))  # the client lacks the permission
+        elif request.message.weight and not session.remote:
+            # A command may have to wait for its turn. Forwarded ones did so on the client's node.
             sessions.admit(session, tag, handler)
         else:
             handler(session, tag)
@@ -54,7 +63,7 @@ def take(session: Requester, requests: Sequence[Request | Rejected], arrival: fl
 
 
 def _put_back(session: Requester, requests: Sequence[Request | Rejected], arrival: float) -> None:
-    """Keeps requests that could not be started until there is room."""
+    """Puts requests at the front of the backlog, and stops reading from the connection."""
     session.account.backlog.put_back(requests, arrival)
     if session.refresh_unread():
         session.mark_dirty()
@@ -62,7 +71,7 @@ def _put_back(session: Requester, requests: Sequence[Request | Rejected], arriva
 
 
 def take_backlog(session: Requester, now: float) -> None:
-    """Starts requests that waited. Those whose deadline has passed are refused."""
+    """Starts the requests in the backlog, and refuses any whose deadline has passed."""
     account = session.account
     arrival = account.backlog.arrival
     late, fresh = account.backlog.take(now)
@@ -75,7 +84,7 @@ def take_backlog(session: Requester, now: float) -> None:
 
 
 def defer_if_full(session: Requester, tag: Tag) -> bool:
-    """Keeps a read until there is room for its answer; false if there is room now."""
+    """Defers a read if there is no memory for its answer. Returns whether it was deferred."""
     session.account.update()
     if not session.is_full():
         if not session.sessions.must_wait(session):
@@ -86,11 +95,12 @@ def defer_if_full(session: Requester, tag: Tag) -> bool:
 
 
 def answer_deferred(session: Requester) -> None:
-    """Answers reads that waited for room, until there is no room again."""
+    """Answers deferred reads until the session is full or has used its share of this round."""
     account = session.account
-    round_end = account.unread + ROUND_SIZE_MAX
-    deferred, sessions = session.deferred, session.sessions
+    round_size_limit = account.unread + ROUND_SIZE_MAX
+    deferred = session.deferred
+    sessions = session.sessions
     for _ in range(len(deferred)):
-        if session.is_full() or account.unread >= round_end:
+        if session.is_full() or account.unread >= round_size_limit:
             return
         sessions.answer(session, deferred.popleft())

@@ -1,11 +1,12 @@
-"""Requests that do not go to the state or the log in one piece.
+"""Splits large requests into pieces, so that other requests can be answered in between.
 
-A request that reads a thousand tasks from the disk would keep the loop for a tenth of a second, and
-longer while the state is being written. So long listings, commands on many dead letters and actions
-on a filter are carried out piece by piece, and other requests are answered in between. Of a batch
-whose members are refused before the log, only the others are proposed.
+Reading a thousand tasks from disk would block the event loop for a tenth of a second or more. So
+long listings, commands on many dead letters and bulk actions are executed piece by piece. This
+module also splits batches in which some members are refused. In every case the client receives a
+single answer, in the order of its request.
 
-The client notices none of this: it gets one answer, in the order of its request.
+To *propose* a command is to add it to the Raft log. The result arrives later at a *sink*, through
+the call `sink.deliver(tag, result)`.
 """
 
 from __future__ import annotations
@@ -24,15 +25,18 @@ from taskq.messages.actions import Acted, Action, ActOnIds
 from taskq.primitives.packing import pack_array
 from taskq.results import BatchReply, QueuePage, TaskPage
 
+# The maximum number of tasks or queues in one piece.
 PIECE_COUNT = 200
+# The listings that are read in pieces.
 PAGED = (commands.ListTasks, commands.ListDead, commands.ListQueues)
+# The commands that are proposed in pieces.
 _BATCHED = (commands.DeleteDead, commands.RedriveDead)
-# A page gets no further piece that would make it larger. It is far below the size of a frame.
+# A page ends early if the next piece would take it over this size. So it easily fits in a frame.
 _PAGE_SIZE_MAX = 4 * MIB
 
 
 def propose(replica: ReplicaPort, command: Any, sink: Sink, tag: Any) -> None:
-    """As `replica.propose`, in pieces if the command needs them."""
+    """Proposes a command like `replica.propose`, in pieces if necessary."""
     if type(command) in _BATCHED:
         _DeadLetterBatch(replica, command, sink, tag).propose()
     else:
@@ -46,21 +50,25 @@ def propose_allowed(
     tag: Tag,
     command: Any,
 ) -> None:
-    """Proposes the members of a batch that have no refusal. An atomic batch is refused whole."""
+    """Proposes the members of a batch whose item in `refusals` is None.
+
+    An atomic batch is refused entirely if any member is refused.
+    """
     if getattr(command, "atomic", False) and any(refusals):
         session.deliver(tag, next(filter(None, refusals)))
         return
     members = command[0]
-    kept = [member for member, no in zip(members, refusals, strict=True) if no is None]
+    allowed = [member for member, refusal in zip(members, refusals, strict=True) if refusal is None]
     sink = _PartialBatch(session, tag, refusals)
-    if kept:
-        propose(replica, type(command)(kept, *command[1:]), sink, None)
+    if allowed:
+        reduced_batch = type(command)(allowed, *command[1:])
+        propose(replica, reduced_batch, sink, None)
     else:
         sink.deliver(None, BatchReply([]))
 
 
 class PagedRead:
-    """A page of tasks or queues that is being read. `question` asks for its next piece."""
+    """Assembles a page of tasks or queues. `question` is the query for the next piece."""
 
     def __init__(self, question: Any) -> None:
         self._wanted = question.limit
@@ -69,7 +77,7 @@ class PagedRead:
         self.question = question._replace(limit=PIECE_COUNT)
 
     def add(self, piece: TaskPage | QueuePage | Refusal) -> TaskPage | QueuePage | Refusal | None:
-        """Takes the answer to `question`. Returns the page, or None if it needs another piece."""
+        """Adds the answer to `question`. Returns the page, or None if more pieces are needed."""
         if isinstance(piece, Refusal):
             return piece
         rows, after = piece
@@ -77,15 +85,15 @@ class PagedRead:
         if self._rows and self._size > _PAGE_SIZE_MAX:
             return type(piece)(self._rows, self.question.after)
         self._rows += rows
-        left = self._wanted - len(self._rows)
-        if not left or after is None or len(rows) < self.question.limit:
+        remaining = self._wanted - len(self._rows)
+        if not remaining or after is None or len(rows) < self.question.limit:
             return type(piece)(self._rows, after)
-        self.question = self.question._replace(after=after, limit=min(left, PIECE_COUNT))
+        self.question = self.question._replace(after=after, limit=min(remaining, PIECE_COUNT))
         return None
 
 
 class _DeadLetterBatch:
-    """Proposes the pieces of a command on dead letters, each when the one before is answered."""
+    """Proposes a command on dead letters in pieces, one piece at a time."""
 
     def __init__(self, replica: ReplicaPort, command: Any, sink: Sink, tag: Any) -> None:
         self._replica = replica
@@ -96,14 +104,15 @@ class _DeadLetterBatch:
 
     def propose(self) -> None:
         """Proposes the next piece."""
-        ids = self._command.task_ids[len(self._answers) :][:PIECE_COUNT]
+        start = len(self._answers)
+        ids = self._command.task_ids[start : start + PIECE_COUNT]
         self._replica.propose(self._command._replace(task_ids=ids), self, None)
 
     def deliver(self, _: Any, value: BatchReply | Refusal) -> None:
-        """Takes the answer to a piece."""
+        """Receives the result of a piece, and then proposes the next piece or answers."""
         if isinstance(value, Refusal):
             if self._answers:
-                value = Refusal(ErrorCode.UNAVAILABLE.value, value.message, 0, True)
+                value = _partly_executed(value)
             self._sink.deliver(self._tag, value)
             return
         self._answers += value.answers
@@ -114,7 +123,7 @@ class _DeadLetterBatch:
 
 
 class _PartialBatch:
-    """Waits for the answers to the proposed members of a batch."""
+    """The sink for a batch of which only some members were proposed."""
 
     __slots__ = ("_refusals", "_session", "_tag")
 
@@ -124,20 +133,24 @@ class _PartialBatch:
         self._refusals = refusals
 
     def deliver(self, _: Any, value: Any) -> None:
-        """Puts refusals and answers in the order of the batch."""
+        """Merges the answers with the refusals in the original order, and answers the client."""
         if not isinstance(value, Refusal):
             answers = iter(value.answers)
-            value = BatchReply(
-                [next(answers) if no is None else [False, no] for no in self._refusals]
-            )
+            merged: list[Any] = []  # an [accepted, result] pair for each member
+            for refusal in self._refusals:
+                if refusal is None:
+                    merged.append(next(answers))
+                else:
+                    merged.append([False, refusal])
+            value = BatchReply(merged)
         self._session.deliver(self._tag, value)
 
 
 class Acting:
-    """Carries out an `ActOnTasks` on the leader: proposes its entries, each after the one before.
+    """Executes a bulk action (`ActOnTasks`) on the leader, one log entry at a time.
 
-    `ask(question, scope)` reads the state. `cannot_read(command, error)` returns the refusal for a
-    read that raised.
+    - `ask(query, scope)`: reads the state.
+    - `cannot_read(command, error)`: reports a failed read, and returns the refusal for it.
     """
 
     def __init__(
@@ -153,25 +166,30 @@ class Acting:
         self._tag = tag
         self._cannot_read = cannot_read
         scope = tag.request.scope
-        self._selection = TaskSelection(tag.request.command, lambda one: ask(one, scope), scope)
+        self._selection = TaskSelection(tag.request.command, lambda query: ask(query, scope), scope)
 
     def go_on(self) -> None:
-        """Proposes the next entry, or answers."""
-        replica, command = self._replica, self._tag.request.command
+        """Proposes the action for the next group of tasks, or answers if none is left."""
+        replica = self._replica
+        command = self._tag.request.command
         step: ActOnIds | Acted | Refusal
         try:
             step = self._selection.step(replica.machine)
-        except Exception as error:  # noqa: BLE001  # handed on
+        except Exception as error:  # noqa: BLE001  # reported to the node
             step = self._cannot_read(command, error)
         if not isinstance(step, ActOnIds):
             self._answer(step)
-        elif command.action == Action.REDRIVE and (refusal := replica.growth_refused()):
+            return
+        refusal = None
+        if command.action == Action.REDRIVE:
+            refusal = replica.growth_refused()
+        if refusal is not None:
             self._answer(refusal)
         else:
             replica.propose(step, self, None)
 
     def deliver(self, _: None, value: Acted | Refusal) -> None:
-        """Takes the result of an entry."""
+        """Receives the result for one group of tasks, and continues unless it is a refusal."""
         if isinstance(value, Refusal):
             self._answer(value)
         else:
@@ -180,5 +198,10 @@ class Acting:
 
     def _answer(self, value: Acted | Refusal) -> None:
         if isinstance(value, Refusal) and self._selection.has_acted:
-            value = Refusal(ErrorCode.UNAVAILABLE.value, value.message, 0, True)
+            value = _partly_executed(value)
         self._session.deliver(self._tag, value)
+
+
+def _partly_executed(refusal: Refusal) -> Refusal:
+    """Turns a refusal into an unknown outcome, because earlier pieces have taken effect."""
+    return Refusal(ErrorCode.UNAVAILABLE.value, refusal.message, retry_after_ms=0, unknown=True)

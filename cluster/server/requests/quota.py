@@ -1,6 +1,7 @@
-"""The limits of connections, each with its reason. Sizes are in bytes, times in seconds.
+"""Defines the limits on client connections. Sizes are in bytes, and times are in seconds.
 
-`quota_of` takes some from the configuration. The others follow from those, or are fixed here.
+`quota_of` reads some limits from the configuration. The rest are derived or constant. A *round* is
+one iteration of the event loop.
 """
 
 from __future__ import annotations
@@ -11,89 +12,97 @@ from typing import Final
 from cluster.config.model import Config
 from taskq.limits import FRAME_MARGIN, HELLO_SECS, KIB, MIB
 
-# A request costs more than its bytes: its objects, its place in the log, its answer.
+# The overhead that is charged for each request, to cover its objects, log entry and answer.
 REQUEST_COST = KIB
-# If so many bytes of an incomplete frame arrive within the idle time-out, the connection is alive.
-# So a large frame may take long over a slow link, but a trickle of bytes does not keep a
-# connection.
+# Receiving this many bytes of an incomplete frame resets the idle timeout. So a large frame may
+# take long over a slow link, but a trickle of bytes does not keep a connection open.
 PROGRESS_SIZE = 64 * KIB
-# Requests of one connection that are started in one round of the loop. Then others have their turn.
+# The maximum number of requests that one connection may start in a round.
 TAKE_COUNT_MAX = 1024
-# Bytes that one connection may add in one round of the loop; only the last request or answer may go
-# beyond. A result of 1 MiB takes a millisecond, and one packet can ask for a thousand results.
+# The bytes of requests and answers that one connection may add in a round. The last one may exceed
+# it. This is needed because one packet can ask for a thousand results, at a millisecond per MiB.
 ROUND_SIZE_MAX = 2 * MIB
-# A request above this size is read only in its turn (`uploads.py`).
+# A request above this size must wait for its turn before it is read (see `uploads.py`).
 LARGE_REQUEST_SIZE: Final = MIB + FRAME_MARGIN
-# Unauthenticated connections: their Hello has not been accepted yet. They have places of their own,
-# so that they never take those of clients. If all are taken, the oldest is closed, because a client
-# sends Hello at once. As many may wait in the kernel, which hands them over in one round.
-UNAUTHENTICATED_COUNT_MAX, UNAUTHENTICATED_COUNT_MIN = 1024, 64
-# File descriptors that are not for clients: the databases (twice while they are checked), the other
-# members, up to 64 unauthenticated connections to the Raft port, up to 64 for probes, and files
-# that are read again.
+# Connections whose Hello request has not been accepted have a separate limit, so that they cannot
+# crowd out real clients. At the limit the oldest is closed, because a real client sends Hello at
+# once. The limit lies between these values, and is also the size of the kernel's listen backlog.
+UNAUTHENTICATED_COUNT_MAX = 1024
+UNAUTHENTICATED_COUNT_MIN = 64
+# The file descriptors that the node keeps for itself. They cover the databases (opened twice during
+# a check), other members, up to 64 unauthenticated connections to the Raft port, up to 64 for
+# probes, and files that are reloaded.
 OWN_FILE_COUNT = 256
-# Unauthenticated connections may take this many times their limit for a moment: the accepted ones,
-# those that the kernel hands over, and the ones that were given up for them and are not closed yet.
+# Unauthenticated connections may briefly use three times their limit in file descriptors: for open
+# connections, for new ones from the kernel's backlog, and for evicted ones that are still closing.
 _UNAUTHENTICATED_SHARES = 3
-# Client connections that are allowed even if the limit of open files is very low.
+# This many client connections are allowed even if the limit of open files is very low.
 CONNECTION_COUNT_MIN = 16
-# A wrong key is refused after this time, and each connection has one try.
+# The delay before a wrong API key is refused. Each connection may try only one key.
 REFUSAL_SECS = 0.25
-# Parked claims of the node, and as many queries: about 1 KiB each.
+# The maximum number of waiting claims, and separately of waiting queries. Each uses about 1 KiB.
 WAITING_COUNT_MAX = 50_000
 
 
 @dataclass(frozen=True)
 class Quota:
-    """The limits of one node's connections. The defaults are those of the configuration."""
+    """The limits on one node's connections. The defaults match the configuration's defaults."""
 
     connection_count_max: int = 1000
-    request_count_max: int = 1024  # unanswered, per connection
-    connection_size_max: int = 64 * MIB  # unanswered and unread, per connection
-    node_size_max: int = 256 * MIB  # the same over all connections
-    idle_secs: float = 30.0
+    request_count_max: int = 1024  # unanswered requests per connection
+    connection_size_max: int = 64 * MIB  # unanswered requests and unread answers per connection
+    node_size_max: int = 256 * MIB  # the same for all connections together
+    idle_secs: float = 30.0  # a silent connection is closed after this time
     unauthenticated_count_max: int = UNAUTHENTICATED_COUNT_MAX
-    hello_secs: float = HELLO_SECS
+    hello_secs: float = HELLO_SECS  # how long a new connection may take to send Hello
     refusal_secs: float = REFUSAL_SECS
     waiting_count_max: int = WAITING_COUNT_MAX
 
     @property
     def fair_size(self) -> int:
-        """Bytes that each connection may hold even if the node as a whole holds too much."""
+        """The bytes that each connection may use even while the node is over `node_size_max`."""
         return self.node_size_max // self.connection_count_max
 
     @property
     def upload_size_max(self) -> int:
-        """Bytes of large requests that the node reads and carries out at a time. Each is copied
-        several times on its way to the disks, so they get only a part of `node_size_max`."""
+        """The total size of the large requests that the node may handle at the same time.
+
+        It is only a part of `node_size_max`, because each request is copied several times on its
+        way to disk.
+        """
         return self.node_size_max // 4
 
     @property
     def write_high(self) -> int:
-        """If the peer has so many bytes of answers unread, nothing more is read from it. At most
-        half of the connection's size, so that unread answers alone never stop it for good."""
+        """The size of unread answers at which the node stops reading from a connection.
+
+        It is at most half of `connection_size_max`, so that unread answers alone can never block
+        the connection permanently.
+        """
         return min(256 * KIB, self.connection_size_max // 2)
 
 
 def files_needed(connection_count_max: int) -> int:
-    """The lowest limit of open files that allows so many connections."""
+    """Returns the lowest limit of open files that allows this number of connections."""
     return (
         OWN_FILE_COUNT + connection_count_max + _UNAUTHENTICATED_SHARES * UNAUTHENTICATED_COUNT_MIN
     )
 
 
 def quota_of(config: Config, open_files_max: int) -> Quota:
-    """The quota from the configuration. If the limit of open files is too low for it, there are
-    fewer connections: clients must not take the descriptors that the disk needs."""
+    """Builds the quota from the configuration and the process's limit of open files.
+
+    If that limit is too low, fewer connections are allowed than configured. Clients must not use up
+    the file descriptors that the databases need.
+    """
     broker = config.broker
-    room = open_files_max - OWN_FILE_COUNT
-    spare = (room - broker.max_connections) // _UNAUTHENTICATED_SHARES
+    available_files = open_files_max - OWN_FILE_COUNT
+    spare = (available_files - broker.max_connections) // _UNAUTHENTICATED_SHARES
     unauthenticated = min(max(spare, UNAUTHENTICATED_COUNT_MIN), UNAUTHENTICATED_COUNT_MAX)
+    client_files = available_files - _UNAUTHENTICATED_SHARES * unauthenticated
+    possible_connections = max(client_files, CONNECTION_COUNT_MIN)
     return Quota(
-        connection_count_max=min(
-            broker.max_connections,
-            max(room - _UNAUTHENTICATED_SHARES * unauthenticated, CONNECTION_COUNT_MIN),
-        ),
+        connection_count_max=min(broker.max_connections, possible_connections),
         unauthenticated_count_max=unauthenticated,
         request_count_max=broker.max_requests_in_flight,
         connection_size_max=broker.max_bytes_in_flight,

@@ -1,6 +1,7 @@
-"""The interface to the replicated state, as the server and the monitors see it.
+"""Defines the interface through which the server uses the replicated state.
 
-Implemented by `cluster/replication`; everything here is called on the node's one loop.
+`cluster/replication` implements it. All methods are called on the node's event loop. A method that
+takes a `sink` and a `tag` *delivers* its result by calling `sink.deliver(tag, result)`.
 """
 
 from __future__ import annotations
@@ -16,38 +17,46 @@ from taskq.results import ClusterStatus, MemberChange
 
 
 class Export(Protocol):
-    """The state on disk, open to be read. `size`: bytes, about."""
+    """A snapshot of the state on disk that is open for reading."""
 
-    index: int
-    terms: tuple[int, int]
-    digest: int
-    size: int
+    index: int  # the last log entry that the snapshot includes
+    terms: tuple[int, int]  # the Raft terms of the last two entries
+    digest: int  # the state's checksum
+    size: int  # the approximate size in bytes
 
 
 class Exports(Protocol):
-    """Opens the state on disk, as it is at one index, and reads it while it goes on."""
+    """Reads snapshots of the state for backups, while the node keeps applying entries."""
 
     def begin(self, least_index: int, deadline: float, done: Callable[[Any], None], /) -> None:
-        """Calls `done(export)` as soon as the disk has entry `least_index`. Calls it with a
-        `Refusal` if that fails, or is not so by `deadline` (loop time)."""
+        """Calls `done` with an `Export` once the state on disk includes entry `least_index`.
+
+        Calls `done` with a `Refusal` on failure, or at `deadline` (in event loop time).
+        """
 
     def read(self, export: Any, done: Callable[[bytes | Refusal], None], /) -> None:
-        """Calls `done(chunk)` with the next packed pairs. An empty chunk is the end. After a
-        `Refusal` the export is over. One call at a time for an export."""
+        """Calls `done` with the next chunk of encoded keys and values.
+
+        An empty chunk or a `Refusal` ends the export. Only one read of an export may be in
+        progress.
+        """
 
     def end(self, export: Any, /) -> None:
         """Closes an export."""
 
 
 class Level(Protocol):
-    """The cluster's feature level."""
+    """Manages the feature level, a number that selects the rules which all members follow."""
 
     def raise_to(self, level: int, sink: Sink, tag: Any, /) -> None:
-        """On the leader: raises it to `level`, 0: to the highest that all members can run. Delivers
-        (the level before, the level), or a `Refusal`."""
+        """Raises the feature level. Only the leader may call this.
+
+        A `level` of 0 means the highest level that all members support. Delivers the pair (old
+        level, new level), or a `Refusal`.
+        """
 
     def too_new_for(self, node_id: str, command: Any, /) -> Refusal | None:
-        """Refuses a command that the version of that member does not know."""
+        """Returns a refusal if the member runs a version that does not know the command."""
 
 
 class ReplicaPort(Protocol):
@@ -55,11 +64,11 @@ class ReplicaPort(Protocol):
 
     @property
     def machine(self) -> Machine:
-        """The applied state; read it freely on the loop, unless `unavailable` says why not."""
+        """The state machine. It may be read whenever `unavailable` returns None."""
 
     @property
     def node_id(self) -> str:
-        """This node."""
+        """The id of this node."""
 
     @property
     def cluster_id(self) -> str:
@@ -70,7 +79,7 @@ class ReplicaPort(Protocol):
         """Node id of the leader, or "" if there is none."""
 
     def on_leader(self, listener: Callable[[str], None]) -> None:
-        """Calls with the node id when `leader` has changed, also to ""."""
+        """Registers a listener that receives each new value of `leader`, even an empty one."""
 
     @property
     def term(self) -> int:
@@ -85,93 +94,104 @@ class ReplicaPort(Protocol):
         """Index of the last committed entry."""
 
     def unavailable(self) -> Refusal | None:
-        """Why the state cannot be read just now (the disk failed), or None."""
+        """Returns a refusal if the state cannot be read now, as after a disk failure."""
 
     def removed(self) -> Refusal | None:
-        """Why this node was removed from the cluster and serves no clients, or None."""
+        """Returns a refusal if this node was removed from the cluster."""
 
     def on_removed(self, listener: Callable[[], None]) -> None:
-        """Calls when `removed` has begun to refuse."""
+        """Registers a listener that is called when this node is removed from the cluster."""
 
     def is_leader(self) -> bool:
-        """Leader, and its own no-op is applied."""
+        """Returns whether this node is the leader and has applied the first entry of its term."""
 
     def propose(self, command: Any, sink: Sink, tag: Any) -> None:
-        """Puts a command into the log. Delivers its reply, ready for the wire, or a `Refusal`. If
-        the outcome is not known, the refusal has `unknown=True`. After NO_LEADER without it, the
-        command was certainly not carried out, and can go to the leader."""
+        """Adds a command to the log, and delivers its reply or a `Refusal`.
+
+        A refusal has `unknown=True` if the command may have been executed. After a NO_LEADER
+        refusal with `unknown=False`, it is safe to forward the command to the leader.
+        """
 
     def propose_with_next(self, command: Any, sink: Sink, tag: Any) -> None:
-        """As `propose`, but the command waits a moment for another one to share its entry. The
-        order of commands stays."""
+        """Proposes a command, but waits briefly for another command to share its log entry.
+
+        The order of commands is preserved.
+        """
 
     def is_settled(self) -> bool:
-        """Whether this node leads, and has applied everything that was proposed."""
+        """Returns whether this node is the leader and has applied every proposed command."""
 
     def read_barrier(self, sink: Sink, tag: Any) -> None:
-        """Delivers None when a linearizable read may look at `machine`, or a `Refusal`."""
+        """Delivers None as soon as reading `machine` is linearizable, or delivers a `Refusal`."""
 
     def cluster_time_ms(self) -> int:
-        """The leader's cluster time now; not less than `machine.elapsed_ms`."""
+        """Returns the cluster's monotonic time, which is at least `machine.elapsed_ms`."""
 
     def wall_ms(self) -> int:
-        """The wall time that an entry would be stamped with now."""
+        """Returns the wall-clock timestamp that a new log entry would get."""
 
     def subscribe(self, listener: Callable[[Applied], None]) -> None:
-        """Calls after each applied entry, after its results were delivered."""
+        """Registers a listener that is called after each entry's results have been delivered."""
 
     def on_packing(self, listener: Callable[[list[Any]], None]) -> None:
-        """Calls `listener` with the commands that are about to be written to the log. Commands
-        that it proposes follow them in the same write."""
+        """Registers a listener that receives the commands about to be written to the log.
+
+        Any commands that the listener proposes are appended to the same write.
+        """
 
     def on_leadership(self, listener: Callable[[bool], None]) -> None:
-        """Calls when this node became leader (true) or stopped leading (false)."""
+        """Registers a listener for when this node gains (True) or loses (False) leadership."""
 
     def members(self) -> list[tuple[str, str]]:
-        """(node id, "host:port" for clients) of every member. The address is "" if it is not known
-        yet."""
+        """Returns each member's node id and client address ("host:port", or "" if unknown)."""
 
     def send(self, peer_id: str, payload: bytes) -> bool:
-        """Sends a message about requests to another node. False if it was not sent."""
+        """Sends forwarded requests or answers to another node. Returns whether they were sent."""
 
     def trusts(self, peer_id: str) -> bool:
-        """Whether what that node passes on is carried out."""
+        """Returns whether this node accepts forwarded requests from the given node."""
 
     def on_forward(self, listener: Callable[[str, bytes], None]) -> None:
-        """Calls with (node id, payload) when another node sent one."""
+        """Registers a listener for other nodes' `send`. It receives the node id and payload."""
 
     def on_peer_lost(self, listener: Callable[[str], None]) -> None:
-        """Calls with the node id when a connection with that node was lost. Messages in both
-        directions may be lost with it. The node may be connected again already."""
+        """Registers a listener that receives a node's id when a connection to it is lost.
+
+        Messages in both directions may have been lost. The node may already have reconnected.
+        """
 
     def cluster_status(self) -> ClusterStatus:
-        """The cluster as this node knows it now."""
+        """Returns this node's current view of the cluster."""
 
     def transfer(self, target: str, sink: Sink, tag: Any) -> None:
-        """On the leader: hands the lead to `target`. If that is empty, to the member with the
-        longest log. Delivers None when this node does not lead any more, or a `Refusal`."""
+        """Transfers leadership to `target`. Only the leader may call this.
+
+        An empty `target` means the member with the longest log. Delivers None once this node has
+        stepped down, or a `Refusal`.
+        """
 
     def change_members(self, change: AddMember | RemoveMember) -> MemberChange | Refusal:
-        """On the leader: begins to add or remove a node, or says how far that is."""
+        """Starts to add or remove a node, or reports progress. Only the leader may call this."""
 
     @property
     def level(self) -> Level:
-        """Raises the cluster's feature level. `machine.level` has its present value."""
+        """The object that manages the feature level. `machine.level` is the current value."""
 
     def growth_refused(self) -> Refusal | None:
-        """The refusal for commands that make the state grow, while the disk is nearly full; else
-        None."""
+        """Returns a refusal for commands that need more space, if the disk is nearly full."""
 
     def entries_sent(self) -> int:
-        """Entries that this node has sent to the others as leader of the present term. An entry
-        that was sent twice counts twice. 0 if it does not lead."""
+        """Returns how many entries this leader has sent in its term, or 0 on a follower.
+
+        An entry that was sent twice counts twice.
+        """
 
     def state_sizes(self) -> tuple[int, int]:
-        """Bytes of the state on disk, and of its live records."""
+        """Returns the size of the state on disk and the size of its live records, in bytes."""
 
     def in_flight_bytes(self) -> int:
-        """Bytes of commands that were proposed and not delivered yet."""
+        """Returns the size of the proposed commands whose results are not delivered yet."""
 
     @property
     def exports(self) -> Exports:
-        """The state on disk, to be read for backups."""
+        """The object that reads the state for backups."""

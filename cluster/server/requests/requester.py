@@ -1,7 +1,8 @@
-"""A requester: the source of requests, as everything behind the connections sees it.
+"""Defines the interfaces through which request handlers use a session.
 
-`ClientSession` is a client of this node. `RemoteSession` is another node, which passes on requests
-of its clients.
+A session is a source of requests (`Requester`). There are two implementations. `ClientSession`
+serves a client of this node. `RemoteSession` serves another node, which forwards the requests of
+its own clients.
 """
 
 from __future__ import annotations
@@ -15,19 +16,19 @@ from taskq.protocol.codec import Rejected, Request
 
 
 class Tag(NamedTuple):
-    """A request, and when it arrived in loop time. It comes back with the answer."""
+    """A request and its arrival time. Handlers pass it back to the session with the answer."""
 
     arrival: float
     request: Request
 
     @property
     def size(self) -> int:
-        """The bytes of the request, by which the leader plans its entries."""
+        """The size of the request in bytes. The leader uses it to plan its log entries."""
         return self.request.size
 
 
 class Bag(Protocol):
-    """Things that belong to a requester, such as its waiting requests."""
+    """A set-like collection, used for the waiting requests of a session."""
 
     def add(self, thing: Any, /) -> None: ...
     def discard(self, thing: Any, /) -> None: ...
@@ -35,37 +36,37 @@ class Bag(Protocol):
 
 
 class SessionPool(Protocol):
-    """What the code behind the connections asks of all sessions together (`Sessions`)."""
+    """The operations that concern all sessions of a node. `Sessions` implements them."""
 
     admit: Callable[[Requester, Tag, Handler], None]  # starts a command now, or in its turn
     answer: Handler  # answers a read from the applied state
     forward_again: Handler  # sends a claim that may be in the log to the next leader
 
     def must_wait(self, session: Requester) -> bool:
-        """Whether the node holds too much to read more for this session."""
+        """Returns whether the session must wait until the node uses less memory."""
 
     def pause_reading(self, session: Requester) -> None:
-        """Reads no more from a session until the node holds less."""
+        """Stops reading from a session until the node uses less memory."""
 
     def is_over(self) -> bool:
-        """Whether the node holds as much as it may."""
+        """Returns whether the node has reached its memory limit for requests and answers."""
 
     def is_promised(self) -> bool:
-        """Whether the node reaches its limit once the claims in the log are answered."""
+        """Returns whether used and reserved memory together reach the node's limit."""
 
 
 class Requester(Protocol):
-    """Takes the answers to its requests, and counts what they hold. Times are the loop's."""
+    """A session, which receives requests and sends their answers. Times are event loop times."""
 
-    account: Account
-    peer: str  # for logs: the address of a client, the id of a node
-    remote: ClassVar[bool]  # another node, which passes on requests of its clients
-    handlers: dict[int, Handler]  # message code -> what carries it out
-    deferred: deque[Tag]  # reads that wait until there is room for their answers
-    forwarded: MutableSet[Any]  # requests that wait for the leader, or are there
-    workers: dict[bytes, None]  # workers whose pushes go here
-    stuck_at: float  # since when the peer does not read its answers; 0: it reads
-    closing_at: float  # since when it is being closed; 0: it is not
+    account: Account  # the session's memory use
+    peer: str  # the client's address or the other node's id, for logs
+    remote: ClassVar[bool]  # whether the peer is another node
+    handlers: dict[int, Handler]  # the handler of each permitted message, by message code
+    deferred: deque[Tag]  # reads that wait until there is memory for their answers
+    forwarded: MutableSet[Any]  # requests that are being forwarded to the leader
+    workers: dict[bytes, None]  # the ids of the workers that use this session
+    stuck_at: float  # when the peer stopped reading its answers, or 0 if it is reading
+    closing_at: float  # when the session began to close, or 0 if it has not
     closed: bool
 
     @property
@@ -74,54 +75,56 @@ class Requester(Protocol):
 
     @property
     def rights(self) -> tuple[str, str]:
-        """Role and queues of the client's key; empty if nobody needs one."""
+        """The role and queue pattern of the client's API key. Both are empty without a key."""
 
     @property
     def parked(self) -> Bag:
-        """Requests that wait on this node."""
+        """The session's requests that are waiting on this node for a task or a result."""
 
     def wants(self, tag: Tag) -> bool:
-        """Whether the client still waits for the answer."""
+        """Returns whether the client is still waiting for the answer."""
 
     def deliver(self, tag: Tag, value: Any) -> None:
-        """Takes the result of a request: a reply or a `Refusal`. If the request was certainly not
-        carried out because this node does not lead, it goes to the leader and is not answered."""
+        """Answers a request with a reply or a `Refusal`, or forwards it to the leader.
+
+        The request is forwarded after a NO_LEADER refusal, unless it may have been executed.
+        """
 
     def answer(self, tag: Tag, value: Any) -> None:
-        """Answers a request, whatever the value is. Each request is answered once."""
+        """Answers a request without ever forwarding it. Each request is answered once."""
 
     def pass_on(self, tag: Tag, kind: int, body: bytes) -> None:
-        """Answers with a reply that another node packed."""
+        """Answers a request with a reply that another node has already encoded."""
 
     def reject(self, rejected: Rejected) -> None:
-        """Answers a frame that is no valid request."""
+        """Answers a frame that is not a valid request."""
 
     def push(self, command: Any) -> None:
-        """Sends a message that answers no request."""
+        """Sends a message that the peer did not request."""
 
     def is_full(self) -> bool:
-        """Whether so much is unread that nothing large should be added."""
+        """Returns whether large answers must wait until the peer has read earlier ones."""
 
     def refresh_unread(self) -> bool:
-        """Updates `account.unread`. True if that is less than was known."""
+        """Updates `account.unread`, and returns whether it has decreased."""
 
     def mark_dirty(self) -> None:
-        """Asks for a `flush` in the next round of the loop."""
+        """Schedules a `flush` for the next iteration of the event loop."""
 
     def flush(self, now: float) -> None:
-        """Once per round: writes answers, goes on with requests that waited."""
+        """Writes the buffered answers, and continues with requests that had to wait."""
 
     def pause_reading(self) -> None:
-        """The node as a whole holds too much: nothing is read until `resume_reading`."""
+        """Stops reading, because the node has reached its memory limit."""
 
     def resume_reading(self) -> None:
-        """The node as a whole has room again."""
+        """Undoes `pause_reading`, because the node is below its memory limit again."""
 
     def apply_reading_state(self) -> None:
-        """Pauses or resumes the connection if there is a reason to read no more, or none left."""
+        """Pauses the connection if there is any reason not to read, and otherwise resumes it."""
 
     def abort(self, reason: str) -> None:
-        """Ends it at once."""
+        """Closes the session immediately."""
 
 
 Handler = Callable[[Requester, Tag], None]

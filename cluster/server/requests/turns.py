@@ -1,10 +1,8 @@
-"""Answers reads in turns, session by session: a round of the loop answers only so many.
+"""Limits how many reads the node answers in each round (iteration) of the event loop.
 
-    comes --room in this round--> answered
-      +--no room--> waits in the line of its session --its turn--> answered
-
-Without turns, one packet with a thousand reads would keep the loop, and the node would hear nobody
-else. A round is bounded by counts, not by time, so it is the same on a busy machine.
+Without this limit, one packet with a thousand reads would block all other clients. Each read has a
+cost, and each round has a fixed capacity. Reads that do not fit wait for a later round, in which
+the sessions take turns. Capacity is not measured in time, so it is the same on a busy machine.
 """
 
 from __future__ import annotations
@@ -15,41 +13,45 @@ from collections import deque
 from cluster.server.requests.quota import ROUND_SIZE_MAX
 from cluster.server.requests.requester import Handler, Requester, Tag
 
-# Reads of one task that a round answers: some milliseconds.
+# The capacity of a round. Reading one task costs 1, so a round takes a few milliseconds.
 ROUND_COST = 100
-# Each so many bytes of an answer cost as much as one more read.
-_SIZE = ROUND_SIZE_MAX // ROUND_COST
+# A large answer costs one more unit for each multiple of this size.
+_BYTES_PER_COST = ROUND_SIZE_MAX // ROUND_COST
 
 
 class Turns:
-    """Shares the room of each round between the sessions. `answer` answers a read at once."""
+    """Shares each round's capacity among the sessions. Calls `answer` when it is a read's turn."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, answer: Handler) -> None:
         self._loop = loop
         self._answer = answer
-        self._room = ROUND_COST
-        self._scheduled = False
-        self._lines: dict[Requester, deque[tuple[Tag, int, Handler]]] = {}
+        self._capacity = ROUND_COST  # the capacity that is left in this round
+        self._scheduled = False  # whether a call of `_next_round` is pending
+        # Each session's waiting reads, with their costs. The first session has the next turn.
+        self._queues: dict[Requester, deque[tuple[Tag, int, Handler]]] = {}
 
     def come(self, session: Requester, tag: Tag, cost: int = 1) -> None:
-        """Takes a read. `cost`: 1 for a read of one task, `ROUND_COST` for a listing."""
+        """Answers a read now if this round has capacity, and otherwise queues it.
+
+        `cost` ranges from 1 for a read of one task to `ROUND_COST` for a listing.
+        """
         self._schedule()
-        if self._lines or self._room <= 0:
-            self._lines.setdefault(session, deque()).append((tag, cost, self._answer))
+        if self._queues or self._capacity <= 0:
+            self._queues.setdefault(session, deque()).append((tag, cost, self._answer))
         else:
             self._take(session, tag, cost, self._answer)
 
     def admits(self) -> bool:
-        """Whether this round has room for one look at the state out of turn. Counts that look."""
-        if self._lines or self._room <= 0:
+        """Returns whether the caller may do one small read now. If so, counts its cost."""
+        if self._queues or self._capacity <= 0:
             return False
         self._schedule()
-        self._room -= 1
+        self._capacity -= 1
         return True
 
     def go_on(self, session: Requester, tag: Tag, answer: Handler) -> None:
-        """A listing that is being answered needs one more round: the next turn of its session."""
-        self._lines.setdefault(session, deque()).appendleft((tag, ROUND_COST, answer))
+        """Schedules `answer` to continue a partly read listing in the session's next turn."""
+        self._queues.setdefault(session, deque()).appendleft((tag, ROUND_COST, answer))
         self._schedule()
 
     def _schedule(self) -> None:
@@ -58,21 +60,23 @@ class Turns:
             self._loop.call_soon(self._next_round)
 
     def _next_round(self) -> None:
-        self._room = ROUND_COST
-        self._scheduled = bool(self._lines)
+        self._capacity = ROUND_COST
+        self._scheduled = bool(self._queues)
         if self._scheduled:
             self._loop.call_soon(self._next_round)
-        while self._lines and self._room > 0:
-            session = next(iter(self._lines))
-            line = self._lines.pop(session)
-            tag, cost, answer = line.popleft()
-            if line:
-                self._lines[session] = line  # behind the others
+        while self._queues and self._capacity > 0:
+            session = next(iter(self._queues))
+            reads = self._queues.pop(session)
+            tag, cost, answer = reads.popleft()
+            if reads:
+                self._queues[session] = reads  # the session moves to the back
             self._take(session, tag, cost, answer)
 
     def _take(self, session: Requester, tag: Tag, cost: int, answer: Handler) -> None:
+        """Answers a read, and subtracts its cost from this round's capacity."""
         if session.wants(tag):
-            self._room -= cost
-        held = session.account.held
+            self._capacity -= cost
+        held_before = session.account.held
         answer(session, tag)
-        self._room -= max(session.account.held - held, 0) // _SIZE
+        added_size = max(session.account.held - held_before, 0)
+        self._capacity -= added_size // _BYTES_PER_COST

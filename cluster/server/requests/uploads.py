@@ -1,12 +1,12 @@
-"""Lets large requests into the node's memory in turns.
+"""Limits how many large requests the node receives at the same time.
 
-If a node read from all clients at once, it would fill its memory with the beginnings of their
-frames, and could complete none of them. So a large frame reserves its whole size before it is read.
-The other senders wait in the order of their arrival, and TCP holds their bytes back.
+Each request arrives as one frame. If a node read from all clients at once, it could fill its memory
+with partial frames and complete none of them. So a large frame must wait for a *turn*, which
+reserves memory for the whole frame. Turns are given in order of arrival, and TCP holds back the
+senders that wait. Once a frame is complete, `Total.large_size` counts it instead.
 
-    the frame begins --> waiting --turn--> arriving --complete--> counted in `Total.large_size`
-
-One round of the loop reads and decodes only a few MiB of such frames, so heartbeats stay on time.
+Each round (iteration) of the event loop reads and decodes only a few MiB of large frames, so that
+heartbeats stay on time.
 """
 
 from __future__ import annotations
@@ -35,32 +35,35 @@ class Uploader(Protocol):
 
 
 class _Turn(NamedTuple):
-    size: int  # of the whole frame
-    due: float  # when it has arrived at `_SLOWEST_RATE`, in loop time
+    size: int  # the size of the whole frame
+    due: float  # the event loop time at which the frame would be complete at `_SLOWEST_RATE`
 
 
 class Uploads:
-    """Large frames get turns while they and the unanswered large requests have less than
-    `size_max` bytes. So the last frame may exceed that, and none is too large for a turn."""
+    """Gives turns to the sessions that are sending large frames.
+
+    Turns are given while arriving frames and unanswered large requests total less than `size_max`
+    bytes. The last frame may exceed that limit, so no frame is too large to get a turn.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, total: Total, size_max: int) -> None:
         self._loop = loop
         self._total = total
         self._size_max = size_max
-        self._arriving: dict[Uploader, _Turn] = {}  # the oldest first
-        self._arriving_size = 0
+        self._arriving: dict[Uploader, _Turn] = {}  # the sessions that have a turn, oldest first
+        self._arriving_size = 0  # the bytes that their turns reserve
         self._round_size = 0  # bytes that were read or decoded in this round of the loop
-        self.waiting: dict[Uploader, int] = {}  # the sizes of their frames, the oldest first
+        self.waiting: dict[Uploader, int] = {}  # each waiting session's frame size, oldest first
 
     def begin(self, session: Uploader, size: int) -> None:
-        """A frame of `size` bytes has begun to arrive. The session stops reading until its turn."""
+        """Registers a new frame of `size` bytes, and pauses the session until its turn."""
         self.waiting[session] = size
         self.give_turns()
         if session in self.waiting:
             session.set_awaits_turn(True)
 
     def count_work(self, size: int) -> None:
-        """Counts bytes that were read or decoded. If they fill the round, all frames pause."""
+        """Counts bytes that were read or decoded. Pauses all frames at this round's limit."""
         if not self._round_size:
             self._loop.call_soon(self._next_round)
         self._round_size += size
@@ -74,7 +77,7 @@ class Uploads:
             session.set_awaits_turn(False)
 
     def complete(self, session: Uploader) -> None:
-        """The session's frame has arrived, and was decoded."""
+        """Ends the turn of a session whose frame has been received and decoded."""
         turn = self._arriving.get(session)
         self.end(session)
         session.set_awaits_turn(False)
@@ -98,8 +101,10 @@ class Uploads:
             session.set_awaits_turn(False)
 
     def overdue(self) -> list[Uploader]:
-        """Returns the sessions that send too slowly, if those alone keep others waiting."""
+        """Returns the sessions that send too slowly, if they use all capacity while others wait."""
         now = self._loop.time()
         slow = {session: turn for session, turn in self._arriving.items() if turn.due < now}
         is_blocked = sum(turn.size for turn in slow.values()) >= self._size_max
-        return list(slow) if self.waiting and is_blocked else []
+        if self.waiting and is_blocked:
+            return list(slow)
+        return []
