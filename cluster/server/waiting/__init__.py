@@ -1,1 +1,1 @@
-"""Claims that wait for a task, and queries that wait for a result."""
+"""Long polling: holds claims until a task is ready, and queries until a result exists."""

@@ -1,9 +1,11 @@
-"""Gathers the tasks of a program that submits in a tight loop, so that one claim takes several.
+"""Briefly delays workers' claims while a client submits in a tight loop.
 
-Otherwise each of its entries would carry a claim and an outcome, too, which cost more than the
-submit. A *row* is the submits of one connection to one queue, each sent as soon as the last was
-answered. It ends with a pause, with any other submit, and with a query that asks to wait. So a task
-that is submitted alone is not held back, and neither is one whose result a client awaits.
+One claim can then take several tasks. Otherwise every submit would cause its own claim and outcome
+in the log, and these cost more than the submit.
+
+A *row* is a series of submits from one connection to one queue, each sent as soon as the previous
+one was answered. A pause, any other submit, or a waiting query ends the row. So a task is not
+delayed if it is submitted alone, or if a client awaits its result.
 """
 
 from __future__ import annotations
@@ -13,49 +15,57 @@ from collections.abc import Callable
 
 from cluster.server.requests.requester import Requester
 
-# Tasks are gathered from this submit of a row on.
+# Claims are delayed once a row has this many submits.
 ROW_MIN = 16
-# A row ends if no submit comes for this long after an entry. Seconds.
+# A row ends if no submit arrives within this time after a log entry was applied.
 PAUSE_SECS = 0.0025
-# So many tasks are gathered. Claims for fewer do not wait: their workers do not claim ahead.
+# The number of tasks to gather. Claims for fewer are not delayed, as their workers do not prefetch.
 TASK_COUNT = 8
-# After this time the tasks go with the next submit, and after the second without one. Seconds.
+# After this time, the next submit releases the gathered tasks.
 GATHER_SECS = 0.010
+# After this time, a timer releases the gathered tasks.
 GATHER_SECS_MAX = 0.015
 
 
 class Gathering:
-    """Follows the present row of submits, and holds claims back for it. `wake(queue)` proposes the
-    claims that are not held back any more."""
+    """Tracks the current row of submits, and decides which claims to delay.
+
+    `wake(queue)` is called to serve the delayed claims when the row ends.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, wake: Callable[[str], object]) -> None:
         self._loop = loop
         self._wake = wake
-        self._peer = ""  # the connection of the row
-        self._queue = ""
-        self._length = 0
-        self._applied_at = 0.0
-        self._timer: asyncio.TimerHandle | None = None  # set while tasks are held back
-        self._due_at = 0.0
+        self._peer = ""  # the address of the row's connection
+        self._queue = ""  # the row's queue
+        self._length = 0  # the number of submits in the row
+        self._applied_at = 0.0  # when the last log entry was applied
+        self._timer: asyncio.TimerHandle | None = None  # set while claims are delayed
+        self._due_at = 0.0  # when `GATHER_SECS` will have passed
 
     def submitted(self, session: Requester, queue: str) -> None:
-        """A submit has arrived. `queue` is empty if its task will not be ready at once."""
+        """Adds a submit to the current row, or starts a new row.
+
+        `queue` is empty if the task will not be ready immediately.
+        """
         is_prompt = self._loop.time() - self._applied_at <= PAUSE_SECS
         is_same = session.peer == self._peer and queue == self._queue
-        if not (is_prompt and is_same and session.account.in_flight == 1):
+        continues_row = is_prompt and is_same and session.account.in_flight == 1
+        if not continues_row:
             self.end()
-            self._peer, self._queue = session.peer, queue
+            self._peer = session.peer
+            self._queue = queue
         self._length += 1
 
     def applied(self) -> None:
-        """An entry was applied."""
+        """Records that a log entry was applied just now."""
         self._applied_at = self._loop.time()
 
     def holds(self, queue: str, wanted_count: int, task_count: int) -> bool:
-        """Whether a claim should wait, although the queue has `task_count` tasks for it."""
+        """Returns whether to delay a claim for `wanted_count` tasks when `task_count` are ready."""
         if self._length < ROW_MIN or queue != self._queue:
             return False
-        if not task_count < TASK_COUNT <= wanted_count:
+        if task_count >= TASK_COUNT or wanted_count < TASK_COUNT:
             return False
         now = self._loop.time()
         if self._timer is None:
@@ -64,13 +74,13 @@ class Gathering:
         return now < self._due_at
 
     def claimed(self, queue: str) -> None:
-        """A claim for the tasks of this queue was proposed."""
+        """Cancels the timer if a claim is taking the gathered tasks."""
         if self._timer is not None and queue == self._queue:
             self._timer.cancel()
             self._timer = None
 
     def end(self) -> None:
-        """Ends the row, and hands out its tasks."""
+        """Ends the row, and serves any delayed claims."""
         self._length = 0
         if self._timer is not None:
             self._timer.cancel()

@@ -1,7 +1,8 @@
-"""Claims that were granted large tasks. They are answered in turns, as memory allows.
+"""Answers claims for large tasks a few at a time, as memory allows.
 
-One entry can grant a hundred claims 16 MiB each. To read all those payloads at once would fill the
-leader's memory, and keep its loop until the others elect a new leader.
+A claim is a worker's request for tasks. One log entry can grant 16 MiB of tasks to each of a
+hundred claims. Reading all those payloads at once would fill the leader's memory. It would also
+block the event loop for so long that the other nodes would elect a new leader.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from cluster.server.waiting.wait_clock import Waiter
 from taskq.errors import Refusal
 from taskq.machine.rules.claim import Granted
 
-# While the node holds too much, it checks this often whether its clients have read. Seconds.
+# While the node is at its memory limit, it checks this often whether memory was freed.
 PAUSE_SECS = 0.02
 
 
@@ -33,41 +34,49 @@ class LargeAnswers:
         self._loop = loop
         self._replica = replica
         self._answer = answer
-        self._line: deque[tuple[Waiter, Granted]] = deque()
+        self._queue: deque[tuple[Waiter, Granted]] = deque()
         self._is_scheduled = False
-        # Reports that the state could not be read for a command, and returns the refusal.
+        # Reports a failed read of the state, and returns the refusal. `Dispatcher` sets it.
         self.cannot_read: Callable[[Any, Exception], Refusal]
 
     def add(self, waiter: Waiter, granted: Granted) -> None:
-        """Takes a granted claim. Its session reserves room for the answer until that exists."""
+        """Queues a granted claim, and reserves memory for its answer."""
         waiter.session.account.reserve(waiter.reserve)
-        self._line.append((waiter, granted))
+        self._queue.append((waiter, granted))
         if not self._is_scheduled:
             self._is_scheduled = True
             self._loop.call_soon(self._next_round)
 
     def refuse_all(self, refusal: Refusal) -> None:
-        """The claims are in the log, so their workers get the same tasks when they ask again."""
-        while self._line:
-            waiter, _ = self._line.popleft()
+        """Refuses all queued claims with an unknown outcome.
+
+        The claims are already in the log, so their workers get the same tasks when they retry.
+        """
+        while self._queue:
+            waiter, _ = self._queue.popleft()
             self._finish(waiter, refusal._replace(unknown=True))
 
     def _next_round(self) -> None:
-        room = ROUND_SIZE_MAX
-        while self._line and room > 0:
-            waiter, granted = self._line[0]
+        """Answers as many claims as fit into one iteration of the event loop."""
+        capacity = ROUND_SIZE_MAX
+        while self._queue and capacity > 0:
+            waiter, granted = self._queue[0]
             if waiter.session.sessions.is_over():
                 self._loop.call_later(PAUSE_SECS, self._next_round)
                 return
-            self._line.popleft()
-            room -= granted.payload_size
+            self._queue.popleft()
+            capacity -= granted.payload_size
             self._finish(waiter, self._reply(waiter, granted))
-        if self._line:
+        if self._queue:
             self._loop.call_soon(self._next_round)
         else:
             self._is_scheduled = False
 
     def _reply(self, waiter: Waiter, granted: Granted) -> Any:
+        """Builds the reply from the claim's leases that are still valid.
+
+        Returns None if the session has closed, and a refusal if the state cannot be read.
+        """
         if waiter.session.closed:
             return None
         refusal = self._replica.unavailable()
@@ -76,7 +85,7 @@ class LargeAnswers:
             leases = [lease for lease in granted.leases if machine.is_valid(lease.token)]
             try:
                 return machine.reply(Granted(leases, granted.max_tasks))
-            except Exception as error:  # noqa: BLE001  # handed on
+            except Exception as error:  # noqa: BLE001  # reported to the node
                 refusal = self.cannot_read(waiter.tag.request.command, error)
         return refusal._replace(unknown=True)
 

@@ -1,7 +1,8 @@
-"""Queues whose parked claims wait for a limit. They are woken in turn, as far as it has room.
+"""Shares the capacity of a rate or concurrency limit fairly among the queues that wait for it.
 
-If all were woken whenever the limit opens, each would cost a log entry, and the same queue would
-win every time.
+While a limit holds tasks back, workers' claims for those tasks are *parked*: they wait on the
+leader. When the limit has capacity again, the queues are served in round-robin order. Serving all
+of them at once would cost a log entry for each, and the same queue would win every time.
 """
 
 from __future__ import annotations
@@ -11,8 +12,13 @@ from collections.abc import Callable, Container, Mapping
 
 
 class LimitTurns:
-    """`room_of(limit)`: how many runs it lets start. `wake(queue)`: proposes the claims of a queue
-    that may find a task, and returns how many. `parked`: the queues that have parked claims."""
+    """Tracks which queues wait for each limit, and serves them in order.
+
+    - `room_of(limit)`: returns how many more tasks the limit allows to start.
+    - `wake(queue)`: adds the queue's parked claims to the log if tasks are available for them, and
+      returns the number of claims added.
+    - `parked`: the queues that have parked claims.
+    """
 
     def __init__(
         self, room_of: Callable[[str], int], wake: Callable[[str], int], parked: Container[str]
@@ -20,11 +26,15 @@ class LimitTurns:
         self._room_of = room_of
         self._wake = wake
         self._parked = parked
-        self._queues: dict[str, OrderedDict[str, None]] = {}  # by limit, the next first
-        self._open: dict[str, None] = {}  # limits that had room when they were looked at last
+        # The waiting queues of each limit. The first queue has the next turn.
+        self._queues: dict[str, OrderedDict[str, None]] = {}
+        self._open: dict[str, None] = {}  # the limits that had capacity at their last check
 
     def applied(self, opened: Mapping[str, list[str]]) -> None:
-        """An entry was applied, in which these limits have opened for these queues."""
+        """Serves waiting queues after a log entry was applied.
+
+        `opened` maps each limit that gained capacity in the entry to the queues that wait for it.
+        """
         for limit, queues in opened.items():
             for queue in queues:
                 if queue in self._parked:
@@ -35,18 +45,23 @@ class LimitTurns:
             self._serve(limit)
 
     def _serve(self, limit: str) -> None:
-        """The entry of a claim that is proposed here brings the next look."""
-        queues, room = self._queues[limit], self._room_of(limit)
-        if room <= 0:
+        """Serves a limit's queues until its capacity is used up.
+
+        Each served claim causes a log entry, after which `applied` checks the limit again.
+        """
+        queues = self._queues[limit]
+        capacity = self._room_of(limit)
+        if capacity <= 0:
             del self._open[limit]
-        while queues and room > 0:
-            room -= self._wake(queues.popitem(last=False)[0])
+        while queues and capacity > 0:
+            queue, _ = queues.popitem(last=False)
+            capacity -= self._wake(queue)
         if not queues:
             del self._queues[limit]
             self._open.pop(limit, None)
 
     def clear(self) -> None:
-        """No claim is parked any more."""
+        """Forgets all waiting queues. Called when no parked claim is left."""
         if self._queues:
             self._queues.clear()
             self._open.clear()

@@ -1,16 +1,18 @@
-"""Claims that wait for a task: no log entry and no timer while nothing is ready.
+"""Holds workers' claims on the leader until tasks are ready for them.
 
-    arrives --a task is there--> proposed --tasks--> answered
-       |                         ^   |
-       +--none is there--> parked    +--lost the race--> parked again, at the front
-                             |
-                             +--wait ends, connection closes, leader changes,
-                                worker deregisters or is stopped--> answered
+A *claim* is a worker's request for tasks. If a task is ready, the claim is *proposed*, which means
+added to the Raft log. Otherwise it is *parked* in memory, where it costs no log entry.
 
-Each queue serves claims in the order of their arrival. Claims are proposed only if there are ready
-tasks for them, or submits just ahead of them. `_expected` counts the tasks that proposed claims
-will take from a queue. All claims pass here, also those that do not wait, because each reserves
-room for its answer in its session.
+- Each queue's parked claims are proposed in order of arrival, when tasks become ready or are about
+  to be submitted.
+- If another claim takes the task first, the proposed claim is parked again, at the front.
+- A parked claim also ends when its wait expires, its connection closes, the leader changes, or its
+  worker deregisters or is stopped.
+
+A worker numbers its claims. A retry has the same number, and must receive the same tasks.
+
+Claims that do not wait pass through this module, too, because every claim must reserve memory for
+its answer.
 """
 
 from __future__ import annotations
@@ -39,29 +41,33 @@ RETRY_AFTER_MS = 1_000
 
 
 class ParkedClaims:
-    """The leader's waiting claims. It is the sink of those it proposes, with the waiter as tag."""
+    """Parks and proposes claims. The result of each proposed claim arrives at `deliver`."""
 
     def __init__(self, replica: ReplicaPort, clock: WaitClock) -> None:
         self._replica = replica
         self._clock = clock
+        # The parked claims of each queue, in the order in which they are served.
         self._queues: dict[str, OrderedDict[Waiter, None]] = {}
-        # (worker, claim number) -> the parked claim. A repeat must get the tasks of the first one.
+        # The parked claims by (worker id, claim number), for finding retries.
         self._numbers: dict[tuple[bytes, int], Waiter] = {}
+        # The parked claims of each worker.
         self._workers: dict[bytes, dict[Waiter, None]] = {}
-        # Workers -> how many of their deregistrations are on their way through the log.
+        # The number of deregistrations in progress for each worker.
         self._leaving: Counter[bytes] = Counter()
+        # The number of tasks that proposed claims ask for from each queue.
         self._expected: dict[str, int] = {}
+        # The queues in which a claim has just finished, and may have left tasks for others.
         self._recheck: set[str] = set()
+        # The claims that found no task in the current log entry, and will be parked again.
         self._losers: list[Waiter] = []
         self._turns = LimitTurns(self._room_of, self._wake, self._queues)
         self.gathering = Gathering(clock.loop, self._wake)
         self.large_answers = LargeAnswers(clock.loop, replica, self._answer)
-        self.count = 0
+        self.count = 0  # the number of parked claims
         replica.on_packing(self.anticipate)
 
     def claim(self, session: Requester, tag: Tag) -> None:
-        """A claim arrived. Proposes it if there is a task for it or it does not wait, else parks
-        it."""
+        """Proposes a new claim, or parks it if it asks to wait and no task is ready."""
         arrival, request = tag
         command = request.command
         refusal = why_no_claim(command)
@@ -76,14 +82,14 @@ class ParkedClaims:
         settings = machine.settings
         waiter = Waiter(session, tag, arrival + wait_ms / 1000, self._expire)
         waiter.want = min(command.max_tasks, settings.max_batch_claim)
-        known = machine.has_claim(command.worker_id, command.claim_number)
-        if known and session.sessions.is_promised():
-            # Tasks are leased once, but a claim can be repeated without end, on any connection.
+        is_retry = machine.has_claim(command.worker_id, command.claim_number)
+        if is_retry and session.sessions.is_promised():
+            # A claim can be retried any number of times, and each answer needs memory again.
             text = "the node's client buffers are full: retry the claim later"
             self._answer(waiter, refuse(ErrorCode.TOO_MANY_REQUESTS, text, RETRY_AFTER_MS))
             return
-        if known or wait_ms == 0 or machine.refuses_claims_of(command.worker_id):
-            self._propose(waiter, "")
+        if is_retry or wait_ms == 0 or machine.refuses_claims_of(command.worker_id):
+            self._propose(waiter, queue="")
             return
         for queue in command.queues:
             count = self._unclaimed_count(queue)
@@ -97,17 +103,22 @@ class ParkedClaims:
         self._park(waiter, front=False)
 
     def _unclaimed_count(self, queue: str) -> int:
-        """Ready tasks, less those that proposed claims ask for."""
+        """Returns the number of ready tasks minus the number that proposed claims ask for."""
         return self._replica.machine.ready_count(queue) - self._expected.get(queue, 0)
 
     def _propose(self, waiter: Waiter, queue: str, coming_size: int = 0) -> None:
-        """`coming_size`: bytes of tasks that it may get and that do not wait yet, at most."""
+        """Reserves memory for a claim's answer, and adds the claim to the log.
+
+        - `queue`: the queue that is expected to supply the tasks, or "" if there is none.
+        - `coming_size`: the maximum size of the tasks being submitted just ahead of the claim.
+        """
         waiter.queue = queue
         if queue:
             self._expected[queue] = self._expected.get(queue, 0) + waiter.want
             self.gathering.claimed(queue)
-        # An answer is at most a frame. Except for a repeat, it has only tasks that wait now.
-        machine, command = self._replica.machine, waiter.tag.request.command
+        machine = self._replica.machine
+        command = waiter.tag.request.command
+        # The answer to a retry may fill a frame. A new claim can only get tasks that are waiting.
         size = FRAME_SIZE_MAX
         if not machine.has_claim(command.worker_id, command.claim_number):
             size = min(size, machine.claim_size_max(waiter.want) + coming_size + ANSWER_SIZE)
@@ -117,21 +128,22 @@ class ParkedClaims:
         self._replica.propose(command, self, waiter)
 
     def deliver(self, waiter: Waiter, value: Any) -> None:
-        """The result of a proposed claim."""
+        """Receives the result of a proposed claim, and answers it or lets it wait again."""
         waiter.session.account.reserve(-waiter.reserve)
         if waiter.queue:
             self._recheck.add(waiter.queue)
-            left = self._expected[waiter.queue] - waiter.want
-            if left:
-                self._expected[waiter.queue] = left
+            remaining = self._expected[waiter.queue] - waiter.want
+            if remaining:
+                self._expected[waiter.queue] = remaining
             else:
                 del self._expected[waiter.queue]
         if type(value) is Refusal:
             self._refused(waiter, value)
             return
         command = waiter.tag.request.command
-        self._replica.machine.note_claim(command.worker_id, command.queues)  # known by now
-        if type(value) is Granted:
+        # Note the claim again, because the machine may not have known the worker before.
+        self._replica.machine.note_claim(command.worker_id, command.queues)
+        if type(value) is Granted:  # the payloads are large, and have not been read yet
             self.large_answers.add(waiter, value)
             self._propose_repeat(waiter)
         elif value.tasks:
@@ -143,8 +155,11 @@ class ParkedClaims:
             self._answer(waiter, value)
 
     def _refused(self, waiter: Waiter, refusal: Refusal) -> None:
-        """If the claim may be in the log, it goes to the next leader, which finds it by its number.
-        If it came from another node, that node sends it to the next leader."""
+        """Handles the refusal of a proposed claim.
+
+        A claim that may have reached the log is retried at the next leader, which recognizes it by
+        its number. If another node forwarded the claim, that node does the retry.
+        """
         session = waiter.session
         if refusal.unknown and not session.remote and session.wants(waiter.tag):
             self._clock.remove(waiter)
@@ -153,6 +168,7 @@ class ParkedClaims:
             self._answer(waiter, refusal)
 
     def _may_wait(self, waiter: Waiter) -> bool:
+        """Returns whether a claim that found no task may be parked again."""
         command = waiter.tag.request.command
         if command.wait_ms == 0 or not waiter.session.wants(waiter.tag):
             return False
@@ -160,49 +176,55 @@ class ParkedClaims:
             return False
         if waiter.deadline <= self._clock.loop.time():
             return False
-        # If the worker has used a higher number since, the claim is answered empty in any case.
+        # Once the worker has used a higher claim number, this claim can never get tasks.
         return not self._replica.machine.has_claim(command.worker_id, command.claim_number)
 
     def _is_refused(self, waiter: Waiter) -> bool:
         return self._replica.machine.refuses_claims_of(_worker(waiter))
 
     def _propose_repeat(self, granted: Waiter) -> None:
-        """If the same claim is parked a second time, it gets the same tasks: the first answer may
-        be lost."""
+        """Proposes the parked retry of a claim that has just been granted tasks, if there is one.
+
+        The retry gets the same tasks, because the worker may never receive the first answer.
+        """
         if not self._numbers:
             return
         repeat = self._numbers.get(_number(granted))
         if repeat is not None:
             self._unpark(repeat)
-            self._propose(repeat, "")
+            self._propose(repeat, queue="")
 
     # --- waking -----------------------------------------------------------------------------------
 
     def submitted(self, session: Requester, command: SubmitTask) -> None:
-        """A single submit has arrived, and is not proposed yet."""
+        """Reports a single submit to `Gathering`, before the submit is proposed."""
         self.gathering.submitted(session, _queue_filled_by(command))
 
     def anticipate(self, commands: list[Any]) -> None:
-        """Puts the first parked claim of a queue right behind submits to it. Their task then starts
-        after one write to the log instead of two. If the claim finds none, it is parked again."""
+        """Proposes a parked claim for each queue that `commands` are about to submit to.
+
+        The submit and the claim share one write to the log, so the task starts sooner. A claim that
+        finds no task is parked again.
+        """
         if not self.count:
             return
         for queue in dict.fromkeys(map(_queue_filled_by, commands)):
-            line = self._queues.get(queue)
-            if line is not None:
-                waiter = next(iter(line))
-                count = max(self._unclaimed_count(queue), 0) + 1
-                if not (
-                    waiter.session.is_full() or self.gathering.holds(queue, waiter.want, count)
-                ):
-                    self._unpark(waiter)
-                    self._propose(waiter, queue, FRAME_SIZE_MAX)
+            claims = self._queues.get(queue)
+            if claims is None:
+                continue
+            waiter = next(iter(claims))
+            count = max(self._unclaimed_count(queue), 0) + 1  # including the new task
+            if waiter.session.is_full() or self.gathering.holds(queue, waiter.want, count):
+                continue
+            self._unpark(waiter)
+            self._propose(waiter, queue, coming_size=FRAME_SIZE_MAX)
 
     def applied(self, applied: Applied) -> None:
-        """An entry was applied: parks claims that found no task, wakes claims that have one now."""
+        """After a log entry, parks its unsuccessful claims, and serves queues with ready tasks."""
         self.gathering.applied()
         if self._losers:
-            losers, self._losers = self._losers, []
+            losers = self._losers
+            self._losers = []
             for waiter in reversed(losers):
                 if not waiter.session.wants(waiter.tag):
                     self._answer(waiter, None)
@@ -212,8 +234,11 @@ class ParkedClaims:
             self._recheck.clear()
             self._turns.clear()
             return
-        self._turns.applied(applied.opened)  # before the queue whose run has made room
-        recheck, self._recheck = self._recheck, set()
+        # Queues that wait for a limit come first. Otherwise the queue whose task has just freed
+        # the limit's capacity would take it again.
+        self._turns.applied(applied.opened)
+        recheck = self._recheck
+        self._recheck = set()
         for queue in applied.readied:
             self._wake(queue)
         for queue in recheck - applied.readied:
@@ -223,16 +248,17 @@ class ParkedClaims:
         return self._replica.machine.room_of(limit)
 
     def _wake(self, queue: str) -> int:
-        """Proposes the claims of a queue for which there are tasks; returns how many."""
+        """Proposes a queue's parked claims while it has tasks. Returns the number proposed."""
         count = 0
-        while (line := self._queues.get(queue)) is not None:
-            waiter, task_count = next(iter(line)), self._unclaimed_count(queue)
+        while queue in self._queues:
+            waiter = next(iter(self._queues[queue]))
+            task_count = self._unclaimed_count(queue)
             if task_count <= 0 or self.gathering.holds(queue, waiter.want, task_count):
                 break
             self._unpark(waiter)
             if waiter.session.is_full():
-                # Its peer does not read: other workers get the task.
-                self._answer(waiter, self._nothing(waiter))
+                # This worker is not reading its answers, so leave the task to other workers.
+                self._answer(waiter, self._empty_reply(waiter))
             else:
                 self._propose(waiter, queue)
                 count += 1
@@ -244,12 +270,13 @@ class ParkedClaims:
         waiter.parked = True
         self.count += 1
         for queue in waiter.tag.request.command.queues:
-            line = self._queues.get(queue)
-            if line is None:
-                line = self._queues[queue] = OrderedDict()
-            line[waiter] = None
+            claims = self._queues.get(queue)
+            if claims is None:
+                claims = OrderedDict()
+                self._queues[queue] = claims
+            claims[waiter] = None
             if front:
-                line.move_to_end(waiter, last=False)
+                claims.move_to_end(waiter, last=False)
         self._numbers[_number(waiter)] = waiter
         self._workers.setdefault(_worker(waiter), {})[waiter] = None
         waiter.session.parked.add(waiter)
@@ -260,17 +287,17 @@ class ParkedClaims:
         waiter.parked = False
         self.count -= 1
         for queue in waiter.tag.request.command.queues:
-            line = self._queues.get(queue)
-            if line is not None:  # a claim may name a queue twice
-                line.pop(waiter, None)
-                if not line:
+            claims = self._queues.get(queue)
+            if claims is not None:  # a claim may name a queue twice
+                claims.pop(waiter, None)
+                if not claims:
                     del self._queues[queue]
         number = _number(waiter)
         if self._numbers.get(number) is waiter:
             del self._numbers[number]
-        of_worker = self._workers[_worker(waiter)]
-        del of_worker[waiter]
-        if not of_worker:
+        worker_claims = self._workers[_worker(waiter)]
+        del worker_claims[waiter]
+        if not worker_claims:
             del self._workers[_worker(waiter)]
         waiter.session.parked.discard(waiter)
 
@@ -279,30 +306,33 @@ class ParkedClaims:
     def register_again(self, worker_id: bytes) -> None:
         """Restores a worker that was removed as dead, before its claim or heartbeat is proposed.
 
-        Otherwise it would be known without its name and with the default interval. If it died
-        again, its tasks would wait for longer than it had asked for. Every node keeps the
-        registrations of dead workers, so the next leader has them, too. A worker that an operator
-        had stopped is stopped again.
+        Otherwise the worker would lose its name and get the default heartbeat interval. A second
+        failure would then be detected later than the worker had asked for. Every node keeps the
+        registrations of dead workers, so this also works after a change of leader. A worker that an
+        operator had stopped is stopped again.
         """
         for command in self._replica.machine.recall_worker(worker_id):
-            # No answer is needed: if there is no place for the worker, its claim is refused, too.
+            # The result is ignored. If there are too many workers, the claim is refused, too.
             self._replica.propose(command, CallbackSink(lambda _: None), None)
 
     def deregister(self, session: Requester, tag: Tag) -> None:
-        """Answers the parked claims of a worker empty, and then proposes its `DeregisterWorker`.
+        """Answers a worker's parked claims without tasks, and proposes its `DeregisterWorker`.
 
-        A claim that was woken later would register the worker again, and lease a task to a worker
-        that is gone. For the same reason, a claim that is in the log just now and finds no task is
-        not parked again. The deregistration itself gives back the tasks that the worker has.
+        A claim that stayed parked could later register the departed worker again, and lease a task
+        to it. For the same reason, the worker's proposed claims are not parked again. The
+        deregistration itself releases the worker's tasks.
         """
         command = tag.request.command
         self._leaving[command.worker_id] += 1
         for waiter in list(self._workers.get(command.worker_id, ())):
             self._unpark(waiter)
-            self._answer(waiter, self._nothing(waiter))
-        self._replica.propose(command, CallbackSink(partial(self._left, session, tag)), None)
+            self._answer(waiter, self._empty_reply(waiter))
+        self._replica.propose(
+            command, CallbackSink(partial(self._deregistered, session, tag)), None
+        )
 
-    def _left(self, session: Requester, tag: Tag, value: Any) -> None:
+    def _deregistered(self, session: Requester, tag: Tag, value: Any) -> None:
+        """Receives the result of a deregistration, and passes it to the client."""
         worker_id = tag.request.command.worker_id
         self._leaving[worker_id] -= 1
         if not self._leaving[worker_id]:
@@ -310,8 +340,10 @@ class ParkedClaims:
         session.deliver(tag, value)
 
     def stop_worker(self, session: Requester, tag: Tag) -> None:
-        """Proposes an operator's `StopWorker`. Once that is applied, the worker's parked claims are
-        refused, so an idle worker learns of it at once."""
+        """Proposes an operator's `StopWorker`, and afterwards refuses the worker's parked claims.
+
+        The refusal tells an idle worker immediately that it should stop.
+        """
         sink = CallbackSink(partial(self._stopped, session, tag))
         self._replica.propose(tag.request.command, sink, None)
 
@@ -328,28 +360,29 @@ class ParkedClaims:
         self._clock.remove(waiter)
         waiter.session.deliver(waiter.tag, value)
 
-    def _nothing(self, waiter: Waiter) -> Claimed:
+    def _empty_reply(self, waiter: Waiter) -> Claimed:
         return Claimed([], waiter.want)
 
     def _expire(self, waiter: Waiter) -> None:
-        """The wait ended. If the claim is in the log now, its result is the answer."""
+        """Answers a parked claim whose wait has expired. A proposed claim awaits its result."""
         if waiter.parked:
             self._unpark(waiter)
-            self._answer(waiter, self._nothing(waiter))
+            self._answer(waiter, self._empty_reply(waiter))
 
     def drop(self, waiter: Waiter) -> None:
-        """The connection of a parked claim was lost."""
+        """Ends a parked claim whose client is no longer waiting."""
         self._unpark(waiter)
         self._answer(waiter, None)
 
     def refuse_all(self, refusal: Refusal) -> None:
-        """Refuses every parked claim, and those about to be parked again or answered."""
+        """Refuses all claims that are parked, about to be parked, or waiting for a large answer."""
         self.large_answers.refuse_all(refusal)
-        losers, self._losers = self._losers, []
+        losers = self._losers
+        self._losers = []
         for waiter in losers:
             self._answer(waiter, refusal)
-        for line in list(self._queues.values()):
-            for waiter in list(line):
+        for claims in list(self._queues.values()):
+            for waiter in list(claims):
                 if waiter.parked:
                     self._unpark(waiter)
                     self._answer(waiter, refusal)
@@ -357,7 +390,7 @@ class ParkedClaims:
 
 
 def _queue_filled_by(command: Any) -> str:
-    """The queue in which a command will probably make a task ready; empty if there is none."""
+    """Returns the queue in which a command will probably make a task ready, or "" if none."""
     if type(command) is SubmitTasks and command.tasks:
         command = SubmitTask(*command.tasks[0])
     if type(command) is SubmitTask and not command.delay_ms and command.run_at_wall_ms is None:

@@ -1,5 +1,8 @@
-"""Queries that wait for their task to end, for its output, or for a key of a map. If the wait ends
-first, they are answered with the state as it is then."""
+"""Holds queries that wait for a change, such as the end of a task, new output or a map's key.
+
+A waiting query is called *parked*. If its wait expires first, it is answered from the current
+state.
+"""
 
 from __future__ import annotations
 
@@ -16,37 +19,46 @@ from taskq.machine.machine import Applied
 Answer = Callable[[Requester, Tag], None]
 
 RETRY_AFTER_MS = 1_000
-# Queries that are answered in one round of the loop. Thousands may wait for the same task.
+# The most queries to answer in one iteration of the event loop. Thousands may await the same task.
 ROUND_COUNT_MAX = 200
 
 
 class ParkedQueries:
-    """Parks queries by what they wait for, and answers them after the entry that brings it."""
+    """Parks queries, and answers each after the log entry that makes the awaited change."""
 
     def __init__(self, replica: ReplicaPort, clock: WaitClock) -> None:
         self._replica = replica
         self._clock = clock
-        # By what they wait for: the id of a task, a key of the state, or a queue that gets a ready
-        # task. If one is ever taken for another, a query is looked at once too often.
+        # The parked queries by subject. A subject is a task id, a key in the state, or a queue's
+        # name. If subjects of different kinds are equal, a query is merely checked once too often.
         self._waiters: dict[bytes, dict[Waiter, None]] = {}
-        self._awaited: dict[Waiter, list[bytes]] = {}
-        self._due: deque[Waiter] = deque()  # their answers are there; they are still parked
-        self.count = 0
+        self._awaited: dict[Waiter, list[bytes]] = {}  # the subjects of each parked query
+        self._due: deque[Waiter] = deque()  # the parked queries that can now be answered
+        self.count = 0  # the number of parked queries
         self._answer: Answer
         self._read: Answer
 
     def bind(self, answer: Answer, read: Answer) -> None:
-        """`answer` reads the applied state. `read` does so after a read barrier."""
-        self._answer, self._read = answer, read
+        """Sets the functions that answer queries.
+
+        `answer` reads the local state directly. `read` first confirms that it is up to date.
+        """
+        self._answer = answer
+        self._read = read
 
     def query(self, session: Requester, tag: Tag) -> bool:
-        """Parks a query if it has to wait. False if it can be answered at once."""
+        """Parks a query if it has to wait. Returns False if the caller should answer it now.
+
+        If too many queries are parked already, refuses the query and returns True.
+        """
         arrival, request = tag
         command = request.command
         awaited = self._replica.machine.awaited(command)
         if not awaited:
             return False
-        wait_ms = min(command.wait_ms, request.deadline_ms or command.wait_ms)
+        wait_ms = command.wait_ms
+        if request.deadline_ms:
+            wait_ms = min(wait_ms, request.deadline_ms)
         deadline = arrival + wait_ms / 1000
         if self._clock.full:
             text = "too many requests are waiting on this node"
@@ -55,8 +67,8 @@ class ParkedQueries:
             return True
         waiter = Waiter(session, tag, deadline, self._expire)
         self._awaited[waiter] = awaited
-        for one in awaited:
-            self._waiters.setdefault(one, {})[waiter] = None
+        for subject in awaited:
+            self._waiters.setdefault(subject, {})[waiter] = None
         waiter.parked = True
         self.count += 1
         session.parked.add(waiter)
@@ -64,19 +76,19 @@ class ParkedQueries:
         return True
 
     def awaits(self, task_id: bytes) -> bool:
-        """Whether a query waits for this task."""
+        """Returns whether any query is waiting for this task."""
         return task_id in self._waiters
 
     def applied(self, applied: Applied) -> None:
-        """An entry was applied: answers the queries of tasks that it ended and keys it wrote."""
+        """Schedules answers for the queries whose subjects a log entry has changed."""
         if not self._waiters:
             return
         was_idle = not self._due
-        # Sorted: the order of a set differs between processes, and a simulation must repeat.
+        # Sets are sorted to keep simulations deterministic. Their order differs between processes.
         readied = map(str.encode, sorted(applied.readied))
-        for one in (*applied.ended, *sorted(applied.written), *readied):
-            # Taken out, or each further entry would add them again while they wait for their turn.
-            self._due.extend(self._waiters.pop(one, ()))
+        for subject in (*applied.ended, *sorted(applied.written), *readied):
+            # Remove the subject, so that later entries do not schedule the same queries again.
+            self._due.extend(self._waiters.pop(subject, ()))
         if was_idle and self._due:
             self._clock.loop.call_soon(self._answer_due)
 
@@ -85,25 +97,28 @@ class ParkedQueries:
             waiter = self._due.popleft()
             if waiter.parked:
                 self._unpark(waiter)
-                # If the task was redriven or the key deleted since, the query is parked again.
+                # If the change was undone in the meantime, this parks the query again.
                 self._answer(waiter.session, waiter.tag)
         if self._due:
             self._clock.loop.call_soon(self._answer_due)
 
     def _expire(self, waiter: Waiter) -> None:
-        """The wait ended: reads the state, as a query without a wait."""
+        """Answers a query whose wait has expired, by running it again without a wait."""
         self._unpark(waiter)
         arrival, request = waiter.tag
         command = request.command._replace(wait_ms=0)
         self._read(waiter.session, Tag(arrival, request._replace(command=command)))
 
     def drop(self, waiter: Waiter) -> None:
-        """The connection was lost."""
+        """Ends a parked query whose client is no longer waiting."""
         self._unpark(waiter)
         waiter.session.deliver(waiter.tag, None)
 
     def refuse_all(self, refusal: Refusal, *, stale: bool) -> None:
-        """Refuses every parked query. Those that accept a stale answer only if `stale` is set."""
+        """Refuses the parked queries that need the leader.
+
+        If `stale` is true, also refuses the queries that accept a stale answer.
+        """
         for waiter in list(self._awaited):
             if waiter.parked and (stale or not waiter.tag.request.command.stale):
                 self._unpark(waiter)
@@ -113,9 +128,9 @@ class ParkedQueries:
         self._clock.remove(waiter)
         waiter.parked = False
         self.count -= 1
-        for one in self._awaited.pop(waiter):
-            waiters = self._waiters.get(one, {})
+        for subject in self._awaited.pop(waiter):
+            waiters = self._waiters.get(subject, {})
             waiters.pop(waiter, None)
             if not waiters:
-                self._waiters.pop(one, None)
+                self._waiters.pop(subject, None)
         waiter.session.parked.discard(waiter)

@@ -1,7 +1,8 @@
-"""The deadlines of waiting requests, in one heap with one timer.
+"""Tracks the deadlines of waiting requests with one heap and one timer.
 
-An answered request stays in the heap until its deadline, or until most of the heap is answered. A
-large one leaves at once, because no quota counts its bytes any more.
+Removal is lazy. An answered request stays in the heap until its deadline, or until most requests in
+the heap are answered. A large request is removed immediately, because its memory no longer counts
+against any limit.
 """
 
 from __future__ import annotations
@@ -17,25 +18,24 @@ from cluster.server.requests.requester import Requester, Tag
 
 # Answered requests are removed from the heap only if there are more than this.
 _SLACK = 64
-# Waits that end in one round of the loop: some milliseconds, then other work has its turn.
+# The most requests to expire in one iteration of the event loop. This takes a few milliseconds.
 RING_COUNT_MAX = 200
 
 
 class Timed(Protocol):
-    """A request that the clock watches. At its deadline the clock calls `expire` with it, unless it
-    is answered."""
+    """A request with a deadline. If it is unanswered by then, the clock calls `expire(request)`."""
 
     tag: Tag
     deadline: float  # loop time
     answered: bool
-    timed: bool  # the clock has it
+    timed: bool  # whether a `WaitClock` is tracking the request
 
     @property
     def expire(self) -> Callable[[Any], None]: ...
 
 
 class Waiter:
-    """A request that waits on this node."""
+    """A claim that waits for tasks, or a query that waits for a result. It implements `Timed`."""
 
     __slots__ = (
         "answered",
@@ -59,20 +59,21 @@ class Waiter:
         self.expire = expire
         self.answered = False
         self.timed = False
-        self.parked = False
-        # For claims alone:
+        self.parked = False  # whether it is waiting in `ParkedClaims` or `ParkedQueries`
+        # The remaining attributes are used only for claims.
         self.queue = ""  # the queue from which the proposed claim is expected to take tasks
-        self.want = 0  # tasks at most
+        self.want = 0  # the maximum number of tasks to take
         self.reserve = 0  # bytes that are reserved for its answer
 
 
 class WaitClock:
-    """Deadlines of a node's waiters of one kind; at most `count_max` of them."""
+    """Expires waiting requests at their deadlines. It is full at `count_max` requests."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, count_max: int) -> None:
         self.loop = loop
-        self.count = 0
+        self.count = 0  # the number of unanswered requests
         self._count_max = count_max
+        # Each entry is (deadline, sequence number, request). The number breaks ties.
         self._heap: list[tuple[float, int, Timed]] = []
         self._numbers = count()
         self._timer: asyncio.TimerHandle | None = None
@@ -80,18 +81,18 @@ class WaitClock:
 
     @property
     def full(self) -> bool:
-        """Whether no more may wait."""
+        """Whether the maximum number of requests is waiting."""
         return self.count >= self._count_max
 
     def add(self, waiter: Timed) -> None:
-        """The request waits from now on."""
+        """Starts tracking the deadline of a request."""
         waiter.timed = True
         self.count += 1
         heappush(self._heap, (waiter.deadline, next(self._numbers), waiter))
         self._arm()
 
     def remove(self, waiter: Timed) -> None:
-        """The request is answered."""
+        """Marks a request as answered, so that it will not expire."""
         waiter.answered = True
         if waiter.timed:
             waiter.timed = False
@@ -102,6 +103,7 @@ class WaitClock:
                 heapify(self._heap)
 
     def _arm(self) -> None:
+        """Sets the timer to the earliest deadline, unless it already fires by then."""
         if not self._heap:
             return
         deadline = self._heap[0][0]
@@ -113,8 +115,9 @@ class WaitClock:
         self._timer = self.loop.call_at(deadline, self._ring)
 
     def _ring(self) -> None:
+        """Expires the requests whose deadline has passed."""
         self._timer = None
-        # Timers may ring up to a millisecond early.
+        # Timers may fire up to a millisecond early.
         now = self.loop.time() + 0.001
         heap = self._heap
         for _ in range(RING_COUNT_MAX):
@@ -123,7 +126,7 @@ class WaitClock:
             waiter = heappop(heap)[2]
             if not waiter.answered:
                 waiter.expire(waiter)
-                heap = self._heap
+                heap = self._heap  # `remove` may have replaced the heap
         self._arm()
 
     def stop(self) -> None:

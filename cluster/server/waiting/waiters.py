@@ -1,7 +1,7 @@
-"""Requests that wait on this node: claims for a task, queries for the end of a task.
+"""Manages long-polling requests: claims that wait for a task, and queries that wait for a result.
 
-Each request is answered when there is a task or a result, when its wait ends, when this node stops
-leading, or when it stops.
+A waiting request is called *parked*. It ends when its task or result is available, or when its wait
+expires. It also ends when this node loses leadership or shuts down.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ from taskq.errors import Refusal
 from taskq.machine.machine import Applied
 from taskq.messages.flow import Enqueue
 
-# A larger batch of outcomes is worth an entry.
+# A batch with more outcomes than this is written to the log without delay.
 OUTCOME_COUNT_MAX = 16
 
 
 class Waiting:
-    """The parked claims and queries of a node, and what concerns both."""
+    """Holds a node's parked claims and parked queries, and passes events to both."""
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, replica: ReplicaPort, count_max: int
     ) -> None:
         self.loop = loop
-        # Each kind has its own places, so that readers cannot keep workers from their tasks.
+        # Claims and queries have separate limits, so that readers cannot crowd out workers.
         self._claim_clock = WaitClock(loop, count_max)
         self._query_clock = WaitClock(loop, count_max)
         self.claims = ParkedClaims(replica, self._claim_clock)
@@ -38,29 +38,29 @@ class Waiting:
         self.outcomes = Outcomes(replica, self.queries)
 
     def query(self, session: Requester, tag: Tag) -> bool:
-        """Parks a query if it has to wait. False if it can be answered at once."""
+        """Parks a query if it has to wait. Returns False if the caller should answer it now."""
         self.claims.gathering.end()
         return self.queries.query(session, tag)
 
     def applied(self, applied: Applied) -> None:
-        """An entry was applied and its results delivered."""
+        """Serves parked requests after a log entry was applied and its results were delivered."""
         self.claims.applied(applied)
         self.queries.applied(applied)
 
     def drop(self, session: Requester) -> None:
-        """A client's connection was lost: none of its requests is proposed any more."""
+        """Ends all parked requests of a session whose connection was lost."""
         for waiter in list(session.parked):
             self.drop_one(waiter)
 
     def drop_one(self, waiter: Waiter) -> None:
-        """The client of this request is gone."""
+        """Ends a parked request whose client is no longer waiting."""
         if type(waiter.tag.request.command) is ClaimTask:
             self.claims.drop(waiter)
         else:
             self.queries.drop(waiter)
 
     def refuse_all(self, refusal: Refusal, *, stale: bool = False) -> None:
-        """Refuses requests that need the leader. With `stale` also those that do not."""
+        """Refuses the parked requests that need the leader, or all of them if `stale` is true."""
         self.claims.refuse_all(refusal)
         self.queries.refuse_all(refusal, stale=stale)
 
@@ -71,11 +71,11 @@ class Waiting:
 
 
 class Outcomes:
-    """Lets outcomes that nobody waits for share the entry of the next submit.
+    """Decides whether task outcomes may be delayed to share a log entry with the next submit.
 
-    A program that submits in a loop sends its next task as soon as the last one is on disk.
-    Meanwhile a worker reports the outcome of that one. An entry of its own would double the work of
-    all nodes, and the next submit would wait for it.
+    A program that submits in a loop sends each task as soon as the previous task is on disk.
+    Meanwhile, a worker reports the previous task's outcome. A separate entry for that outcome would
+    double the work of all nodes, and delay the next submit.
     """
 
     def __init__(self, replica: ReplicaPort, queries: ParkedQueries) -> None:
@@ -84,11 +84,14 @@ class Outcomes:
         replica.on_packing(self._packing)
 
     def _packing(self, commands: list[Any]) -> None:
+        """Records whether the commands about to be written to the log include a submit."""
         self._expects_submit = not {SubmitTask, Enqueue}.isdisjoint(map(type, commands))
 
     def may_wait(self, batch: TaskResults) -> bool:
-        """Whether another entry will probably follow at once, and no query waits for a task of the
-        batch."""
+        """Returns whether a batch of outcomes may be delayed.
+
+        The batch must be small, another submit must be likely, and no query may await its tasks.
+        """
         if not self._expects_submit or len(batch.outcomes) > OUTCOME_COUNT_MAX:
             return False
         # The members of a batch are plain lists, which begin with the id.
