@@ -1,1 +1,1 @@
-"""The leader's regular duties, such as ending leases, and the runner that carries them out."""
+"""The leader's periodic maintenance, such as expiring leases and deleting old tasks."""

@@ -1,8 +1,12 @@
-"""The leader's regular duties: deadlines, schedules, retention, marks of time, and early warnings.
+"""Defines the leader's maintenance jobs, which are called *duties*. `runner.py` runs them.
 
-The state machine has no clock, so something that is due happens only when the leader proposes an
-entry for it. Each duty is a pair of functions of the state and the time: one returns the command to
-propose, and the other says how long to wait until it is asked again. `runner.py` calls them.
+The state machine has no clock. So a lease expires, or a schedule fires, only when the leader
+*proposes* a command for it by adding the command to the Raft log. Most duties consist of two
+functions. One returns the command to propose, if any. The other returns the time until the next
+check. Some duties only log warnings.
+
+The functions receive two times. `elapsed_ms` is *cluster time*, a monotonic time that the leader
+advances and stores in each log entry. `wall_ms` is the wall-clock time.
 """
 
 from __future__ import annotations
@@ -23,35 +27,35 @@ from taskq.messages.schedules import Fire
 
 log = structlog.get_logger("cluster.monitors.schedules")
 
-# The longest time between two checks, even if the next deadline is further away.
+# The longest time between two checks of deadlines.
 ADVANCE_LOOK_MS = 10_000
 
-# Wall time can move without an entry, so schedules are checked every LOOK_MS. While there are none,
-# this is enough.
+# The time between two checks of schedules while none exist. Otherwise they are checked at least
+# every `LOOK_MS`, because the wall clock can jump.
 IDLE_LOOK_MS = 60_000
 
-# The longest time between two checks, even if no task is due earlier.
+# The longest time between two checks for tasks to delete.
 RETAIN_LOOK_MS = 60_000
 # Tasks are deleted this much later than they are due, so that one entry deletes several.
 COLLECT_MS = 1_000
-# The warning begins this long before the oldest dead letter is too old.
+# A warning is logged this long before the oldest dead letter is deleted.
 WARN_MS = 86_400_000
 # Warnings begin at this share of a limit.
 WARN_PERCENT = 80
-# An entry deletes at least so many tasks, and as many forgotten ids. That takes some milliseconds
-# even if each of them must be read from the disk.
+# The smallest batch size of a `Retain`, for tasks and for remembered ids of deleted tasks. Such a
+# batch takes a few milliseconds, even if every record must be read from disk.
 PIECE_COUNT = 200
 
 # The most cluster time that a restart of all nodes may lose.
 MARK_MS = 10_000
-# The same if only retention waits.
+# The same limit while nothing but the deletion of old tasks depends on cluster time.
 AGE_MARK_MS = 3_600_000
-# The smallest Advance. Only the entry's time stamp matters.
+# The command that records the time. It does minimal work, because only its timestamp matters.
 _MARK = Advance(1)
 
 
 def standard_duties() -> list[Duty]:
-    """The duties of every leader, in the order in which they are checked."""
+    """Returns the leader's duties, in the order in which they are checked."""
     schedules = ScheduleMonitor()
     return [
         Duty("leases", propose_advance, advance_wake_ms),
@@ -66,17 +70,19 @@ def standard_duties() -> list[Duty]:
 
 
 def propose_advance(machine: Machine, elapsed_ms: int, wall_ms: int) -> Advance | None:
-    """An `Advance` if a lease, a worker, a delay or a TTL is due, by cluster time or by wall time.
+    """Returns an `Advance` command if a lease, worker timeout, delay or TTL has expired.
 
-    They are one duty, because one `Advance` acts on all of them in a fixed order. A lease and its
-    worker that end together must count as one expiry.
+    One duty covers all four, because one `Advance` processes them in a fixed order. A lease and its
+    worker that expire together must count as a single expiry.
     """
     by_elapsed, by_wall = machine.next_due()
-    return Advance() if by_elapsed <= elapsed_ms or by_wall <= wall_ms else None
+    if by_elapsed <= elapsed_ms or by_wall <= wall_ms:
+        return Advance()
+    return None
 
 
 def advance_wake_ms(machine: Machine, elapsed_ms: int, wall_ms: int) -> int:
-    """How long until something is due; at most `ADVANCE_LOOK_MS`."""
+    """Returns the time until the next deadline, up to `ADVANCE_LOOK_MS`."""
     by_elapsed, by_wall = machine.next_due()
     return max(0, min(by_elapsed - elapsed_ms, by_wall - wall_ms, ADVANCE_LOOK_MS))
 
@@ -95,54 +101,69 @@ class ScheduleMonitor:
             )
 
     def begin(self, machine: Machine) -> None:
-        """This node leads from now on."""
+        """Resets the planner when this node becomes leader, or after a command was refused."""
         self._planner.begin(machine.state)
 
     def propose(self, machine: Machine, _: int, wall_ms: int) -> Fire | None:
-        """A `Fire` if schedules have to be moved on."""
+        """Returns a `Fire` command if any schedule is due."""
         return self._planner.plan(machine.state, wall_ms)
 
     def wake_ms(self, machine: Machine, _: int, wall_ms: int) -> int:
-        """How long until a schedule is due."""
+        """Returns the time until the schedules must be checked again."""
         if not machine.state.memory(Schedules).names:
             return IDLE_LOOK_MS
-        return max(0, min(self._planner.next_wake(machine.state, wall_ms) - wall_ms, LOOK_MS))
+        due_wall_ms = self._planner.next_wake(machine.state, wall_ms)
+        return max(0, min(due_wall_ms - wall_ms, LOOK_MS))
 
 
 class RetentionPace:
-    """Keeps each `Retain` as small as the load allows: twice the tasks that came or started since
-    the last one. So retention keeps up, and works off a backlog without holding up requests."""
+    """Adapts the batch size of `Retain`, the command that deletes old tasks, to the load.
+
+    The size is twice the number of tasks that were submitted or claimed since the previous batch.
+    So deletion keeps up, and clears a backlog without delaying requests.
+    """
 
     def __init__(self) -> None:
-        self._submitted = self._claimed = 0
+        # The state's counters at the time of the previous batch.
+        self._submitted = 0
+        self._claimed = 0
 
     def propose(self, machine: Machine, elapsed_ms: int, wall_ms: int) -> Retain | None:
-        """As `propose_retain`."""
+        """Returns the result of `propose_retain`, with an adapted batch size."""
         command = propose_retain(machine, elapsed_ms, wall_ms)
         if command is None:
             return None
         counters = machine.state.counters
         count = max(counters.submitted - self._submitted, counters.claimed - self._claimed)
-        self._submitted, self._claimed = counters.submitted, counters.claimed
-        return Retain(min(max(2 * count, PIECE_COUNT), command.limit))
+        self._submitted = counters.submitted
+        self._claimed = counters.claimed
+        batch_size = max(2 * count, PIECE_COUNT)
+        return Retain(min(batch_size, command.limit))
 
 
 def propose_retain(machine: Machine, elapsed_ms: int, wall_ms: int) -> Retain | None:
-    """A `Retain` if an ended task or a dead letter is too old, or a byte limit is exceeded."""
-    due_ms, over = machine.next_retention()
+    """Returns a `Retain` command if ended tasks or dead letters exceed an age or size limit."""
+    due_ms, is_over_limit = machine.next_retention()
     now_ms = machine.age_ms(elapsed_ms, wall_ms)
-    return Retain() if over or due_ms + COLLECT_MS <= now_ms else None
+    if is_over_limit or due_ms + COLLECT_MS <= now_ms:
+        return Retain()
+    return None
 
 
 def retain_wake_ms(machine: Machine, elapsed_ms: int, wall_ms: int) -> int:
-    """How long until something is due; at most `RETAIN_LOOK_MS`."""
-    due_ms, over = machine.next_retention()
+    """Returns the time until tasks must be deleted, up to `RETAIN_LOOK_MS`."""
+    due_ms, is_over_limit = machine.next_retention()
     now_ms = machine.age_ms(elapsed_ms, wall_ms)
-    return 0 if over else max(0, min(due_ms + COLLECT_MS - now_ms, RETAIN_LOOK_MS))
+    if is_over_limit:
+        return 0
+    return max(0, min(due_ms + COLLECT_MS - now_ms, RETAIN_LOOK_MS))
 
 
 def dead_letter_warning(machine: Machine) -> str:
-    """Warns before dead letters are deleted, because a person may still want to redrive them."""
+    """Returns a warning if dead letters will soon be deleted, or "" otherwise.
+
+    An operator may want to run those tasks again first.
+    """
     size = max(small_dead_size(machine.state), machine.state.large.totals.dead_size)
     size_max = machine.settings.dead_size_max
     if size > size_max:
@@ -166,29 +187,34 @@ def dead_letter_warning(machine: Machine) -> str:
 
 
 def propose_time_mark(machine: Machine, elapsed_ms: int, wall_ms: int) -> Advance | None:
-    """Writes cluster time to the log while a deadline is pending and no other entry is written.
+    """Returns a command that records cluster time in the log, if the log has been idle too long.
 
-    So a restart of all nodes loses only a little of the time that has passed. If only retention
-    waits, a mark every hour is enough, because it counts in days.
+    After a restart of all nodes, cluster time continues from the last entry. These *time marks*
+    limit how much time is lost. If no deadline is pending, an hourly mark is enough, because
+    retention periods are measured in days.
     """
-    return _MARK if elapsed_ms - machine.elapsed_ms >= _mark_ms(machine) else None
+    if elapsed_ms - machine.elapsed_ms >= _mark_ms(machine):
+        return _MARK
+    return None
 
 
 def time_mark_wake_ms(machine: Machine, elapsed_ms: int, wall_ms: int) -> int:
-    """How long until the log's cluster time is old."""
-    return max(0, min(machine.elapsed_ms + _mark_ms(machine) - elapsed_ms, AGE_MARK_MS))
+    """Returns the time until the next time mark is needed."""
+    due_ms = machine.elapsed_ms + _mark_ms(machine)
+    return max(0, min(due_ms - elapsed_ms, AGE_MARK_MS))
 
 
 def _mark_ms(machine: Machine) -> int:
-    """How old the log's cluster time may become."""
-    if machine.next_due()[0] != NEVER or machine.state.memory(Schedules).next_wake() != NEVER:
+    """Returns how long the log may be idle before it needs a time mark."""
+    deadline_ms, _ = machine.next_due()
+    if deadline_ms != NEVER or machine.state.memory(Schedules).next_wake() != NEVER:
         return MARK_MS
-    kept = machine.runs(AGE_BY_CLUSTER_TIME) and machine.next_retention()[0] < NEVER
-    return AGE_MARK_MS if kept else NEVER
+    has_aging_tasks = machine.runs(AGE_BY_CLUSTER_TIME) and machine.next_retention()[0] < NEVER
+    return AGE_MARK_MS if has_aging_tasks else NEVER
 
 
 def queue_warning(machine: Machine) -> str:
-    """Warns early that the limit of queues will be reached."""
+    """Returns a warning if the number of queues is near its limit, or "" otherwise."""
     count = machine.lasting_queue_count()
     if count * 100 < QUEUE_COUNT_MAX * WARN_PERCENT:
         return ""
@@ -203,8 +229,9 @@ def queue_warning(machine: Machine) -> str:
 
 
 def workflow_warning(machine: Machine) -> str:
-    """Warns early that new workflows will be refused, because of their number or their size."""
-    counts, settings = machine.state.step_counts, machine.settings
+    """Returns a warning if the number or size of workflows is near its limit, or "" otherwise."""
+    counts = machine.state.step_counts
+    settings = machine.settings
     for setting, used, allowed in (
         ("suspended_max", counts.begun, settings.suspended_max),
         ("steps_max_bytes", counts.live_size, settings.steps_size_max),

@@ -1,10 +1,10 @@
-"""Runs the leader's duties while this node leads.
+"""Runs the maintenance jobs (*duties*) of `duties.py` while this node is the leader.
 
-    follower --leads--> epoch n: duties run when due and after every entry --loses--> follower
+A duty that has work to do returns a command. The runner *proposes* the command, which means adding
+it to the Raft log. Each duty has at most one proposal in progress. If a proposal changes nothing,
+its duty pauses briefly, so that it cannot flood the log.
 
-All duties have one timer. A duty has at most one proposal at a time. Answers to proposals of an
-earlier epoch are ignored. If a proposal changed nothing, its duty pauses for a moment, so that it
-cannot fill the log.
+All duties share one timer, which is adjusted after log entries are applied.
 """
 
 from __future__ import annotations
@@ -26,13 +26,14 @@ log = structlog.get_logger(__name__)
 
 # The pause after a refusal, or after a proposal that changed nothing.
 PAUSE_MS = 50
-# The pause of a duty that may not make tasks now.
+# The pause of a duty that is not allowed to submit tasks at the moment (see `Duty.submits`).
 HELD_MS = 500
-# The shortest time between two checks: timers and cluster time use different clocks.
+# The shortest time between two checks. Timers and deadlines use different clocks, so a timer may
+# fire just before its deadline.
 LOOK_MIN_MS = 1
-# While entries follow each other, the duties are asked this often, unless a deadline is nearer.
+# Under load, the timer is recalculated only this often, unless a deadline is nearer.
 REVIEW_MS = 50
-# How long a duty waits that only warns.
+# The time between two checks of a duty that only logs warnings.
 IDLE_MS = 60_000
 # How often the warnings of the duties are checked.
 WARN_MS = 10_000
@@ -55,27 +56,32 @@ class _Replica(Protocol):
 
 @dataclass(frozen=True)
 class Duty:
-    """A regular duty. The functions get the machine, cluster time and wall time."""
+    """A maintenance job.
+
+    `propose` and `wake_ms` receive the state machine, the cluster's monotonic time, and the
+    wall-clock time. Both times are in milliseconds.
+    """
 
     name: str
     # Returns a command to propose, or None.
     propose: Callable[[Machine, int, int], Any] = lambda *_: None
-    # How long until `propose` may return a command.
+    # Returns the time until `propose` should be called again.
     wake_ms: Callable[[Machine, int, int], int] = lambda *_: IDLE_MS
-    # A text that is logged when it changes, and before a proposal. Empty if all is well.
+    # Returns a warning or "". Checked periodically and before each proposal, and logged on change.
     warning: Callable[[Machine], str] | None = None
     # Called when this node begins to lead, and after a refused proposal.
     begin: Callable[[Machine], None] = lambda _: None
-    # Whether it makes tasks. Then it pauses while the disk is nearly full, and while wall time
-    # has yet to follow the clocks: after an outage it would take old due times for new ones.
+    # Whether the duty submits tasks. Such a duty pauses while the disk is nearly full. It also
+    # pauses while the cluster's wall time lags behind the nodes' clocks, as after an outage.
+    # Otherwise it would mistake long-past due times for current ones.
     submits: bool = False
 
 
 class Runner:
-    """Asks each duty when it is due, and proposes its command.
+    """Checks the duties when they are due, and proposes their commands.
 
-    It is the sink of its proposals, with (epoch, name of the duty) as tag. `on_failure(error)`: the
-    state cannot be read, or there is a bug. No duty runs afterwards.
+    If a duty raises an exception, because of an unreadable state or a bug, the runner calls
+    `on_failure(error)` and does not restart its timer.
     """
 
     def __init__(
@@ -89,30 +95,32 @@ class Runner:
         self._on_failure = on_failure
         self._duties = {duty.name: duty for duty in duties}
         self._loop = loop
+        # Increases at each change of leadership. Results from an earlier epoch are ignored.
         self._epoch = 0
         self._running = False
-        self._in_flight: dict[str, Any] = {}  # name -> `_due` at the time of the proposal
-        self._paused_until: dict[str, float] = {}  # name -> loop time
-        self._warnings: dict[str, str] = {}
-        self._refusals: dict[str, str] = {}  # name -> code of its last answer, to log it once
-        self._warned_at = 0.0
+        # All dicts are keyed by the name of a duty, and all times are event loop times.
+        self._in_flight: dict[str, Any] = {}  # the state's `_fingerprint` at each open proposal
+        self._paused_until: dict[str, float] = {}
+        self._warnings: dict[str, str] = {}  # the last warning, to avoid logging it again
+        self._refusals: dict[str, str] = {}  # the last error code, to avoid logging it again
+        self._warned_at = 0.0  # when all warnings were last checked
         self._reviewed_at = -inf  # when the duties were last asked how long they can wait
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
-        self.proposed: dict[str, int] = dict.fromkeys(self._duties, 0)
+        self.proposed: dict[str, int] = dict.fromkeys(self._duties, 0)  # proposals so far
         replica.subscribe(self._applied)
         replica.on_leadership(self._leadership)
 
     def start(self) -> None:
-        """Begins at once if this node already leads."""
+        """Starts the duties if this node is already the leader."""
         if self._replica.is_leader():
-            self._leadership(True)
+            self._leadership(leads=True)
 
     def stop(self) -> None:
         """Ends all duties."""
-        self._leadership(False)
+        self._leadership(leads=False)
 
-    # --- when -------------------------------------------------------------------------------------
+    # --- scheduling -------------------------------------------------------------------------------
 
     def _leadership(self, leads: bool) -> None:
         self._epoch += 1
@@ -123,10 +131,11 @@ class Runner:
         if leads:
             for duty in self._duties.values():
                 duty.begin(self._replica.machine)
-            # Other listeners of this change come first, so nothing is proposed here.
+            # Use the timer, so that other listeners see the leadership change before any proposal.
             self._arm(0)
 
     def _applied(self, applied: Applied) -> None:
+        """Logs the leases that a log entry has ended, and adjusts the timer."""
         if not self._running:
             return
         for lost in applied.lost:
@@ -142,56 +151,60 @@ class Runner:
         if now >= self._reviewed_at + REVIEW_MS / 1000:
             self._arm(self._next_ms())
             return
-        # Entries follow each other closely. The stamps of this one are a few milliseconds old.
+        # Under load, asking all duties after each entry is too slow. The entry's timestamps are
+        # only milliseconds old, so they are good enough to tell whether a deadline is near.
         machine = self._replica.machine
         by_elapsed, by_wall = machine.next_due()
         is_near = min(by_elapsed - machine.elapsed_ms, by_wall - machine.wall_ms) < REVIEW_MS
         self._arm(self._next_ms() if is_near else REVIEW_MS)
 
     def _next_ms(self) -> float:
-        """How long until any duty has to be checked."""
+        """Returns the time until the next duty must be checked."""
         self._reviewed_at = self._loop.time()
-        replica, now = self._replica, self._loop.time()
-        machine, elapsed, wall = replica.machine, replica.cluster_time_ms(), replica.wall_ms()
-        waits = [
-            max(
-                duty.wake_ms(machine, elapsed, wall),
-                (self._paused_until.get(name, 0.0) - now) * 1000,
-            )
-            for name, duty in self._duties.items()
-            if name not in self._in_flight
-        ]
+        now = self._loop.time()
+        machine = self._replica.machine
+        elapsed_ms = self._replica.cluster_time_ms()
+        wall_ms = self._replica.wall_ms()
+        waits = []
+        for name, duty in self._duties.items():
+            if name not in self._in_flight:
+                wake_ms = duty.wake_ms(machine, elapsed_ms, wall_ms)
+                pause_ms = (self._paused_until.get(name, 0.0) - now) * 1000
+                waits.append(max(wake_ms, pause_ms))
         return min(waits, default=WARN_MS)
 
     def _arm(self, wait_ms: float) -> None:
-        """Sets the timer, unless it already rings early enough."""
-        at = self._loop.time() + max(wait_ms, LOOK_MIN_MS) / 1000
+        """Sets the timer to fire after `wait_ms`, unless it already fires by then."""
+        fire_at = self._loop.time() + max(wait_ms, LOOK_MIN_MS) / 1000
         if self._timer is not None:
-            if self._timer_at <= at:
+            if self._timer_at <= fire_at:
                 return
             self._timer.cancel()
-        self._timer_at = at
-        self._timer = self._loop.call_at(at, self._ring)
+        self._timer_at = fire_at
+        self._timer = self._loop.call_at(fire_at, self._ring)
 
     def _disarm(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
-    # --- what -------------------------------------------------------------------------------------
+    # --- running the duties -----------------------------------------------------------------------
 
     def _ring(self) -> None:
-        """Heartbeats that arrived while the process was suspended must be read first. libuv runs
-        timers before it reads sockets, and a callback of a callback afterwards."""
-        self._timer = None
-        self._loop.call_soon(self._loop.call_soon, self._turn, self._epoch)
+        """Schedules the duties to run after the event loop has read its sockets.
 
-    def _turn(self, epoch: int) -> None:
+        If the process was suspended, workers' heartbeats must be read before leases are expired.
+        libuv runs timers before it reads sockets, but runs a nested `call_soon` afterwards.
+        """
+        self._timer = None
+        self._loop.call_soon(self._loop.call_soon, self._run_duties, self._epoch)
+
+    def _run_duties(self, epoch: int) -> None:
         if epoch != self._epoch or not self._running:
             return
         try:
-            self._look()
-            self._warn_now_and_then()
+            self._propose_due()
+            self._warn_periodically()
             self._arm(self._next_ms())
         except Exception as error:
             log.exception(
@@ -200,32 +213,38 @@ class Runner:
             )
             self._on_failure(error)
 
-    def _look(self) -> None:
-        replica, now = self._replica, self._loop.time()
-        machine, elapsed, wall = replica.machine, replica.cluster_time_ms(), replica.wall_ms()
+    def _propose_due(self) -> None:
+        """Proposes the command of each duty that has work, unless the duty is paused or busy."""
+        replica = self._replica
+        now = self._loop.time()
+        machine = replica.machine
+        elapsed_ms = replica.cluster_time_ms()
+        wall_ms = replica.wall_ms()
         for name, duty in self._duties.items():
             if name in self._in_flight or self._paused_until.get(name, 0.0) > now:
                 continue
-            if duty.submits and not duty.wake_ms(machine, elapsed, wall) and self._is_held():
+            is_about_to_submit = duty.submits and duty.wake_ms(machine, elapsed_ms, wall_ms) == 0
+            if is_about_to_submit and self._is_held():
                 self._paused_until[name] = now + HELD_MS / 1000
                 continue
-            command = duty.propose(machine, elapsed, wall)
+            command = duty.propose(machine, elapsed_ms, wall_ms)
             if command is not None:
                 self._warn(duty)
-                self._in_flight[name] = _due(machine)
+                self._in_flight[name] = _fingerprint(machine)
                 self.proposed[name] += 1
                 replica.propose(command, self, (self._epoch, name))
 
     def _is_held(self) -> bool:
+        """Returns whether duties that submit tasks must pause (see `Duty.submits`)."""
         return self._replica.growth_refused() is not None or self._replica.clocks_jumped()
 
     def deliver(self, tag: tuple[int, str], value: Any) -> None:
-        """A proposal was carried out or refused."""
+        """Receives the result of a proposal from the replica."""
         epoch, name = tag
         if epoch != self._epoch:
             return
         self._reviewed_at = -inf
-        was_due = self._in_flight.pop(name)
+        fingerprint_before = self._in_flight.pop(name)
         refused = type(value) is Refusal
         if refused and self._refusals.get(name) != value.code:
             log.warning(
@@ -235,15 +254,15 @@ class Runner:
                 reason=value.message,
             )
         self._refusals[name] = value.code if refused else ""
-        if refused or was_due == _due(self._replica.machine):
+        if refused or fingerprint_before == _fingerprint(self._replica.machine):
             self._paused_until[name] = self._loop.time() + PAUSE_MS / 1000
         if refused:
             self._duties[name].begin(self._replica.machine)
-            self._arm(PAUSE_MS)  # no entry will wake it
+            self._arm(PAUSE_MS)  # there may be no log entry to restart the timer
 
     # --- warnings ---------------------------------------------------------------------------------
 
-    def _warn_now_and_then(self) -> None:
+    def _warn_periodically(self) -> None:
         now = self._loop.time()
         if now - self._warned_at >= WARN_MS / 1000:
             self._warned_at = now
@@ -259,8 +278,8 @@ class Runner:
         self._warnings[duty.name] = text
 
 
-def _due(machine: Machine) -> Any:
-    """Values that a useful proposal changes: the next deadlines, and counts."""
+def _fingerprint(machine: Machine) -> Any:
+    """Returns the deadlines and counters whose change shows that a proposal had an effect."""
     stats = machine.ask(GetStats())
     fired = machine.state.memory(Schedules).fired
     return machine.next_due(), machine.next_retention(), stats.states, stats.totals, fired
