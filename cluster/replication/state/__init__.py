@@ -1,1 +1,1 @@
-"""Committed entries become the state: the machine, its latest changes, the synced batches."""
+"""Applies committed log entries to the state machine, and writes its changes to disk."""

@@ -1,9 +1,10 @@
-"""Applies entries to the machine, and writes the state to disk.
+"""Applies committed Raft entries to the state machine, and prepares writes of the state.
 
-    Raft --entry--> Machine over Overlay --about once a second--> StateStore, in one synced batch
+The machine's changes first go to the `Overlay`, a write buffer in memory. About once a second they
+are written to the `StateStore` in one synced batch. The state on disk therefore always includes
+exactly the entries up to some index, and the synced log contains the entry at that index.
 
-The state on disk always includes exactly the entries up to one index, and the synced log holds that
-entry. The driver owns the applier and calls it on the loop. Writes run in an executor of their own.
+The replication driver calls the applier on the event loop. Writes run in a separate thread.
 """
 
 from __future__ import annotations
@@ -33,8 +34,9 @@ from taskq.machine.store.young import HEAD_SIZE_MAX
 # The overlay is written when it has this size or this age.
 OVERLAY_SIZE_MAX = 8 * MIB
 WRITE_BEHIND_SECS = 1.0
-# A write makes records for young tasks that would soon end without them. So both limits double with
-# this many such tasks, and treble with twice as many, if workers are claiming.
+# The machine holds back the records of new tasks, because short tasks end without needing them. A
+# write forces those records to be created. So while workers are claiming, both limits above double
+# at this number of held-back tasks, and treble at twice this number.
 HELD_BACK_COUNT = 2_048
 
 Changes = dict[bytes, bytes | None]
@@ -43,7 +45,7 @@ log = structlog.get_logger(__name__)
 
 
 class Applier:
-    """Machine, overlay and state of one node. `index`: the last applied entry."""
+    """Owns a node's state machine, its write buffer and its state on disk."""
 
     def __init__(
         self,
@@ -51,8 +53,11 @@ class Applier:
         build: Build = OWN_BUILD,
         skips: Mapping[int, int] = MappingProxyType({}),
     ) -> None:
-        """`skips`: index -> checksum of entries that an operator told this node to skip. Raises
-        FolderRefused and OtherVersionNeeded if only another version can read the state."""
+        """Loads the state machine from `store`.
+
+        `skips` holds the entries that an operator told this node to skip, as checksums by index.
+        Raises `FolderRefused` or `OtherVersionNeeded` if this version cannot read the state.
+        """
         _check_format(store, build)
         self._build = build
         self._skips = skips
@@ -60,11 +65,11 @@ class Applier:
         self._overlay = Overlay(store)
         self._listeners: list[Callable[[Applied], None]] = []
         self.machine = Machine(self._overlay, build.level_max)
-        self._overlay.take_digest()
-        self.digests = Digests(store.index, store.digest)
-        self.index = store.index
-        self._terms = store.terms
-        self._claimed = self.machine.state.counters.claimed  # at the last write
+        self._overlay.take_digest()  # resets the checksum, so that it covers only entries
+        self.digests = Digests(store.index, store.digest)  # checksums for comparing nodes' states
+        self.index = store.index  # the last applied entry
+        self._terms = store.terms  # the Raft terms of the last two applied entries
+        self._claimed = self.machine.state.counters.claimed  # the claim count at the last write
 
     @property
     def written_index(self) -> int:
@@ -76,8 +81,11 @@ class Applier:
         self._listeners.append(listener)
 
     def apply(self, entry: bytes) -> Applied:
-        """Applies our part of an entry. Raises OtherVersionNeeded. The entry then has changed
-        nothing, neither in memory nor on disk."""
+        """Applies the commands in an entry, and returns their results.
+
+        Raises `OtherVersionNeeded` if this version cannot read the entry. Nothing has changed in
+        that case, either in memory or on disk.
+        """
         index = max(self.index, 1) + 1  # entry 1 is the same no-op in every log
         if index in self._skips and crc32(entry) == self._skips[index]:
             log.critical("an entry was skipped at an operator's request", index=index)
@@ -89,7 +97,7 @@ class Applier:
             raise OtherVersionNeeded(text) from error
 
     def voters(self) -> Voters | None:
-        """The set of members in the state; None if the founding set was never changed."""
+        """Returns the stored members, or None if they have not changed since the founding."""
         record = self._overlay.get(keys.MEMBERS)
         return None if record is None else decode_record(record)
 
@@ -98,7 +106,10 @@ class Applier:
         self._overlay.put(keys.MEMBERS, encode_record(voters))
 
     def applied(self, index: int, term: int, result: Applied | None) -> None:
-        """An entry of any kind was applied, and its results were delivered."""
+        """Advances `index` past an entry whose results were delivered, and notifies listeners.
+
+        `result` is None for an entry without commands, such as a membership change.
+        """
         assert index == self.index + 1 or self.index == 0, f"entry {index} after {self.index}"
         self.index = index
         self.digests.add(index, self._overlay.take_digest())
@@ -109,40 +120,47 @@ class Applier:
 
     @property
     def wants_write(self) -> bool:
-        """Whether the overlay is large enough to be written at once. Without claims half the size
-        is enough: no task would end in memory."""
+        """Whether the overlay is large enough to be written now.
+
+        If no task was claimed since the last write, half the limit is enough. Waiting would save
+        nothing, because no new task is about to end.
+        """
         if self.machine.state.counters.claimed == self._claimed:
             return self._overlay.size >= OVERLAY_SIZE_MAX // 2
         return self.is_full
 
     @property
     def is_full(self) -> bool:
-        """Whether the overlay has reached its limit, without the layer that is being written."""
+        """Whether the overlay has reached its limit, not counting changes being written."""
         return self._overlay.size >= OVERLAY_SIZE_MAX * self.write_delay_factor
 
     @property
     def write_delay_factor(self) -> int:
-        """The factor for size and age at which the overlay is written: from 1 to 3."""
+        """The multiplier, from 1 to 3, of the size and age at which the overlay is written."""
         state = self.machine.state
-        passing = min(state.tasks.held_back_count, state.counters.claimed - self._claimed)
-        return min(1 + passing // HELD_BACK_COUNT, 3)
+        short_lived_count = min(state.tasks.held_back_count, state.counters.claimed - self._claimed)
+        return min(1 + short_lived_count // HELD_BACK_COUNT, 3)
 
     @property
     def unwritten(self) -> bool:
-        """Whether the state on disk is behind."""
+        """Whether any applied entry is missing from the state on disk."""
         return self.index > self._store.index
 
     @property
     def unwritten_size(self) -> int:
-        """Bytes that the state on disk is behind, about."""
+        """The approximate size in bytes of the changes that are not on disk yet."""
         held_back = self.machine.state.tasks.held_back_count * HEAD_SIZE_MAX
         return self._overlay.unwritten_size + held_back
 
     def begin_write(self) -> Callable[[], None]:
-        """Freezes the changes and returns the function that writes them. The function blocks, so
-        run it in the state's executor; it raises StorageFailed and DataDamaged. Call `end_write` on
-        the loop when it has returned."""
-        changes, index, terms = self._overlay.begin_write(), self.index, self._terms
+        """Freezes the current changes, and returns a function that writes them.
+
+        The function blocks, so run it in the state's executor. It may raise `StorageFailed` or
+        `DataDamaged`. When it has returned, call `end_write` on the event loop.
+        """
+        changes = self._overlay.begin_write()
+        index = self.index
+        terms = self._terms
         digest = self.digests.digest
         self._claimed = self.machine.state.counters.claimed
 
@@ -153,16 +171,20 @@ class Applier:
         return write
 
     def end_write(self) -> None:
-        """The write returned: the state on disk includes the entries up to its beginning."""
+        """Releases the frozen changes, which are now on disk."""
         self._overlay.end_write()
 
 
 def _check_format(store: StateStore | UnreadState, build: Build) -> None:
-    clocks = store.get(keys.CLOCKS)  # every entry writes them
-    if clocks is not None and (found := format_of(clocks)) != keys.FORMAT:
+    """Raises an error if this version cannot read the stored state."""
+    clocks = store.get(keys.CLOCKS)
+    if clocks is None:
+        return  # every entry writes this record, so the state is empty
+    found = format_of(clocks)
+    if found != keys.FORMAT:
         raise FolderRefused(
             f"the state has records of format {found}, and this version needs format {keys.FORMAT}."
             " Nothing was changed. Start the version that wrote them"
         )
-    if clocks is not None:
-        refuse_state(build, load_level(store.get(keys.LEVEL))[0])
+    level = load_level(store.get(keys.LEVEL))[0]
+    refuse_state(build, level)

@@ -1,4 +1,4 @@
-"""The changes that one write takes to the disk."""
+"""Holds the buffered state changes that `Overlay` hands over to be written in one batch."""
 
 from __future__ import annotations
 
@@ -8,9 +8,14 @@ from typing import Any
 
 
 class FrozenLayer(ChainMap[bytes, bytes | None]):
-    """Dictionaries that have no key in common, as one. Merging them would stop the loop for
-    milliseconds."""
+    """A combined view of dictionaries with disjoint keys. A value of None marks a deleted key.
+
+    Merging the dictionaries instead would block the event loop for milliseconds.
+    """
 
     def items(self) -> Any:
-        """The pairs, once. `ChainMap` would search all dictionaries for each key."""
+        """Returns an iterator over all keys and values.
+
+        It is faster than `ChainMap.items`, which searches all dictionaries for each key.
+        """
         return chain.from_iterable(part.items() for part in self.maps)

@@ -1,11 +1,12 @@
-"""Knows without a look at the disk that most new task ids are not there.
+"""Avoids disk reads for task ids that are newer than every stored id.
 
-Each submit asks whether its id is known. Most ids are UUIDv7, which begin with the time at which
-they were made. So nearly all are greater than the greatest one that was ever written. Any other id
-is looked up: a clock that is wrong costs time, and never changes an answer.
+Each submit checks whether its id already exists. Most ids are UUIDv7, which begin with their
+creation time. A new id is therefore almost always greater than all stored ids, and cannot be on
+disk. Any other id is looked up normally, so a wrong clock costs time but never changes an answer.
 
-Records that ids share are named after their first bytes. Random ids share none, and most of them
-are greater than every such name.
+A *shared* record holds several ids with a common prefix, and uses that prefix as its key. Random
+ids are not stored in shared records, and most are greater than all such keys. So for shared
+records, the shortcut also works for random ids.
 """
 
 from __future__ import annotations
@@ -13,58 +14,67 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-# A key is the byte of its family and an id.
+# A key consists of one byte for its family (the kind of record) and a 16-byte id.
 _KEY_SIZE: Final = 17
+# The position in a key of the byte whose upper four bits are the UUID's version.
 _VERSION_AT: Final = 7
-# The first byte of a UUIDv7 is less than this until the year 2109. That of most random ids is not.
+# The first byte of a UUIDv7 stays below this until the year 2109. In most random ids it is higher.
 _FIRST_BYTE_END: Final = 4
-# Keys of other ids that the search for the greatest UUIDv7 passes at most.
+# The search for the greatest UUIDv7 gives up after skipping this many other ids.
 _PASSED_COUNT_MAX: Final = 10_000
 
 
 class NewestId:
-    """For one family of keys. It rules nothing out before `learn`. If the records are `shared`,
-    every key counts, otherwise only those of a UUIDv7."""
+    """Keeps an upper bound on the keys that begin with the byte `family`.
+
+    If `shared` is true, all these keys are tracked. Otherwise only keys with a UUIDv7 are. No key
+    is ruled out until `learn` has been called.
+    """
 
     def __init__(self, family: bytes, *, shared: bool = False) -> None:
         self.family = family
         self._shared = shared
-        # Greater than each key that counts.
-        self.end = bytes((family[0] + 1,)) if shared else family + bytes((_FIRST_BYTE_END,))
-        self.is_known = False
-        self._bound = self.end  # no key on disk that counts is greater
-        self._noted = family  # nor is any that was given to `note`
+        # `end` is greater than every key that can be tracked.
+        if shared:
+            self.end = bytes((family[0] + 1,))
+        else:
+            self.end = family + bytes((_FIRST_BYTE_END,))
+        self.is_known = False  # whether `learn` has been called
+        self._bound = self.end  # an upper bound on the tracked keys on disk
+        self._noted = family  # the greatest tracked key that was written to memory
 
     def rules_out(self, key: bytes) -> bool:
-        """Whether the disk certainly lacks this key of the family."""
-        return key > self._bound and self._counts(key)
+        """Returns whether the key is certainly not on disk."""
+        return key > self._bound and self._is_tracked(key)
 
     def is_new(self, key: bytes) -> bool:
-        """Whether neither the disk nor memory has this key of the family."""
+        """Returns whether the key is certainly neither on disk nor in memory."""
         return key > self._noted and self.rules_out(key)
 
     def learn(self, pairs: Iterable[tuple[bytes, bytes]]) -> None:
-        """`pairs`: those of the family on disk before `end`, the greatest first."""
+        """Sets the bound from the family's stored records below `end`, in descending order."""
         bound = self.family
         for count, (key, _) in enumerate(pairs):
-            if self._counts(key) or count == _PASSED_COUNT_MAX:
+            if self._is_tracked(key) or count == _PASSED_COUNT_MAX:
                 bound = key
                 break
-        self._bound, self.is_known = bound, True
+        self._bound = bound
+        self.is_known = True
 
     def note(self, key: bytes) -> None:
-        """A key is written to memory."""
-        if key > self._noted and self._counts(key):
+        """Records that a key was written to memory."""
+        if key > self._noted and self._is_tracked(key):
             self._noted = key
 
     def freeze(self) -> None:
-        """The keys that were noted are about to be written to the disk."""
+        """Raises the bound to cover the keys in memory, which are about to be written to disk."""
         if self._noted > self._bound:
             self._bound = self._noted
 
-    def _counts(self, key: bytes) -> bool:
+    def _is_tracked(self, key: bytes) -> bool:
         return self._shared or _is_timed(key)
 
 
 def _is_timed(key: bytes) -> bool:
+    """Returns whether the key contains a UUIDv7."""
     return len(key) == _KEY_SIZE and key[1] < _FIRST_BYTE_END and key[_VERSION_AT] >> 4 == 7

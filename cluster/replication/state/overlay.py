@@ -1,14 +1,18 @@
-"""The node's view of the state: recent changes in dictionaries, over the state on disk.
+"""Buffers recent changes to the state in memory, on top of the key-value store on disk.
 
-The changes of about a second go to disk in one batch. So a task that is submitted, claimed and
-completed within that time costs one record. There are three layers, the newest first: the one that
-changes, `writing` (frozen, being written), and the store.
+About a second of changes is written in one batch. So a task that is submitted, claimed and
+completed within that time costs only one record. A read checks three layers, in this order:
 
-A key that was created and deleted within one layer is never written to disk (`create`). So the
-first layer has two parts: `made` holds keys that no lower layer has, `changed` holds keys that hide
-an older value or a deletion below.
+    1. The current changes.
+    2. The frozen changes that are being written.
+    3. The store.
 
-The applier owns it; the machine sees it as a `View`.
+A key that is created and deleted within the current layer never reaches the disk.
+
+Writes also feed a *digest*, a checksum with which nodes compare their states. The methods named
+`..._uncompared` leave the digest unchanged.
+
+`Applier` owns the overlay, and the state machine uses it through the `View` interface.
 """
 
 from __future__ import annotations
@@ -23,19 +27,19 @@ from cluster.storage.state.state_records import after_prefix
 from taskq.machine.records import keys
 from taskq.machine.records.sorted_keys import SortedKeys
 
-# Memory of a changed key, roughly: the key, a small value, the dictionary slot and the objects.
+# The approximate memory that one changed key uses, including a small value and Python's overhead.
 ENTRY_SIZE: Final = 256
-# Values up to here are in `ENTRY_SIZE`; larger ones are counted by their bytes.
+# `ENTRY_SIZE` covers values up to this size. The length of a larger value is added to it.
 SMALL_SIZE: Final = 128
-# The value that the digest uses for a deleted key. No record has it.
+# The value that represents a deletion in the digest. No real record has this value.
 _GONE: Final = b"\0"
-# From so many ids read or written in one layer on, it pays to search the disk for the newest, once.
+# Once a layer reads or writes this many ids, it pays to find the newest id on disk (`NewestId`).
 BUSY_COUNT = 500
-# Keys that are read from the store between two writes before a `StateReader` takes over. So few
-# reads cause no merges, and cost less than opening its iterators.
+# After this many store reads between two writes, further reads use a `StateReader`. Fewer reads
+# cause no LevelDB compactions, and cost less than opening the reader's iterators.
 DIRECT_READ_COUNT = 128
-# The families of small records that a backlog reads all the time. An iterator also loads the
-# records next to the wanted one, so families with large values are not among them.
+# The kinds of small records that are read constantly under a backlog, and may use that reader.
+# Large records are excluded, because an iterator also loads the neighbours of the wanted record.
 _SMALL_FAMILIES: Final = (
     keys.TASK,
     keys.BUNDLE,
@@ -48,7 +52,7 @@ _SMALL_FAMILIES: Final = (
 
 
 class Reader(Protocol):
-    """What `Store.reader` returns: `cluster.storage.state.gaps.reader.StateReader`."""
+    """Reads many single keys efficiently. `StateReader` implements it."""
 
     def get(self, key: bytes) -> bytes | None: ...
 
@@ -56,7 +60,7 @@ class Reader(Protocol):
 
 
 class Store(Protocol):
-    """What the overlay lies over: `cluster.storage.state.state_store.StateStore`."""
+    """The key-value store on disk. `StateStore` implements it."""
 
     def get(self, key: bytes) -> bytes | None: ...
 
@@ -77,35 +81,43 @@ Value = bytes | None  # None marks a deleted key
 
 
 _READY: Final[int] = keys.READY[0]
-_QUEUE: Final[int] = -keys.PLACE_SIZE  # the end of the queue's name in a key of a ready task
+_QUEUE: Final[int] = -keys.PLACE_SIZE  # `key[:_QUEUE]` identifies the queue of a ready task
 
 
 class _Family:
-    """The layers of the keys with one first byte. A scan needs its family in order. So ready tasks
-    are a family for each queue: the windows of many queues are refilled often."""
+    """The in-memory layers of one *family*, which is all keys with the same first byte.
+
+    A scan has to sort its whole family. Ready tasks are scanned often, so they are divided further,
+    into one family per queue.
+    """
 
     __slots__ = ("changed", "is_small", "made", "newest", "order", "writing")
 
     def __init__(self) -> None:
-        self.made: dict[bytes, Value] = {}
-        self.changed: dict[bytes, Value] = {}
-        self.writing: dict[bytes, Value] = {}
-        self.newest: NewestId | None = None
-        self.order = SortedKeys()
+        # The current layer consists of `made` and `changed`.
+        self.made: dict[bytes, Value] = {}  # new keys, which no lower layer has
+        self.changed: dict[bytes, Value] = {}  # keys that may override a lower layer
+        self.writing: dict[bytes, Value] = {}  # the frozen layer
+        self.newest: NewestId | None = None  # set for some families that are keyed by task id
+        self.order = SortedKeys()  # the keys of all three dicts, for scans
         self.is_small = False  # whether it is one of `_SMALL_FAMILIES`
 
     def note(self, key: bytes) -> None:
+        """Reports a written key to `newest` and `order`."""
         if self.newest is not None:
             self.newest.note(key)
         if self.order.is_kept:
             self.order.add(key)
 
     def has(self, key: bytes) -> bool:
-        """Whether a layer hides what the store has for a key."""
+        """Returns whether memory holds a value or a deletion for the key."""
         return key in self.made or key in self.changed or key in self.writing
 
     def first(self, found: Iterator[bytes], prefix: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-        """The first `limit` pairs of these keys that are not deleted, while they have `prefix`."""
+        """Returns up to `limit` keys from `found` with their values, skipping deleted keys.
+
+        Stops at the first key that does not begin with `prefix`.
+        """
         pairs: list[tuple[bytes, bytes]] = []
         for key in found:
             if len(pairs) == limit or not key.startswith(prefix):
@@ -118,9 +130,12 @@ class _Family:
         return pairs
 
     def freeze(self) -> None:
+        """Turns the current layer into the frozen layer, and starts an empty one."""
         assert not self.writing, "one write at a time"
         self.made.update(self.changed)
-        self.writing, self.made, self.changed = self.made, {}, {}
+        self.writing = self.made
+        self.made = {}
+        self.changed = {}
         if self.newest is not None:
             self.newest.freeze()
 
@@ -132,9 +147,9 @@ class Overlay:
         self._store = store
         self._by_byte = [_Family() for _ in range(256)]
         self._by_queue: dict[bytes, _Family] = {}
-        self.size = 0  # bytes that wait to be written, about
-        self._writing_size = 0  # `size` when it was frozen
-        self._said: list[bytes] = []  # keys and values since the last `take_digest`
+        self.size = 0  # the approximate bytes in the current layer
+        self._writing_size = 0  # the same for the frozen layer
+        self._digest_parts: list[bytes] = []  # keys and values since the last `take_digest`
         self._newest = [
             NewestId(keys.TASK),
             NewestId(keys.FORGOTTEN),
@@ -147,8 +162,8 @@ class Overlay:
             self._family_of(family).is_small = True
         self._reader: Reader | None = None  # open until the next `end_write`
         self._read_count = 0  # keys that a reader could have read since the last `end_write`
-        self._id_read_count = 0  # ids that were looked up below the first layer since it began
-        self._is_busy = False  # whether the frozen layer had many
+        self._id_read_count = 0  # id lookups that missed the current layer
+        self._is_busy = False  # whether the frozen layer reached `BUSY_COUNT`
         self._write_out: Callable[[bytes], None] = lambda family: None
 
     def _family_of(self, key: bytes) -> _Family:
@@ -156,24 +171,32 @@ class Overlay:
             return self._by_byte[key[0]]
         family = self._by_queue.get(key[:_QUEUE])
         if family is None:
-            family = self._by_queue[key[:_QUEUE]] = _Family()
+            family = _Family()
+            self._by_queue[key[:_QUEUE]] = family
         return family
 
     def on_need(self, write_out: Callable[[bytes], None]) -> bool:
+        """Registers a callback that stores the records which the machine has held back.
+
+        It is called with a family's first byte before that family is scanned or written. Returns
+        True, because this view allows records to be held back.
+        """
         self._write_out = write_out
         return True
 
     def compare(self, parts: list[bytes]) -> None:
-        self._said += parts
+        """Adds data to the digest without storing it."""
+        self._digest_parts += parts
 
     def take_digest(self) -> int:
-        """The digest of the writes since the last call, without uncompared ones (A14)."""
-        said, self._said = self._said, []
-        return crc32(b"".join(said))
+        """Returns the digest of writes since the last call (rule A14 in `cluster/DESIGN.md`)."""
+        parts = self._digest_parts
+        self._digest_parts = []
+        return crc32(b"".join(parts))
 
     @property
     def unwritten_size(self) -> int:
-        """`size`, with the bytes that are being written."""
+        """The approximate bytes in the current and the frozen layer together."""
         return self.size + self._writing_size
 
     def get(self, key: bytes) -> bytes | None:
@@ -196,8 +219,11 @@ class Overlay:
         return self._store.get(key) if reader is None else reader.get(key)
 
     def _reader_for(self, count: int) -> Reader | None:
-        """Counts keys that are about to be read, and returns the reader if the store is read often.
-        It is opened only if a write will follow, whose end closes it."""
+        """Counts `count` upcoming store reads. Returns a reader if reads are frequent, or None.
+
+        A reader is opened only while there are unwritten changes, because `end_write` must close
+        it.
+        """
         self._read_count += count
         if self._reader is None and self._read_count > DIRECT_READ_COUNT and self.unwritten_size:
             self._reader = self._store.reader()
@@ -213,15 +239,15 @@ class Overlay:
         return [found[key] for key in wanted]
 
     def get_many(self, wanted: Sequence[bytes]) -> list[bytes | None]:
-        below = [key for key in wanted if not self._family_of(key).has(key)]
-        values = self._get_stored(below)
-        if len(below) == len(wanted):
+        disk_keys = [key for key in wanted if not self._family_of(key).has(key)]
+        values = self._get_stored(disk_keys)
+        if len(disk_keys) == len(wanted):
             return values
-        found = dict(zip(below, values, strict=True))
+        found = dict(zip(disk_keys, values, strict=True))
         return [found[key] if key in found else self.get(key) for key in wanted]
 
     def put(self, key: bytes, value: bytes) -> None:
-        self._say(key, value)
+        self._add_to_digest(key, value)
         self.put_uncompared(key, value)
 
     def put_uncompared(self, key: bytes, value: bytes) -> None:
@@ -234,7 +260,8 @@ class Overlay:
             self._change(family, key, value)
 
     def create(self, key: bytes, value: bytes) -> None:
-        self._say(key, value)
+        """Stores a key that the caller knows to be absent."""
+        self._add_to_digest(key, value)
         self.create_uncompared(key, value)
 
     def create_uncompared(self, key: bytes, value: bytes) -> None:
@@ -247,7 +274,7 @@ class Overlay:
             self.size += ENTRY_SIZE + _extra_size(value)
 
     def delete(self, key: bytes) -> None:
-        self._say(key, _GONE)
+        self._add_to_digest(key, _GONE)
         self.delete_uncompared(key)
 
     def delete_uncompared(self, key: bytes) -> None:
@@ -259,23 +286,29 @@ class Overlay:
             del family.made[key]
             self.size -= ENTRY_SIZE + _extra_size(old)
 
-    def _say(self, key: bytes, value: bytes) -> None:
-        self._said.append(key)
-        self._said.append(value)
+    def _add_to_digest(self, key: bytes, value: bytes) -> None:
+        self._digest_parts.append(key)
+        self._digest_parts.append(value)
 
     def _change(self, family: _Family, key: bytes, value: Value) -> None:
         family.note(key)
         count = len(family.changed)
         family.changed[key] = value
-        self.size += (len(family.changed) - count) * ENTRY_SIZE + _extra_size(value or b"")
+        added_count = len(family.changed) - count  # 0 if the key was already there
+        self.size += added_count * ENTRY_SIZE + _extra_size(value or b"")
 
     def scan(self, prefix: bytes, after: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
         if limit <= 0:
             return []
         family = self._in_order(prefix)
-        start = prefix if after is None or after < prefix else after + b"\0"
-        mine = family.first(family.order.ascending(start), prefix, limit)
-        return _merged(family, mine, self._store.iterate(prefix, start), limit, is_ascending=True)
+        if after is None or after < prefix:
+            start = prefix
+        else:
+            start = after + b"\0"  # the smallest key greater than `after`
+        buffered = family.first(family.order.ascending(start), prefix, limit)
+        return _merged(
+            family, buffered, self._store.iterate(prefix, start), limit, is_ascending=True
+        )
 
     def scan_back(
         self, prefix: bytes, before: bytes | None, limit: int
@@ -286,51 +319,57 @@ class Overlay:
         stop = after_prefix(prefix)
         if before is not None and (stop is None or before < stop):
             stop = before
-        mine = family.first(family.order.descending(stop), prefix, limit)
+        buffered = family.first(family.order.descending(stop), prefix, limit)
         stored = self._store.iterate_back(prefix, before)
-        return _merged(family, mine, stored, limit, is_ascending=False)
+        return _merged(family, buffered, stored, limit, is_ascending=False)
 
     def _in_order(self, prefix: bytes) -> _Family:
-        """The layers of all keys that may begin with the prefix, ready to be read in order."""
+        """Returns a sorted family that includes all buffered keys with this prefix."""
         self._write_out(prefix[:1])
-        queue, end, _ = prefix.partition(b"\0")
+        queue, separator, _ = prefix.partition(b"\0")
         if prefix[0] != _READY:
             family = self._by_byte[prefix[0]]
-        elif end:
-            family = self._by_queue.get(queue + end) or _Family()
+        elif separator:
+            family = self._by_queue.get(queue + separator) or _Family()
         else:
+            # The prefix may match several queues, so combine them in a temporary family.
             family = _Family()
-            for name, one in self._by_queue.items():
+            for name, queue_family in self._by_queue.items():
                 if name.startswith(prefix):
-                    family.made.update(one.made)
-                    family.changed.update(one.changed)
-                    family.writing.update(one.writing)
+                    family.made.update(queue_family.made)
+                    family.changed.update(queue_family.changed)
+                    family.writing.update(queue_family.writing)
         family.order.update(family.made, family.changed, family.writing)
         return family
 
     def begin_write(self) -> FrozenLayer:
-        """Freezes what has changed and hands it out; a new layer takes what changes from now on."""
+        """Freezes the current changes and returns them. Later changes go to a new layer."""
         for held_back in (keys.TASK, keys.READY, keys.CLAIM):
             self._write_out(held_back)
-        self._writing_size, self.size = self.size, 0
+        self._writing_size = self.size
+        self.size = 0
         parts: list[dict[bytes, Value]] = []
         for family in (*self._by_byte, *self._by_queue.values()):
             if family.made or family.changed or family.writing:
                 family.freeze()
                 parts.append(family.writing)
         task_count = self._id_read_count + len(self._family_of(keys.TASK).writing)
-        self._is_busy, self._id_read_count = task_count >= BUSY_COUNT, 0
+        self._is_busy = task_count >= BUSY_COUNT
+        self._id_read_count = 0
         return FrozenLayer(*parts)
 
     def learn_newest_ids(self) -> None:
-        """For the thread that writes, after its write and before `end_write`: the search may pass
-        many deleted keys. Raises what a read of the store raises."""
+        """Finds the newest ids on disk, if the node is busy and does not know them yet.
+
+        The search may be slow because of deleted keys. So the writer thread calls this, after its
+        write and before `end_write`. Read errors of the store are propagated.
+        """
         for newest in self._newest:
             if self._is_busy and not newest.is_known:
                 newest.learn(self._store.iterate_back(newest.family, newest.end))
 
     def end_write(self) -> None:
-        """The store holds what `begin_write` handed out."""
+        """Discards the frozen layer, which the store now contains."""
         if self._reader is not None:
             self._reader.close()  # it may not see that write
             self._reader = None
@@ -340,31 +379,34 @@ class Overlay:
                 family.writing = {}
                 family.order.drop()
         self._by_queue = {
-            key: one for key, one in self._by_queue.items() if one.made or one.changed
+            key: queue_family
+            for key, queue_family in self._by_queue.items()
+            if queue_family.made or queue_family.changed
         }
         self._writing_size = 0
 
 
 def _merged(
     family: _Family,
-    mine: list[tuple[bytes, bytes]],
+    buffered: list[tuple[bytes, bytes]],
     stored: Iterator[tuple[bytes, bytes]],
     limit: int,
     *,
     is_ascending: bool,
 ) -> list[tuple[bytes, bytes]]:
-    """The first `limit` pairs of the layers (`mine`) and of the store together."""
+    """Merges sorted pairs from memory and from the store, and returns the first `limit`."""
     found: list[tuple[bytes, bytes]] = []
     position = 0
     for key, value in stored:
-        while position < len(mine) and (mine[position][0] < key) == is_ascending:
-            found.append(mine[position])
+        # First take the buffered pairs that precede this key in the direction of the scan.
+        while position < len(buffered) and (buffered[position][0] < key) == is_ascending:
+            found.append(buffered[position])
             position += 1
         if not family.has(key):
             found.append((key, value))
         if len(found) >= limit:
             return found[:limit]
-    return found + mine[position : position + limit - len(found)]
+    return found + buffered[position : position + limit - len(found)]
 
 
 def _extra_size(value: bytes) -> int:

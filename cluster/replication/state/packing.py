@@ -1,4 +1,8 @@
-"""Group commit: packs proposals into entries that are quick to apply and fit into the log."""
+"""Packs commands into Raft log entries (group commit).
+
+A *proposal* is a command that waits to enter the log. An entry is limited in bytes, and also in
+*weight*, which estimates the work of applying it. One task weighs about 1.
+"""
 
 from __future__ import annotations
 
@@ -12,57 +16,78 @@ from taskq.machine.records.entry import encode_entry
 from taskq.messages.flow import Enqueue
 from taskq.registry import weigh
 
-Proposal = tuple[Any, Sink, Any]  # command, sink, tag
+# (command, sink, tag). The sink, usually the client's session, receives the result with the tag.
+Proposal = tuple[Any, Sink, Any]
+# The proposals in one entry, and the encoded entry.
 Part = tuple[list[Proposal], bytes]
 
-# Large commands make way for single submits for so many splits after the last such submit.
-_MINDFUL_COUNT: Final = 200
+# After a single submit, large commands are throttled for this many calls of `Overtaking.split`.
+_THROTTLED_SPLIT_COUNT: Final = 200
 
 
 class Overtaking:
-    """Lets single submits pass large commands.
+    """Lets submits of a single task overtake large commands, to keep their latency low.
 
-    A submit waits for every entry before it in the log. So while single submits come, the log gets
-    only one full entry of other commands at a time, and the rest stay behind, in their order.
-    Otherwise nothing stays behind: it is faster to write one entry while another is applied.
+    A submit waits for every entry before it in the log. So while single submits keep arriving,
+    other commands are throttled to one full entry at a time, and keep their order. At other times
+    nothing is throttled, because it is faster to write one entry while another is applied.
     """
 
     def __init__(self) -> None:
         self.holds = False  # whether the last split has left something for later
-        self._mindful = 0
+        self._throttled_splits_left = 0
 
     def split(
         self, waiting: list[Proposal], unapplied: dict[int, list[Proposal]], is_writing: bool
     ) -> tuple[list[Proposal], list[Proposal]]:
-        """The proposals for the next entries, and those that wait. No command passes an earlier one
-        of its own connection. While the state `is_writing`, large commands all wait: the two
-        threads would pass the interpreter lock to and fro, and both take several times as long."""
-        singles = [_is_single(one[0]) for one in waiting]
+        """Divides `waiting` into the proposals to write now and those to keep for later.
+
+        No command overtakes an earlier command of the same connection.
+
+        - `unapplied`: the proposals that are in the log but not yet applied, by entry.
+        - `is_writing`: whether another thread is writing the state. Throttled large commands then
+          all wait, because competing for the interpreter lock makes both threads several times
+          slower.
+        """
+        singles = [_is_single(proposal[0]) for proposal in waiting]
         self.holds = False
-        self._mindful = _MINDFUL_COUNT if True in singles else self._mindful - 1
-        if self._mindful <= 0 or False not in singles:
+        if True in singles:
+            self._throttled_splits_left = _THROTTLED_SPLIT_COUNT
+        else:
+            self._throttled_splits_left -= 1
+        if self._throttled_splits_left <= 0 or False not in singles:
             return waiting, []
-        used = 0
+        used_weight = 0
         for batch in unapplied.values():
-            used += sum([weigh(one[0]) for one in batch if not _is_single(one[0])])
-        passing: list[Proposal] = []
+            for command, _, _ in batch:
+                if not _is_single(command):
+                    used_weight += weigh(command)
+        overtaking: list[Proposal] = []
         fitting: list[Proposal] = []
         later: list[Proposal] = []
-        passed: set[int] = set()
+        # The connections with an earlier command that their submits must not overtake.
+        ordered_sinks: set[int] = set()
         for proposal, is_single in zip(waiting, singles, strict=True):
-            if is_single and id(proposal[1]) not in passed:
-                passing.append(proposal)
+            command, sink, _ = proposal
+            if is_single and id(sink) not in ordered_sinks:
+                overtaking.append(proposal)
                 continue
-            passed.add(id(proposal[1]))
-            weight = weigh(proposal[0])
+            ordered_sinks.add(id(sink))
+            weight = weigh(command)
             if is_writing:
-                fits = used + weight <= ENTRY_WEIGHT // 2
+                fits = used_weight + weight <= ENTRY_WEIGHT // 2
             else:
-                fits = used + weight <= ENTRY_WEIGHT or used < ENTRY_WEIGHT // 4
-            (fitting if fits and not later else later).append(proposal)
-            used += weight
+                # While the log is almost idle, a command of any weight may enter.
+                fits = used_weight + weight <= ENTRY_WEIGHT or used_weight < ENTRY_WEIGHT // 4
+            if fits and not later:
+                fitting.append(proposal)
+            else:
+                later.append(proposal)
+            used_weight += weight
         self.holds = bool(later)
-        return (passing + fitting, later) if later or used >= ENTRY_WEIGHT else (waiting, [])
+        if later or used_weight >= ENTRY_WEIGHT:
+            return overtaking + fitting, later
+        return waiting, []
 
 
 def _is_single(command: Any) -> bool:
@@ -71,46 +96,56 @@ def _is_single(command: Any) -> bool:
 
 
 def count_for_round(waiting: list[Proposal]) -> int:
-    """Returns how many proposals one round packs: about one full entry, and at least one proposal.
-    Encoding, sending and writing more would keep the leader from its heartbeats.
+    """Returns how many proposals to pack at a time: about one full entry, and at least one.
 
-    It goes by the `size` of their tags. A tag without one stands for a small command."""
+    Encoding, sending and writing more at once would delay the leader's heartbeats. A command's size
+    is read from its tag. If the tag has no `size`, the command is assumed to be small.
+    """
     size = 0
-    for index, proposal in enumerate(waiting):
-        size += getattr(proposal[2], "size", 0)
-        if size > ENTRY_SIZE_MAX and index:
+    for index, (_, _, tag) in enumerate(waiting):
+        size += getattr(tag, "size", 0)
+        if size > ENTRY_SIZE_MAX and index > 0:
             return index
     return len(waiting)
 
 
 def pack(elapsed: int, wall: int, waiting: list[Proposal], level: int = LEVEL_FIRST) -> list[Part]:
-    """Packs all proposals, in order. Returns each entry with its proposals. `level`: the cluster's
-    feature level."""
+    """Packs all proposals into entries, in order. Returns each entry with its proposals.
+
+    `elapsed` and `wall` are the entries' monotonic and wall-clock timestamps. `level` is the
+    cluster's feature level, which determines the format.
+    """
     return [part for batch in _by_weight(waiting) for part in _encode(elapsed, wall, batch, level)]
 
 
 def _by_weight(waiting: list[Proposal]) -> list[list[Proposal]]:
+    """Splits proposals into batches of up to `ENTRY_WEIGHT`. A heavier command goes alone."""
     if len(waiting) == 1:
         return [waiting]
     batches: list[list[Proposal]] = []
     batch: list[Proposal] = []
     weight = 0
     for proposal in waiting:
-        one = weigh(proposal[0])
-        if batch and weight + one > ENTRY_WEIGHT:
+        command_weight = weigh(proposal[0])
+        if batch and weight + command_weight > ENTRY_WEIGHT:
             batches.append(batch)
-            batch, weight = [], 0
+            batch = []
+            weight = 0
         batch.append(proposal)
-        weight += one
+        weight += command_weight
     batches.append(batch)
     return batches
 
 
 def _encode(elapsed: int, wall: int, batch: list[Proposal], level: int) -> list[Part]:
-    """The entries of a batch: one, or several if one would exceed 4 MiB. A larger command has an
-    entry of its own."""
+    """Encodes a batch as one entry, or as several if it exceeds `ENTRY_SIZE_MAX`.
+
+    A single command above that size gets an entry of its own.
+    """
     first = batch[0][0]
-    if type(first) is commands.RaiseLevel:  # alone; nodes that do not run that level refuse it
+    if type(first) is commands.RaiseLevel:
+        # This command is alone in its entry. The entry carries the new level, so that nodes without
+        # support for that level refuse it.
         level = max(level, first.level)
     entry = encode_entry(elapsed, wall, [proposal[0] for proposal in batch], level)
     if len(entry) <= ENTRY_SIZE_MAX or len(batch) == 1:

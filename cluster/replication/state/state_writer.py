@@ -1,7 +1,8 @@
-"""Writes the state to disk after the log, and lets the log drop entries that the state includes.
+"""Writes the state machine's changes to disk in the background, about once a second.
 
-It writes about once a second (`WRITE_BEHIND_SECS`), in an executor of its own. The driver calls
-`begin` once per round.
+Changes are written only after their entries are synced in the Raft log. After a write, the log may
+drop old entries that the state now includes. The replication driver calls `begin` in every
+iteration of its loop.
 """
 
 from __future__ import annotations
@@ -19,15 +20,15 @@ from cluster.storage.errors import StorageError
 
 log = structlog.get_logger(__name__)
 
-# A write that takes longer than this is waiting for the disk. Seconds.
+# A write that has run for this long is assumed to have built its batch, and to wait for the disk.
 BUILD_SECS = 0.15
 
 
 class StateWriter:
-    """Decides when the applied changes are written, and has one write under way at most.
+    """Decides when to write the applied changes, and runs one write at a time in `executor`.
 
-    `on_written()`: the state was written. The log may have dropped entries.
-    `on_failure(error)`: a write failed, and nothing is written any more.
+    - `on_written()`: is called after each successful write. The log may have dropped entries.
+    - `on_failure(error)`: is called if a write fails. No further write may be started.
     """
 
     def __init__(
@@ -47,22 +48,22 @@ class StateWriter:
         self._on_written = on_written
         self._on_failure = on_failure
         self._loop = asyncio.get_running_loop()
-        # A frozen layer of the state, and the index that the log must hold before it is written.
+        # A prepared write: the log index that must be synced first, and the function that writes.
         self._frozen: tuple[int, Callable[[], None]] | None = None
-        self._written_at = self._loop.time()
-        self.write: asyncio.Future[None] | None = None  # under way
-        self.written_count = 0
+        self._written_at = self._loop.time()  # the age of unwritten changes counts from here
+        self.write: asyncio.Future[None] | None = None  # the write in progress
+        self.written_count = 0  # the number of writes that have ended
 
     def begin(self) -> None:
-        """Writes the changes if there are enough or they are old enough, unless a write is under
-        way."""
+        """Starts a write if the changes are large or old enough, and none is in progress."""
         if self.write is not None:
             return
         applier = self._applier
         if self._frozen is None:
             now = self._loop.time()
             if not applier.unwritten:
-                self._written_at = now  # a burst after a pause is not written at its first entry
+                # Idle time must not count as age, or the next entry would trigger a write at once.
+                self._written_at = now
                 return
             is_old = now - self._written_at >= WRITE_BEHIND_SECS * applier.write_delay_factor
             if not (is_old or applier.wants_write):
@@ -70,8 +71,8 @@ class StateWriter:
             self._written_at = now
             self._frozen = (applier.index, applier.begin_write())
         index, write = self._frozen
-        # The state must never be ahead of the synced log. With durability `interval` and load the
-        # applied index always is, so a frozen layer waits until the log has caught up.
+        # The state on disk must never be ahead of the synced log. With the durability setting
+        # `interval`, entries are applied before they are synced, so the write may have to wait.
         if self._journal.synced_index < index:
             return
         self.write = self._loop.run_in_executor(self._executor, write)
@@ -79,14 +80,15 @@ class StateWriter:
         self.write.add_done_callback(self._written)
 
     def has_just_begun(self) -> bool:
-        """Whether a write probably still builds its batch, which takes the interpreter lock."""
+        """Returns whether a write is probably still building its batch, which needs the GIL."""
         return self.write is not None and self._loop.time() < self._written_at + BUILD_SECS
 
     def stuck_secs(self) -> float:
-        """Seconds since the current write began, or 0 if no write is in progress."""
+        """Returns the seconds since the current write began, or 0 if none is in progress."""
         return 0.0 if self.write is None else self._loop.time() - self._written_at
 
     def _written(self, future: asyncio.Future[None]) -> None:
+        """Handles the end of a write, and shortens the log if that is due."""
         self.write = None
         self.written_count += 1
         error = future.exception()
@@ -94,16 +96,18 @@ class StateWriter:
             self._on_failure(error)
             return
         self._applier.end_write()
-        now, written = self._loop.time(), self._applier.written_index
-        start = self._checkpoints.due(now, self._journal, written)
+        now = self._loop.time()
+        start = self._checkpoints.due(now, self._journal, self._applier.written_index)
         if start is not None:
             self._journal.drop_below(start)
         self._on_written()
 
     async def finish(self) -> None:
-        """The last writes of a clean stop, after the log was flushed. Entries that the log has not
-        flushed are not written here either: with durability `interval` there may be some. No other
-        write is under way."""
+        """Writes the remaining changes during a clean shutdown.
+
+        Call it after the log was flushed, and while no write is in progress. Changes are skipped if
+        their entries are still not synced, which can happen with the durability setting `interval`.
+        """
         applier = self._applier
         try:
             if self._frozen is not None and not await self._finish(*self._frozen):
@@ -118,6 +122,7 @@ class StateWriter:
             )
 
     async def _finish(self, index: int, write: Callable[[], None]) -> bool:
+        """Runs `write` if the log is synced up to `index`. Returns whether it ran."""
         if index > self._journal.synced_index:
             return False
         await self._loop.run_in_executor(self._executor, write)

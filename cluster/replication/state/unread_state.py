@@ -1,4 +1,8 @@
-"""Replaces a damaged state while the node only serves its log to the other members."""
+"""Provides an empty stand-in for a damaged state.
+
+A node with a damaged state applies no entries, but other members may still need its Raft log. The
+stand-in lets the node run, so that it can serve that log.
+"""
 
 from __future__ import annotations
 
@@ -11,15 +15,20 @@ from taskq.machine.records import keys
 
 
 class UnreadState:
-    """A `StateStore` with the index of the damaged one, and without records. Only the members are
-    read, if possible. It is never written."""
+    """A read-only substitute for a damaged `StateStore`.
+
+    It reports the same log position as the damaged store. Its only record is the list of members,
+    provided that this is still readable.
+    """
 
     def __init__(self, store: StateStore) -> None:
         self._store = store
-        self.index, self.terms, self.digest = store.index, store.terms, store.digest
+        self.index = store.index
+        self.terms = store.terms
+        self.digest = store.digest
 
     def get(self, key: bytes) -> bytes | None:
-        """As `StateStore.get`."""
+        """Returns the record of the members if it is readable, and None for any other key."""
         if key != keys.MEMBERS:
             return None
         try:
@@ -28,17 +37,17 @@ class UnreadState:
             return None
 
     def get_many(self, wanted: Sequence[bytes]) -> list[bytes | None]:
-        """As `StateStore.get_many`."""
+        """Returns the result of `get` for each key."""
         return [self.get(key) for key in wanted]
 
     def iterate(
         self, prefix: bytes = b"", start: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """As `StateStore.iterate`."""
+        """Returns an empty iterator."""
         return iter(())
 
     def iterate_back(self, prefix: bytes, before: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-        """As `StateStore.iterate_back`."""
+        """Returns an empty iterator."""
         return iter(())
 
     def reader(self) -> NoReturn:
