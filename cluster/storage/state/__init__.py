@@ -1,1 +1,1 @@
-"""The replicated state on disk."""
+"""Stores the replicated state in LevelDB, and exports and imports snapshots of it."""

@@ -1,10 +1,11 @@
-"""A state that is being received from another node, built beside the one in use.
+"""Stores a snapshot from another node in a new database, next to the state that is in use.
 
-    begin --> add, add, ... --> finish --> (the next opening) it is the state
-                  `--> discard        `--> discard
+Call `add` for each chunk, and then `finish`. The snapshot replaces the current state when the data
+folder is next opened. Until then, `discard` cancels it. All calls block, and must come from one
+thread.
 
-Every call blocks, and all calls come from one thread. After a crash before `finish` returns there
-is no new state, or all of it. Only the last batch has a head. So an incomplete state is never used.
+A crash leaves either the complete new state or none. The *head*, a record with the state's log
+index, is written last, and a database without it is never used.
 """
 
 from __future__ import annotations
@@ -22,22 +23,21 @@ from taskq.primitives.pairs import unpack_pairs
 
 
 class IncomingState:
-    """Writes the chunks of a received state into a database of its own.
-
-    `index`, `terms` and `digest` are those of the new state. `size`: bytes of the chunks so far.
-    `open`: it accepts chunks. `finished`: it is complete.
-    """
+    """Writes the chunks of a snapshot into a separate database."""
 
     def __init__(self, directory: Path, index: int, terms: tuple[int, int], digest: int) -> None:
-        """Begins the replacement of the state at `directory`. An unfinished older one is deleted.
+        """Starts to replace the state in `directory`, and deletes any earlier unfinished attempt.
 
-        Raises ValueError for an index below 1, and StorageFailed.
+        Raises `ValueError` if `index` is below 1, and `StorageFailed` on a disk error.
         """
         if index < 1:
             raise ValueError(f"a snapshot at index {index}")
-        self.index, self.terms, self.digest = index, terms, digest
-        self.size = 0
-        self.open, self.finished = True, False
+        self.index = index  # the last log entry that the snapshot includes
+        self.terms = terms  # the Raft terms of the last two entries
+        self.digest = digest  # the state's checksum
+        self.size = 0  # the bytes received so far
+        self.open = True  # whether chunks are accepted
+        self.finished = False  # whether `finish` has succeeded
         self._directory = directory
         self._building = incoming_name(directory)
         self._last_key: bytes | None = None
@@ -51,11 +51,13 @@ class IncomingState:
         return Database.open(self._building, create=create, bloom_filter_bits=BLOOM_FILTER_BITS)
 
     def add(self, chunk: bytes) -> None:
-        """Write the pairs of one chunk of `StateExport.read`, in one synced batch.
+        """Writes one chunk from `StateExport.read` as a synced batch.
 
-        Each chunk is synced. So the log never has to wait while a large state is synced at the end.
-        Raises ValueError if the chunk is invalid, and then writes nothing of it, or if the state is
-        finished. Raises StorageFailed if the write failed: then only `discard` is possible.
+        Syncing each chunk avoids one long sync at the end, which would delay writes to the log.
+
+        Raises `ValueError`, and writes nothing, if the chunk is invalid or the snapshot is no
+        longer open. Raises `StorageFailed` if the write fails, after which only `discard` may be
+        called.
         """
         if not self.open:
             raise ValueError("a chunk for a state that is finished or discarded")
@@ -65,20 +67,20 @@ class IncomingState:
         self.size += len(chunk)
 
     def finish(self) -> None:
-        """Complete the state, durably: the next opening of the stores uses it instead of the
-        present one.
+        """Durably marks the snapshot as complete, so that it replaces the current state.
 
-        Open the stores soon: changes of the present state after this call are lost. Raises
-        ValueError if the state is already finished, DataDamaged and StorageFailed. After an error
-        call `discard`.
+        Reopen the data folder soon, because further changes to the current state will be lost.
+
+        Raises `ValueError` if the snapshot is no longer open, and `DataDamaged` or `StorageFailed`
+        on a disk error. Call `discard` after an error.
         """
         if not self.open:
             raise ValueError("this state is finished or discarded")
-        head = encode_state_head(1, self.index, self.terms, self.digest)
+        head = encode_state_head(floor=1, index=self.index, terms=self.terms, digest=self.digest)
         self._db.write([(batch_key(1), head), FENCE])
         self._db.close()
         self.open = False
-        # Another opening moves the write-ahead file's data into a checksummed table.
+        # Reopening makes LevelDB move the data from its write-ahead log into a checksummed table.
         self._open_database(create=False).close()
         try:
             sync_tree(self._building)
@@ -88,9 +90,9 @@ class IncomingState:
         self.finished = True
 
     def discard(self) -> None:
-        """Delete the state, also after `finish` if the stores were not opened since.
+        """Deletes the snapshot. This also works after `finish`, until the folder is reopened.
 
-        A second call does nothing. Raises StorageFailed.
+        A second call does nothing. Raises `StorageFailed` on a disk error.
         """
         self._db.close()
         self.open = False

@@ -1,7 +1,7 @@
-"""Reads the state as it is at one index, in chunks, while the state is written further.
+"""Reads a consistent snapshot of the state in chunks, for a backup or for another node.
 
-One LevelDB iterator sees batch records and pairs of one moment, so that index and content match.
-The sender of a snapshot reads in an executor. Meanwhile the state may be written, and even closed.
+A single LevelDB iterator reads both the metadata and the data, so the two always match. The export
+runs in a worker thread. Meanwhile, other threads may write to the state, or even close it.
 """
 
 from __future__ import annotations
@@ -16,20 +16,25 @@ from taskq.primitives.pairs import pack_pair
 
 
 class StateExport:
-    """One reading of the whole state, for a snapshot or a backup.
+    """An export in progress.
 
-    `index`, `terms`, `digest`: of the state that is read; see `StateStore`.
+    - `index`: the last log entry that the snapshot includes.
+    - `terms`: the Raft terms of the last two entries.
+    - `digest`: the state's checksum.
     """
 
     def __init__(self, database: OrderedStore) -> None:
-        """Reads the batch records, which blocks for milliseconds. Raises DataDamaged and
-        StorageFailed."""
+        """Opens the snapshot and reads its metadata, which blocks for a few milliseconds.
+
+        Raises `DataDamaged` or `StorageFailed` on a disk error.
+        """
         # LevelDB crashes the process if it is closed in the middle of an iterator's step.
         self._lock = threading.Lock()
         self.closed = False
         self._failure: StorageError | None = None
         self._pairs = database.iterate(PREFIX, after_prefix(DATA), fill_cache=False)
-        self._next: tuple[bytes, bytes] | None = None
+        self._next: tuple[bytes, bytes] | None = None  # the next key and value to export
+        # Each write left a metadata record (a head). These sort before the data, the newest last.
         head = b""
         for key, value in self._pairs:
             if key.startswith(DATA):
@@ -44,11 +49,12 @@ class StateExport:
             raise DataDamaged(database.directory, str(error)) from error
 
     def read(self, size: int) -> bytes:
-        """The next pairs, packed (see `unpack_pairs`), with at least `size` bytes; fewer at the
-        end, and then b"".
+        """Returns the next chunk of keys and values, or b"" at the end.
 
-        Raises DataDamaged and StorageFailed, also if the state or this export was closed. After an
-        error every call raises, so that an incomplete export never looks complete.
+        Every chunk but the last has at least `size` bytes. `unpack_pairs` decodes it.
+
+        Raises `DataDamaged` or `StorageFailed` on a disk error, and `StorageFailed` after `close`.
+        After an error every call raises, so that an incomplete export never looks complete.
         """
         with self._lock:
             if self._failure is not None:
@@ -61,16 +67,16 @@ class StateExport:
 
     def _pack(self, size: int) -> bytes:
         pieces: list[bytes] = []
-        packed = 0
-        while self._next is not None and packed < size:
+        packed_size = 0
+        while self._next is not None and packed_size < size:
             key, value = self._next
-            pieces.append(pack_pair(key[1:], value))
-            packed += len(pieces[-1])
+            pieces.append(pack_pair(key[1:], value))  # without the prefix `DATA`
+            packed_size += len(pieces[-1])
             self._next = next(self._pairs, None)
         return b"".join(pieces)
 
     def close(self) -> None:
-        """Close the iterator, after a `read` that is under way. A second call does nothing."""
+        """Waits for any `read` in progress, and closes the iterator. It may be called twice."""
         with self._lock:
             self.closed = True
             self._failure = StorageFailed("the state was closed while it was exported")

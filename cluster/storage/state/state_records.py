@@ -1,13 +1,19 @@
-"""Records of the state database: its pairs, and the head in every batch.
+"""Defines the layout of the LevelDB database that holds the state.
 
-    d + key                the value, opaque
-    b + number (8 bytes)   format (1), floor, index, term of the entry before it, its term (8 each),
-                           digest (4)
-    g, h + key             where deleted keys are (`gaps/records.py`)
+    d + key                a value of the state machine
+    b + number (8 bytes)   the head of the write batch with this number
+    g, h + key             hints on where deleted keys are (see `gaps/records.py`)
 
-Numbers are big-endian. Between nodes and in backups pairs are packed (`taskq/primitives/pairs.py`).
-The digest covers everything that the entries up to the index wrote (rule A14). Two states at one
-index are equal if their digests are.
+A *head* describes the state after its batch. It consists of these big-endian numbers:
+
+- format (1 byte): the version of this layout.
+- floor (8 bytes): the number of the oldest batch whose head is still stored.
+- index (8 bytes): the last Raft log entry that the state includes.
+- terms (2 x 8 bytes): the Raft terms of the entries `index - 1` and `index`.
+- digest (4 bytes): a checksum of everything that the entries up to `index` wrote. Nodes compare
+  digests to verify that their states are equal (rule A14 in `cluster/DESIGN.md`).
+
+Snapshots and backups use a different encoding (see `taskq/primitives/pairs.py`).
 """
 
 from __future__ import annotations
@@ -21,19 +27,21 @@ _HEAD = struct.Struct(">BQQQQI")
 
 
 def after_prefix(prefix: bytes) -> bytes | None:
-    """The smallest key that is greater than every key with `prefix`; None if there is none."""
+    """Returns the smallest key above all keys with `prefix`, or None if there is no such key."""
     stripped = prefix.rstrip(b"\xff")
-    return stripped[:-1] + bytes([stripped[-1] + 1]) if stripped else None
+    if not stripped:
+        return None
+    return stripped[:-1] + bytes([stripped[-1] + 1])
 
 
 def encode_state_head(floor: int, index: int, terms: tuple[int, int], digest: int) -> bytes:
-    """A batch's record."""
+    """Encodes the head of a batch."""
     return _HEAD.pack(FORMAT, floor, index, *terms, digest)
 
 
 def decode_state_head(record: bytes) -> tuple[int, int, tuple[int, int], int]:
-    """(floor, index, terms, digest) of a batch record of our format. Raises ValueError."""
+    """Decodes a head as (floor, index, terms, digest). Raises `ValueError` for a wrong length."""
     if len(record) != _HEAD.size:
         raise ValueError(f"a head of {len(record)} bytes")
-    _, floor, index, before, term, digest = _HEAD.unpack(record)
-    return floor, index, (before, term), digest
+    _, floor, index, previous_term, term, digest = _HEAD.unpack(record)
+    return floor, index, (previous_term, term), digest

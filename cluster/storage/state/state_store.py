@@ -1,8 +1,14 @@
-"""The state on disk: an ordered map of keys and values, which includes exactly the entries up to
-one index.
+"""Stores the replicated state in LevelDB, as an ordered map of keys and values (*pairs*).
 
-Every write is one synced, numbered batch with the new index and terms. The applier writes from one
-thread; reads may come from another. A checkpoint must never drop log entries above `index`.
+The stored state always includes exactly the Raft log's entries up to one index. The log must keep
+all entries after that index.
+
+Each write is one synced, numbered batch. A batch includes a *head*, a record with the new index
+(see `state_records.py`). The heads from the number `floor` onwards are kept, so that a lost batch
+can be detected.
+
+One thread writes, and other threads may read. Reads raise `DataDamaged` if data is corrupt, and
+`StorageFailed` on other disk errors.
 """
 
 from __future__ import annotations
@@ -29,15 +35,17 @@ from cluster.storage.state.state_records import (
     encode_state_head,
 )
 
-# Draining a backlog changes keys everywhere in the map. With buffers of 4 MiB, merging its tables
-# took three times as much processor time.
+# Draining a backlog changes keys throughout the map. With a buffer of 4 MiB, LevelDB's compactions
+# took three times as much CPU time.
 WRITE_BUFFER_SIZE = 16 * 1024 * 1024
 BLOOM_FILTER_BITS = 10  # most lookups are for absent ids; with 10 bits 1 % of them read a block
 
 
 def read_state_head(database: OrderedStore) -> tuple[int, int, int, tuple[int, int], int]:
-    """(batch number, floor, index, terms, digest). Raises DataDamaged, NewerFormat, OlderFormat,
-    StorageFailed."""
+    """Returns the newest head as (batch number, floor, index, terms, digest).
+
+    Besides read errors, raises `NewerFormat` or `OlderFormat` if the format is not supported.
+    """
     number, record = newest_batch(database)
     try:
         return number, *decode_state_head(record)
@@ -46,7 +54,7 @@ def read_state_head(database: OrderedStore) -> tuple[int, int, int, tuple[int, i
 
 
 def verify_state(database: OrderedStore, condition: Condition) -> None:
-    """Check that no batch record is missing. The pairs are not read, because there may be many."""
+    """Checks that no batch's head is missing. The pairs are too numerous to be read here."""
     number, floor, *_ = read_state_head(database)
     try:
         check_batches(database, floor, number)
@@ -59,30 +67,30 @@ def verify_state(database: OrderedStore, condition: Condition) -> None:
 class CheckedState:
     """A state that was checked and is not open yet."""
 
-    condition: Condition
-    number: int  # of its last batch
-    index: int  # the last entry that it includes
+    condition: Condition  # the result of checking the database's files
+    number: int  # the number of the last batch
+    index: int  # the last log entry that the state includes
 
     @property
     def as_received(self) -> bool:
-        """Whether it was not written since it was received as a snapshot, or created empty."""
+        """Whether the state is unchanged since it was created, or received as a snapshot."""
         return self.number == 1
 
 
 def _stop_of(prefix: bytes) -> bytes:
-    """The key of the database at which the pairs with `prefix` end."""
+    """Returns the exclusive upper bound of the database keys for `prefix`."""
     stop = after_prefix(DATA + prefix)
     assert stop is not None  # DATA is not 0xff
     return stop
 
 
 class StateStore:
-    """An open state.
+    """An open state database.
 
-    `index`: the last entry that it includes.
-    `terms`: the terms of entry index - 1 and of entry index.
-    `digest`: that of everything that the entries up to `index` wrote (A14).
-    `torn`: a torn end was cut off at opening.
+    - `index`: the last log entry that the state includes.
+    - `terms`: the Raft terms of the entries `index - 1` and `index`.
+    - `digest`: a checksum of everything that the entries up to `index` wrote.
+    - `torn`: whether a partly written last batch was discarded at opening.
     """
 
     def __init__(self, database: OrderedStore, *, torn: bool) -> None:
@@ -93,14 +101,20 @@ class StateStore:
         self._exporting = threading.Lock()
         number, floor, self.index, self.terms, self.digest = read_state_head(database)
         self._batches = Batches(number, floor)
-        self._gaps = GapKeeper(database, number)
-        self.compactor = Compactor(database, lambda: not all(one.closed for one in self._exports))
+        self._gaps = GapKeeper(database, number)  # lets scans skip runs of deleted keys
+        self.compactor = Compactor(database, self._has_open_export)
         self.torn = torn
+
+    def _has_open_export(self) -> bool:
+        return any(not export.closed for export in self._exports)
 
     @classmethod
     def create(cls, directory: Path) -> None:
-        """Make an empty state at index 0. Raises DataDamaged if there is one, and StorageFailed."""
-        record = encode_state_head(1, 0, (0, 0), 0)
+        """Creates an empty state at index 0.
+
+        Raises `DataDamaged` if a state already exists, and `StorageFailed` on a disk error.
+        """
+        record = encode_state_head(floor=1, index=0, terms=(0, 0), digest=0)
         create_whole(
             directory,
             lambda database: database.write([(batch_key(1), record), FENCE]),
@@ -109,11 +123,13 @@ class StateStore:
 
     @classmethod
     def open(cls, directory: Path, *, create: bool = True) -> StateStore:
-        """Check the batches on a copy, then open the state.
+        """Checks a copy of the state for damage, and then opens the state.
 
-        With `create`, a missing or empty folder becomes an empty state at index 0. A torn last
-        batch is cut off: the log has its entries. Raises DataDamaged, NewerFormat and
-        StorageFailed. After an error the folder is unchanged.
+        With `create`, a missing or empty folder becomes an empty state. A partly written last batch
+        is discarded, which is safe because the log still has its entries.
+
+        Raises `DataDamaged`, `NewerFormat` or `StorageFailed`, and then leaves the folder
+        unchanged.
         """
         if is_missing_or_empty(directory) and create:
             cls.create(directory)
@@ -121,7 +137,7 @@ class StateStore:
 
     @classmethod
     def check(cls, directory: Path) -> CheckedState:
-        """Check an existing state on a copy, and change nothing. Raises like `open`."""
+        """Checks a copy of an existing state for damage. Raises the same errors as `open`."""
         found: list[tuple[int, int]] = []
 
         def verify(database: OrderedStore, condition: Condition) -> None:
@@ -134,7 +150,7 @@ class StateStore:
 
     @classmethod
     def open_checked(cls, checked: CheckedState) -> StateStore:
-        """Open a state that `check` accepted. Raises StorageFailed."""
+        """Opens a state that `check` has accepted. Raises `StorageFailed` on a disk error."""
         database = open_folder(
             checked.condition,
             bloom_filter_bits=BLOOM_FILTER_BITS,
@@ -144,7 +160,7 @@ class StateStore:
 
     @property
     def directory(self) -> Path:
-        """Its folder."""
+        """The folder of the database."""
         return self._db.directory
 
     @property
@@ -153,11 +169,11 @@ class StateStore:
         return self._db.failed
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of `key`; None if it is absent. Raises DataDamaged and StorageFailed."""
+        """Returns the value of `key`, or None if it is absent."""
         return self._db.get(DATA + key)
 
     def get_many(self, wanted: Sequence[bytes]) -> list[bytes | None]:
-        """The values of several keys, like `get`."""
+        """Returns the value of each key, or None for a key that is absent."""
         return self._gaps.get_many([DATA + key for key in wanted])
 
     def reader(self) -> StateReader:
@@ -165,10 +181,10 @@ class StateStore:
         return StateReader(self._gaps.lookup)
 
     def scan(self, prefix: bytes, after: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
-        """At most `limit` pairs whose keys begin with `prefix` and are greater than `after`, in
-        ascending order. Raises DataDamaged and StorageFailed.
-        """
-        start = prefix if after is None else max(prefix, after + b"\0")
+        """Returns the first `limit` pairs whose keys begin with `prefix` and follow `after`."""
+        start = prefix
+        if after is not None:
+            start = max(prefix, after + b"\0")  # the zero byte excludes `after` itself
         found: list[tuple[bytes, bytes]] = []
         if limit <= 0:
             return found
@@ -181,17 +197,19 @@ class StateStore:
     def iterate(
         self, prefix: bytes = b"", start: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Pairs with `prefix` from key `start` on, as they are at the first step.
+        """Yields the pairs with `prefix` in ascending order, beginning at the key `start`.
 
-        Raises DataDamaged and StorageFailed while iterating.
+        Writes after the first step of the iteration are not visible.
         """
         first = DATA + max(prefix, start or b"")
         for key, value in self._gaps.iterate(first, _stop_of(prefix)):
             yield key[1:], value
 
     def iterate_back(self, prefix: bytes, before: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-        """Pairs with `prefix` whose keys are less than `before` (None: all), the greatest first.
-        Raises like `iterate`."""
+        """Yields the pairs with `prefix` in descending order, beginning below the key `before`.
+
+        If `before` is None, it begins at the last pair.
+        """
         stop = _stop_of(prefix)
         if before is not None:
             stop = min(stop, DATA + before)
@@ -205,20 +223,21 @@ class StateStore:
         terms: tuple[int, int],
         digest: int,
     ) -> None:
-        """Apply `changes` (None deletes) and move to `index`, in one synced batch.
+        """Writes `changes` and the new `index` in one synced batch. A None value deletes its key.
 
-        Raises ValueError if the index is lower than before. Raises StorageFailed if the write
-        failed; then no further write is accepted. It reads, too, and raises like `iterate`.
+        Raises `ValueError` if the index would decrease. Raises `StorageFailed` if the write fails,
+        after which no further write is accepted. It also reads, so it can raise read errors.
         """
         if index < self.index:
             raise ValueError(f"state index {index} after {self.index}")
-        number, drops = self._batches.number + 1, self._batches.next_drops()
-        floor = self._batches.floor + len(drops)
+        number = self._batches.number + 1
+        old_heads = self._batches.next_drops()
+        floor = self._batches.floor + len(old_heads)
         deletes = [DATA + key for key, value in changes.items() if value is None]
-        size = sum(map(len, deletes)) - len(deletes)
+        size = sum(map(len, deletes)) - len(deletes)  # without each key's one-byte prefix
 
         def puts() -> Iterator[tuple[bytes, bytes]]:
-            """One by one: a list would take half as much memory again as the changes."""
+            """Yields the pairs lazily, because a list would need 50 % more memory."""
             nonlocal size
             for key, value in changes.items():
                 if value is not None:
@@ -227,16 +246,20 @@ class StateStore:
             yield batch_key(number), encode_state_head(floor, index, terms, digest)
 
         written = (DATA + key for key, value in changes.items() if value is not None)
-        with self._gaps.writing(number, written, deletes) as records:
-            kept = [(key, record) for key, record in records.items() if record is not None]
-            gone = [key for key, record in records.items() if record is None]
-            self._db.write(chain(puts(), kept), drops + deletes + gone)
-        self._batches.written(len(drops), size)
-        self.index, self.terms, self.digest = index, terms, digest
+        with self._gaps.writing(number, written, deletes) as gap_records:
+            gap_puts = [(key, record) for key, record in gap_records.items() if record is not None]
+            gap_deletes = [key for key, record in gap_records.items() if record is None]
+            self._db.write(chain(puts(), gap_puts), old_heads + deletes + gap_deletes)
+        self._batches.written(len(old_heads), size)
+        self.index = index
+        self.terms = terms
+        self.digest = digest
 
     def export(self) -> StateExport:
-        """Open the whole state as it is now to be read, while it is written further. Any thread may
-        call it. Raises like `StateExport`, and StorageFailed if the state is closed.
+        """Opens a snapshot of the whole state for reading. Writes may continue meanwhile.
+
+        Any thread may call this. Besides read errors, raises `StorageFailed` if the state is
+        closed.
         """
         with self._exporting:
             if self._closed:
@@ -246,8 +269,11 @@ class StateStore:
             return self._exports[-1]
 
     def compact(self, start: bytes = b"", stop: bytes | None = None) -> None:
-        """Rewrite start <= key < stop without outdated records. It blocks until it is done, so a
-        node uses `compactor`. Raises StorageFailed."""
+        """Removes obsolete records from the files that hold the range `start <= key < stop`.
+
+        This blocks until it is done, so a running node uses `compactor` instead. Raises
+        `StorageFailed` on a disk error.
+        """
         end = after_prefix(DATA) if stop is None else DATA + stop
         self._db.compact_range(DATA + start, end)
 
@@ -257,20 +283,22 @@ class StateStore:
         return self._gaps.wants_search
 
     def search_gaps(self) -> None:
-        """One step of the search for deleted keys that scans still pass. It blocks; call it from
-        one thread. Raises DataDamaged and StorageFailed."""
+        """Does one step of the search for runs of deleted keys that slow down scans.
+
+        It blocks, and must always be called from the same thread.
+        """
         self._gaps.search()
 
     def size(self, prefix: bytes = b"") -> int:
-        """Bytes of keys with `prefix` in table files, without data that is only in memory."""
+        """Returns the approximate bytes in table files of the pairs with `prefix`."""
         return self._db.approximate_size(DATA + prefix, _stop_of(prefix))
 
     def scrub(self) -> Iterator[Path]:
-        """Check every table file, one per step. Raises DataDamaged."""
+        """Checks one table file per step of the iterator. Raises `DataDamaged` on corruption."""
         return self._db.scrub()
 
     def close(self) -> None:
-        """End all exports and close the state. A second call does nothing."""
+        """Closes all exports and the database. A second call does nothing."""
         with self._exporting:
             self._closed = True
             for export in self._exports:

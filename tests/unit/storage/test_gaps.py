@@ -229,6 +229,6 @@ def test_splitting_and_joining_a_gap_does_not_inflate_its_estimate(key_count):
     gap = known.Gap(b"a", b"z", ((b"b", 5_000), (b"y", 5_000)))
     for _ in range(300):
         parts = revision.split(gap, [b"m" + chance.randbytes(4) for _ in range(key_count)])
-        marks = revision._few([mark for part in parts for mark in part.marks])
+        marks = revision._limit_marks([mark for part in parts for mark in part.marks])
         gap = gap._replace(marks=marks)
         assert 0 < gap.deleted_count <= 10_000

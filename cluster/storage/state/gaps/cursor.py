@@ -1,4 +1,8 @@
-"""A position among the keys of the state, which moves over known gaps without walking them."""
+"""Wraps a LevelDB iterator so that it skips known gaps.
+
+A *gap* is a long run of deleted keys between two existing keys, `low` and `high`. LevelDB would
+step over each deleted key. The cursor instead seeks from one end of the gap to the other.
+"""
 
 from __future__ import annotations
 
@@ -7,17 +11,22 @@ from typing import Any
 
 from cluster.storage.state.gaps.known import END, START, Gaps
 
-# What LevelDB needs to pass one deleted key, about.
+# The approximate time that LevelDB needs to step over one deleted key.
 DELETED_KEY_SECS = 0.3e-6
 # A move that takes longer may have passed a gap that is not known.
 SLOW_SECS = 256 * DELETED_KEY_SECS
 
 
 class Cursor:
-    """Each move returns the key that it found: `END` if no key follows, `START` if none precedes.
+    """A position among the keys of the state.
 
-    `pairs`: LevelDB's raw iterator. `gaps`: those of the moment that it shows.
-    `on_slow(key)`: the move over the range that ends at this key was slow by `clock`.
+    Each move returns the key that it reaches. Beyond the last key it returns `END`, and before the
+    first it returns `START`.
+
+    - `pairs`: LevelDB's raw iterator.
+    - `gaps`: the gaps in the snapshot that the iterator reads.
+    - `clock`: returns the time in seconds, for timing moves.
+    - `on_slow(key)`: is called after a slow move, with the upper end of the range that was crossed.
     """
 
     __slots__ = ("_clock", "_pairs", "gaps", "on_slow", "value")
@@ -29,10 +38,13 @@ class Cursor:
         self.gaps = gaps
         self._clock = clock
         self.on_slow = on_slow
-        self.value: Callable[[], bytes] = pairs.value  # of the key that was found last
+        self.value: Callable[[], bytes] = pairs.value  # returns the value of the current key
 
     def seek(self, key: bytes, stop: bytes = END) -> bytes:
-        """The first key from `key` on. One that is not less than `stop` has no `value`."""
+        """Moves to the first key at or after `key`.
+
+        If the result is at or after `stop`, the iterator may not have moved, so `value` is invalid.
+        """
         gap = self.gaps.before(key)
         if gap is not None:
             key = gap.high
@@ -43,7 +55,7 @@ class Cursor:
         return self._arrived(began)
 
     def next(self, key: bytes, stop: bytes = END) -> bytes:
-        """The key after `key`, which was found last. `stop` as for `seek`."""
+        """Moves forward from `key`, which must be the current key. See `seek` for `stop`."""
         gap = self.gaps.by_low.get(key)
         if gap is not None:
             return self.seek(gap.high, stop)
@@ -52,6 +64,7 @@ class Cursor:
         return self._arrived(began)
 
     def _arrived(self, began: float) -> bytes:
+        """Returns the key that a forward move has reached, and reports the move if it was slow."""
         key: bytes = self._pairs.key() if self._pairs.valid() else END
         if key > END:
             key = END
@@ -60,14 +73,15 @@ class Cursor:
         return key
 
     def seek_before(self, key: bytes) -> bytes:
-        """The last key that is less than `key`."""
+        """Moves to the last key before `key`."""
         if self.gaps.before(key) is None:
             key = self.seek(key)
         return self.previous(key)
 
     def previous(self, key: bytes) -> bytes:
-        """The key before `key`, which was found last or is in a known gap."""
-        pairs, gap = self._pairs, self.gaps.before(key)
+        """Moves back from `key`, which must be the current key or lie in a known gap."""
+        pairs = self._pairs
+        gap = self.gaps.before(key)
         if gap is not None:
             if gap.low != START:
                 pairs.seek(gap.low)
@@ -79,4 +93,7 @@ class Cursor:
             pairs.seek_to_last()
         if self._clock() - began > SLOW_SECS:
             self.on_slow(key)
-        return max(pairs.key(), START) if pairs.valid() else START
+        if not pairs.valid():
+            return START
+        previous_key: bytes = pairs.key()
+        return max(previous_key, START)

@@ -1,7 +1,12 @@
-"""Reads and writes the pairs of a state, and keeps its gaps in step.
+"""Scans the state efficiently by tracking its *gaps*, which are long runs of deleted keys.
 
-Any thread may read, one writes, and one searches (`search`). They share no lock: what one thread
-has published is replaced, never changed.
+LevelDB steps over deleted keys one by one, so scans skip the known gaps instead. Most gaps are
+recorded by the write that creates them. `search` finds the rest, by examining the places where a
+scan was slow. If an older version of taskq wrote the state, `search` also does a *survey*, which is
+one scan of all keys.
+
+Any thread may read, one thread writes, and one thread searches. They need no lock, because a shared
+set of gaps is never modified, only replaced.
 """
 
 from __future__ import annotations
@@ -23,39 +28,40 @@ from cluster.storage.state.state_records import DATA
 
 # For at least this many keys an iterator is cheaper than single reads.
 ITERATED_COUNT = 8
-# Keys that one `search` walks for a survey: about a millisecond.
+# The number of keys that each `search` surveys. This takes about a millisecond.
 SURVEY_COUNT = 1_000
-# Slow moves that wait for `search`.
+# The maximum number of slow places that wait to be examined by `search`.
 _SLOW_COUNT_MAX = 1_000
 
 
 @dataclass(slots=True)
 class _Moment:
-    """The gaps of the state after one batch."""
+    """The known gaps as of the write batch with this `number`."""
 
     number: int
     gaps: Gaps
 
 
 class GapKeeper:
-    """Scans a state without walking its known gaps, and finds new ones.
+    """Provides scans that skip known gaps, and keeps those gaps up to date.
 
-    Keys are those of the database. Reads raise DataDamaged and StorageFailed.
+    All keys are raw database keys, including their prefix. Reads raise `DataDamaged` or
+    `StorageFailed` on a disk error.
     """
 
     def __init__(self, database: OrderedStore, number: int) -> None:
-        """`number`: of the last batch."""
+        """Loads the stored gaps. `number` is the number of the last write batch."""
         self._db = database
         self._records = GapRecords(number)
-        # The present moment, and during a write the next one.
+        # The current gaps. During a write, a second item holds the gaps after that write.
         self._moments: tuple[_Moment, ...] = (_Moment(number, self._records.load(database)),)
-        self._slow: deque[bytes] = deque(maxlen=_SLOW_COUNT_MAX)  # where slow moves ended
-        self._found: deque[Gap] = deque()  # by `search`, for the next write
-        self._surveyed_to = DATA
+        self._slow: deque[bytes] = deque(maxlen=_SLOW_COUNT_MAX)  # the upper ends of slow ranges
+        self._found: deque[Gap] = deque()  # gaps from `search` that the next write will store
+        self._surveyed_to = DATA  # the key at which the survey continues
 
     @contextmanager
     def _reading(self) -> Iterator[tuple[Cursor, _Moment]]:
-        """A cursor, and the moment that it shows."""
+        """Opens a cursor on a snapshot, and yields it with the gaps that match the snapshot."""
         while True:
             moments = self._moments
             with self._db.reading() as pairs:
@@ -63,6 +69,7 @@ class GapKeeper:
                     continue  # a write began or ended meanwhile
                 moment = moments[-1]
                 if len(moments) > 1:
+                    # A write is in progress. Use the old gaps if the snapshot lacks its batch.
                     pairs.seek(batch_key(moment.number))
                     if not pairs.valid() or pairs.key() != batch_key(moment.number):
                         moment = moments[0]
@@ -70,7 +77,10 @@ class GapKeeper:
                 return
 
     def iterate(self, start: bytes, stop: bytes) -> Generator[tuple[bytes, bytes]]:
-        """Pairs with start <= key < stop in ascending order, as they are at the first step."""
+        """Yields the keys and values with `start <= key < stop`, in ascending order.
+
+        Writes after the first step of the iteration are not visible.
+        """
         with self._reading() as (cursor, _):
             key = cursor.seek(start, stop)
             while key < stop:
@@ -78,7 +88,7 @@ class GapKeeper:
                 key = cursor.next(key, stop)
 
     def iterate_back(self, start: bytes, stop: bytes) -> Generator[tuple[bytes, bytes]]:
-        """The same in descending order."""
+        """Yields the same items as `iterate`, in descending order."""
         with self._reading() as (cursor, _):
             key = cursor.seek_before(stop) if start < stop else START
             while key >= start:
@@ -86,8 +96,10 @@ class GapKeeper:
                 key = cursor.previous(key)
 
     def get_many(self, wanted: Sequence[bytes]) -> list[bytes | None]:
-        """The values of several keys; None for those that are absent. Many keys are read with one
-        iterator; `reader.py` says why."""
+        """Returns the value of each key, or None for a key that is absent.
+
+        Many keys are read with one iterator, which causes fewer compactions (see `reader.py`).
+        """
         if len(wanted) < ITERATED_COUNT:
             return [self._db.get(key) for key in wanted]
         with self.lookup() as lookup:
@@ -96,7 +108,7 @@ class GapKeeper:
 
     @contextmanager
     def lookup(self) -> Iterator[Lookup]:
-        """Opens an iterator for reads of single keys, as they are now."""
+        """Opens a snapshot for reading single keys."""
         with self._reading() as (cursor, _):
             yield Lookup(cursor)
 
@@ -104,9 +116,12 @@ class GapKeeper:
     def writing(
         self, number: int, written: Iterator[bytes], deleted: Sequence[bytes]
     ) -> Iterator[dict[bytes, bytes | None]]:
-        """Around the write of batch `number`, which puts and deletes these keys. Gives the records
-        that the batch must have as well; None deletes. After an error in the block nothing more may
-        be written."""
+        """Updates the gaps for batch `number`, which the caller writes inside the `with` block.
+
+        `written` and `deleted` are the batch's keys. Yields the gap records that the caller must
+        add to the batch, where a None value means a deletion. If the block raises an error, nothing
+        more may be written.
+        """
         found = [self._found.popleft() for _ in range(len(self._found))]
         with self._reading() as (cursor, moment):
             revision = Revision(cursor, deleted)
@@ -124,30 +139,31 @@ class GapKeeper:
         return bool(self._slow) or not self._records.is_surveyed
 
     def search(self) -> None:
-        """One step of the search for gaps that are not known: where a move was slow, and everywhere
-        in a state that an older version has written. It may block for long."""
+        """Does one step of the search for unknown gaps. It may block for a long time."""
         if not self._slow and not self._records.is_surveyed:
             pairs = self.iterate(self._surveyed_to, END)
             walked = [key for key, _ in islice(pairs, SURVEY_COUNT)]
             pairs.close()
             self._surveyed_to = walked[-1] if len(walked) == SURVEY_COUNT else END
-        for key in sorted({self._slow.popleft() for _ in range(len(self._slow))}):
+        slow_keys = {self._slow.popleft() for _ in range(len(self._slow))}
+        for key in sorted(slow_keys):
             self._measure(key)
         if self._surveyed_to == END:
             self._records.is_surveyed = True
 
     def _measure(self, key: bytes) -> None:
-        """Remembers the range before a key as a gap if LevelDB needs long to pass it."""
+        """Times a step across the range before `key`, and records a gap if the step is slow."""
         with self._reading() as (cursor, moment):
             if cursor.gaps.before(key) is not None:
                 return
             cursor.on_slow = lambda _: None
             high = cursor.seek(key)
-            # Processor time: a move is also slow if it waits for the interpreter lock.
+            # Measure CPU time, so that waiting for the interpreter lock does not count.
             began = self._db.work_clock()
             low = cursor.previous(high)
             secs = self._db.work_clock() - began
         if secs > SLOW_SECS:
+            # Estimate the number of deleted keys from the time, and assign half to each end.
             half = int(secs / DELETED_KEY_SECS) // 2
             gap = Gap(low, high, ((low + b"\0", half), (high, half)))
             gaps = moment.gaps.copy()

@@ -1,7 +1,8 @@
-"""Gaps: ranges between two neighbouring keys of the state in which many keys were deleted.
+"""Defines *gaps*, which are long runs of deleted keys in the state's LevelDB database.
 
-LevelDB's iterator has no bound, and returns only at a key that exists. So both ends of a gap are
-keys that exist: a cursor stops at one end, and seeks the other.
+A LevelDB iterator steps over deleted keys one by one, and stops only at a key that exists. So a gap
+is described by the existing keys on either side of it. A scan that reaches one of these keys can
+seek directly to the other.
 """
 
 from __future__ import annotations
@@ -11,8 +12,9 @@ from typing import NamedTuple
 
 from cluster.storage.state.state_records import DATA
 
-# What a gap ends with if the state has no key before it, or none after it.
-START, END = bytes((DATA[0] - 1,)), bytes((DATA[0] + 1,))
+# Sentinels that sort before and after all keys of the state. They bound the gaps at its edges.
+START = bytes((DATA[0] - 1,))
+END = bytes((DATA[0] + 1,))
 
 
 # A key, and about how many deleted keys are near it.
@@ -20,20 +22,23 @@ Mark = tuple[bytes, int]
 
 
 class Gap(NamedTuple):
-    """No key exists between `low` and `high`. That is exact; `marks`, sorted, are an estimate."""
+    """A range that contains only deleted keys."""
 
-    low: bytes
-    high: bytes
-    marks: tuple[Mark, ...]
+    low: bytes  # the last existing key before the gap
+    high: bytes  # the first existing key after the gap
+    marks: tuple[Mark, ...]  # an estimate of where the deleted keys are, sorted by key
 
     @property
     def deleted_count(self) -> int:
-        """About how many deleted keys it has."""
+        """The estimated number of deleted keys in the gap."""
         return sum(count for _, count in self.marks)
 
 
 class Gaps:
-    """Gaps that do not overlap. Other threads may read them, so only a new `copy` is changed."""
+    """A sorted set of gaps that do not overlap.
+
+    Other threads may be reading an instance, so make a `copy` before changing it.
+    """
 
     __slots__ = ("_lows", "by_low")
 
@@ -42,22 +47,27 @@ class Gaps:
         self._lows: list[bytes] = []  # sorted
 
     def copy(self) -> Gaps:
-        """The same gaps, to be changed."""
-        made = Gaps()
-        made.by_low, made._lows = self.by_low.copy(), self._lows.copy()
-        return made
+        """Returns a copy that can be changed independently."""
+        duplicate = Gaps()
+        duplicate.by_low = self.by_low.copy()
+        duplicate._lows = self._lows.copy()
+        return duplicate
 
     def before(self, key: bytes) -> Gap | None:
-        """The gap with low < key <= high."""
+        """Returns the gap with `low < key <= high`, or None if there is none."""
         position = bisect_left(self._lows, key)
-        if position and key <= (gap := self.by_low[self._lows[position - 1]]).high:
+        if position == 0:
+            return None
+        gap = self.by_low[self._lows[position - 1]]
+        if key <= gap.high:
             return gap
         return None
 
     def within(self, low: bytes, high: bytes) -> list[Gap]:
-        """The gaps that begin at `low` or later, and before `high`."""
-        lows = self._lows
-        return [self.by_low[one] for one in lows[bisect_left(lows, low) : bisect_left(lows, high)]]
+        """Returns the gaps with `low <= gap.low < high`."""
+        start = bisect_left(self._lows, low)
+        stop = bisect_left(self._lows, high)
+        return [self.by_low[key] for key in self._lows[start:stop]]
 
     def put(self, gap: Gap) -> None:
         """Adds a gap, or replaces the one with the same `low`."""
@@ -66,5 +76,6 @@ class Gaps:
         self.by_low[gap.low] = gap
 
     def remove(self, gap: Gap) -> None:
-        """Forgets a gap."""
-        del self.by_low[gap.low], self._lows[bisect_left(self._lows, gap.low)]
+        """Removes a gap."""
+        del self.by_low[gap.low]
+        del self._lows[bisect_left(self._lows, gap.low)]

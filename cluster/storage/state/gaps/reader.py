@@ -1,9 +1,11 @@
-"""Reads single keys of the state through iterators that stay open.
+"""Reads single keys of the state through LevelDB iterators that stay open.
 
-LevelDB counts each `get` that looks into two tables against the newer one, and merges that table
-after one such read for each 16 KiB of it. With a backlog, every new table is therefore merged at
-once instead of together with the next three. Seeks of an iterator are not counted. An iterator also
-keeps its last block of each level, so a read close to the previous one verifies fewer checksums.
+This avoids needless compactions. When a plain `get` has to search two table files, LevelDB counts a
+miss for the newer file. It compacts a file after one miss per 16 KiB. Under a backlog, each new
+file would therefore be compacted immediately, and not in a group of four.
+
+An iterator's seeks are not counted as misses. An iterator also caches its last block in each level,
+so reading a nearby key verifies fewer checksums.
 """
 
 from __future__ import annotations
@@ -16,7 +18,8 @@ from cluster.storage.state.gaps.cursor import Cursor
 from cluster.storage.state.gaps.known import START
 from cluster.storage.state.state_records import DATA
 
-# Keys that share so many bytes are often neighbours: heads of tasks of one quarter of a second.
+# Keys with a common prefix of this length are often neighbours. For tasks, it means that their ids
+# were created in the same quarter of a second.
 _NEAR_SIZE: Final = 7
 
 
@@ -28,13 +31,14 @@ class Lookup:
     def __init__(self, cursor: Cursor) -> None:
         self._cursor = cursor
         self._asked: bytes = START  # the key that was looked up last
-        self._found: bytes = START  # the first key from `_asked` on; the cursor is there
+        self._found: bytes = START  # the cursor's position: the first key at or after `_asked`
 
     def get(self, key: bytes) -> bytes | None:
         """Returns the value of a key, or None if it is absent."""
         found = self._found
         if found == self._asked and found < key and key.startswith(found[:_NEAR_SIZE]):
-            found = self._cursor.next(found)  # a step is cheaper than a search in every level
+            # The last lookup found a key shortly before this one. A step is cheaper than a seek.
+            found = self._cursor.next(found)
         if found < key or key < self._asked:
             found = self._cursor.seek(key)
         self._asked = key
@@ -43,10 +47,10 @@ class Lookup:
 
 
 class StateReader:
-    """Keeps a `Lookup` for each first byte of the keys that one thread reads.
+    """Reads keys for one thread, with a separate `Lookup` for each kind of key (its first byte).
 
-    It may not see writes that follow its first read. Until it is closed, LevelDB cannot delete the
-    tables and buffers of that moment.
+    The reader may not see writes that happen after its first read. Close it soon, because LevelDB
+    must keep old files and buffers while it is open.
     """
 
     __slots__ = ("_lookups", "_open_lookup", "_opened")

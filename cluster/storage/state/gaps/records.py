@@ -1,10 +1,14 @@
-"""The records of gaps. They are in the batch that changes the state, but no part of the state.
+"""Stores the known *gaps* (long runs of deleted keys), so that they survive a restart.
 
-    g         number of the last batch (8 bytes), series (8), whether all gaps were searched for (1)
-    h + low   series (8), then msgpack [high, [[key, deleted keys], ...]]
+The records are written in the same numbered batch as the state's changes, but are not replicated.
+There is one header, and one record for each gap:
 
-A version that does not know these records writes batches without them. Then `g` has an old number,
-and no record is valid: a new series begins, named after the present batch.
+    g             last batch number (8 bytes), series (8 bytes), `is_surveyed` (1 byte)
+    h + gap.low   series (8 bytes), then msgpack [gap.high, gap.marks]
+
+An older version of taskq writes batches without updating these records, which makes them invalid.
+This shows as an outdated batch number in the header. A new *series* then begins, identified by the
+current batch number. Only the records of the current series are valid.
 """
 
 from __future__ import annotations
@@ -17,44 +21,57 @@ from cluster.storage.leveldb.database import OrderedStore
 from cluster.storage.state.gaps.known import Gap, Gaps
 from taskq.primitives.packing import pack_array, unpack_array
 
-HEAD, GAP, STOP = b"g", b"h", b"i"
+HEAD = b"g"  # the key of the header
+GAP = b"h"  # the prefix of the gaps' records
+STOP = b"i"  # the first key after those records
 _HEAD = struct.Struct(">QQ?")
 
 
 class GapRecords:
-    """`is_surveyed`: whether no version without gaps has written since the state was searched."""
+    """Loads the stored gaps, and produces the records that each batch must write."""
 
     def __init__(self, number: int) -> None:
-        """`number`: of the last batch. After the first one a state has no deleted keys."""
-        self._number = self._series = number
+        """Starts with no records. `number` is the number of the database's last batch."""
+        self._number = number
+        self._series = number
+        # Whether the whole state was searched for gaps since an older version last wrote to it.
+        # A state with a single batch has no deleted keys, so it needs no search.
         self.is_surveyed = number == 1
-        self._stored: set[bytes] = set()  # the `low` of each record
-        self._invalid: list[bytes] = []  # the same for records of other series
+        self._stored: set[bytes] = set()  # the `low` key of each stored gap
+        self._invalid: list[bytes] = []  # the `low` keys of invalid records, to be deleted
 
     def load(self, database: OrderedStore) -> Gaps:
-        """The valid gaps. Raises StorageFailed."""
+        """Reads and returns the valid gaps. Raises `StorageFailed` on a disk error."""
         try:
-            head, records = database.get(HEAD), list(database.iterate(GAP, STOP, fill_cache=False))
+            head = database.get(HEAD)
+            records = list(database.iterate(GAP, STOP, fill_cache=False))
         except DataDamaged:
-            return Gaps()  # the state may be intact; the scrub reports the damage
+            # The state itself may be intact. The periodic check of all files reports the damage.
+            return Gaps()
         gaps = Gaps()
         is_valid = head is not None and int.from_bytes(head[:8]) == self._number
         if head is not None and is_valid:
             _, self._series, self.is_surveyed = _HEAD.unpack(head)
         for key, record in records:
-            self._stored.add(key[1:])
+            low = key[len(GAP) :]
+            self._stored.add(low)
             if is_valid and int.from_bytes(record[:8]) == self._series:
-                gaps.put(_decode(key[1:], record))
+                gaps.put(_decode(low, record))
             else:
-                self._invalid.append(key[1:])
+                self._invalid.append(low)
         return gaps
 
     def changes(
         self, number: int, changed: Mapping[bytes, Gap | None]
     ) -> Iterator[tuple[bytes, bytes | None]]:
-        """What batch `number` must write; None deletes. `changed`: as in `Revision`."""
-        invalid, self._invalid = self._invalid, []
-        for low, gap in {**dict.fromkeys(invalid), **changed}.items():
+        """Yields the keys and values that batch `number` must write. None means a deletion.
+
+        `changed` maps the `low` key of each changed gap to the gap, or to None if it was removed.
+        """
+        updates: dict[bytes, Gap | None] = dict.fromkeys(self._invalid, None)
+        self._invalid = []
+        updates.update(changed)
+        for low, gap in updates.items():
             if gap is not None:
                 self._stored.add(low)
                 yield GAP + low, _encode(self._series, gap)

@@ -1,9 +1,12 @@
-"""Computes the gaps that the state will have after a write, before that write.
+"""Computes in advance how a write batch will change the state's gaps.
 
-LevelDB does not say where deleted keys are. So one deletion in `SAMPLE_COUNT` is taken as a sample,
-and the range between its neighbours becomes a gap. A run of deleted keys that is several times as
-long has a sample, and is known. A gap grows when a key at its end is deleted, and is split by keys
-that are written into it.
+A *gap* is a long run of deleted keys between two existing keys, `low` and `high`. Scans skip the
+known gaps. A gap has *marks*, each of which is a key and an estimate of the deleted keys near it.
+
+LevelDB does not reveal where its deleted keys are. So one in every `SAMPLE_COUNT` deletions is
+sampled, and the range between its surviving neighbours becomes a gap. A long run of deleted keys
+almost always contains a sample. A gap grows when one of its ends is deleted, and is split when keys
+are written into it.
 """
 
 from __future__ import annotations
@@ -17,44 +20,50 @@ from cluster.storage.state.gaps.cursor import DELETED_KEY_SECS, SLOW_SECS, Curso
 from cluster.storage.state.gaps.known import Gap, Mark
 
 SAMPLE_COUNT = 64
-# A part of a split gap is forgotten if it has no mark, and probably fewer deleted keys than this.
+# When a gap is split, a part without marks is kept only if it probably has this many deleted keys.
 DELETED_COUNT_MIN = SAMPLE_COUNT
 # Random ids split thousands of gaps in each batch, long after LevelDB has dropped their deleted
-# keys. So if a batch splits more than this, it forgets those that a cursor passes quickly.
+# keys. So a batch that splits more gaps than this discards the small ones.
 SPLIT_COUNT_MAX = 64
+# A gap with fewer deleted keys than this is small, because a scan crosses it quickly anyway.
 _QUICK_COUNT = round(SLOW_SECS / DELETED_KEY_SECS)
-# Marks of one gap. If it gets more, neighbouring marks are joined.
+# The maximum number of marks in one gap. Above it, neighbouring marks are merged.
 GAP_MARK_COUNT_MAX = 128
-# Together about 12 MiB. Beyond either, the half of the gaps with the fewest deleted keys goes.
+# These limits allow about 12 MiB. If either is exceeded, the smaller half of the gaps is discarded.
 GAP_COUNT_MAX = 16_384
 MARK_COUNT_MAX = 65_536
-# Keys that are sorted at once. It holds the interpreter lock for about a millisecond.
+# The number of keys to sort at a time. That holds the interpreter lock for about a millisecond.
 _SORTED_COUNT = 4_096
 
 
 def samples_of(deleted: Sequence[bytes], number: int) -> Iterator[bytes]:
-    """One in `SAMPLE_COUNT` of the keys that batch `number` deletes. They are sorted first, and
-    each part has another start: keys of several kinds are deleted in turn, batch after batch."""
-    for at in range(0, len(deleted), _SORTED_COUNT):
-        start = crc32(b"%d %d" % (number, at)) % SAMPLE_COUNT
-        yield from sorted(deleted[at : at + _SORTED_COUNT])[start::SAMPLE_COUNT]
+    """Yields one in every `SAMPLE_COUNT` of the keys that batch `number` deletes.
+
+    Different kinds of keys are deleted in a repeating pattern, so a fixed stride could always miss
+    one kind. The keys are therefore sorted in chunks, and each chunk starts at a pseudo-random key.
+    """
+    for offset in range(0, len(deleted), _SORTED_COUNT):
+        start = crc32(b"%d %d" % (number, offset)) % SAMPLE_COUNT
+        yield from sorted(deleted[offset : offset + _SORTED_COUNT])[start::SAMPLE_COUNT]
 
 
 class Revision:
-    """Call `delete`, then `put`, then `trim`.
-
-    `gaps`: the result. `changed`: `low` -> the gap, or None if it is gone."""
+    """Computes the gaps after one write. Call `delete`, `put` and `trim`, in that order."""
 
     def __init__(self, cursor: Cursor, deleted: Collection[bytes]) -> None:
-        """`cursor` shows the state before the write, which deletes the keys `deleted`."""
+        """Takes a cursor on the state before the write, and the keys that the write deletes."""
         self._cursor = cursor
         self._deleted = frozenset(deleted)
-        self.gaps = cursor.gaps.copy()
+        self.gaps = cursor.gaps.copy()  # the result
+        # The changed gaps by their `low` key. None means that the gap was removed.
         self.changed: dict[bytes, Gap | None] = {}
 
     def delete(self, samples: Iterable[bytes], found: Iterable[Gap]) -> None:
-        """Takes in the deletions. `found`: gaps that were found since the last write. They may be
-        of an earlier state."""
+        """Extends the gaps whose ends are deleted, and creates gaps around the sampled keys.
+
+        Also adds the gaps in `found`, which a search has discovered since the last write. Their
+        ends are determined again, because they may be outdated.
+        """
         deleted = self._deleted
         if deleted:
             known = list(self.gaps.by_low.values())
@@ -70,22 +79,30 @@ class Revision:
                 marks = [(min(key, gap.high), count) for key, count in old.marks]
                 self._mark(gap, marks)
             else:
-                self._put(gap)  # it has no record yet
+                self._put(gap)  # lists the gap in `changed`, because it is not stored yet
 
     def _mark(self, gap: Gap, marks: list[Mark]) -> None:
-        self._put(Gap(gap.low, gap.high, _few(sorted([*gap.marks, *marks]))))
+        all_marks = sorted([*gap.marks, *marks])
+        self._put(Gap(gap.low, gap.high, _limit_marks(all_marks)))
 
     def _gap_at(self, key: bytes) -> Gap:
-        """The gap with low < key <= high after the deletions. It replaces those that it covers."""
-        cursor, deleted = self._cursor, self._deleted
+        """Returns the gap with `low < key <= high` after the deletions, creating it if necessary.
+
+        A new gap replaces the gaps that it covers, and inherits their marks.
+        """
+        cursor = self._cursor
+        deleted = self._deleted
         gap = self.gaps.before(key)
         if gap is not None and gap.low not in deleted and gap.high not in deleted:
             return gap
-        # Where a known gap has an end that stays, the disk is not searched for that end.
+        # Find the nearest surviving key on each side. The ends of known gaps save disk reads.
         following = self.gaps.by_low.get(key) if key in deleted else None
-        low = cursor.seek_before(key) if gap is None else gap.low
-        if gap is not None and low in deleted:
-            low = cursor.seek_before(low)
+        if gap is None:
+            low = cursor.seek_before(key)
+        elif gap.low in deleted:
+            low = cursor.seek_before(gap.low)
+        else:
+            low = gap.low
         while low in deleted:
             low = cursor.previous(low)
         known = following or gap
@@ -95,26 +112,28 @@ class Revision:
         while high in deleted:
             high = cursor.next(high)
         covered = self.gaps.within(low, high)
-        for one in covered:
-            self._remove(one)
-        gap = Gap(low, high, _few([mark for one in covered for mark in one.marks]))
+        for old_gap in covered:
+            self._remove(old_gap)
+        gap = Gap(low, high, _limit_marks([mark for old_gap in covered for mark in old_gap.marks]))
         self._put(gap)
         return gap
 
     def put(self, keys: Iterable[bytes]) -> None:
-        """Takes in the keys that are written."""
-        inside: dict[bytes, list[bytes]] = {}
+        """Splits the gaps into which these keys are written."""
+        if not self.gaps.by_low:
+            return
+        keys_by_gap: dict[bytes, list[bytes]] = {}
         before = self.gaps.before
-        for key in keys if self.gaps.by_low else ():
+        for key in keys:
             gap = before(key)
             if gap is not None and key != gap.high:
-                inside.setdefault(gap.low, []).append(key)
-        for low, some in inside.items():
+                keys_by_gap.setdefault(gap.low, []).append(key)
+        for low, new_keys in keys_by_gap.items():
             gap = self.gaps.by_low[low]
             self._remove(gap)
-            if len(inside) > SPLIT_COUNT_MAX and gap.deleted_count < _QUICK_COUNT:
+            if len(keys_by_gap) > SPLIT_COUNT_MAX and gap.deleted_count < _QUICK_COUNT:
                 continue
-            for part in split(gap, some):
+            for part in split(gap, new_keys):
                 self._put(part)
 
     def trim(self) -> None:
@@ -122,7 +141,8 @@ class Revision:
         known = self.gaps.by_low.values()
         mark_count = sum(map(len, map(attrgetter("marks"), known)))
         if len(known) > GAP_COUNT_MAX or mark_count > MARK_COUNT_MAX:
-            for gap in sorted(known, key=attrgetter("deleted_count"))[: len(known) // 2]:
+            smallest_first = sorted(known, key=attrgetter("deleted_count"))
+            for gap in smallest_first[: len(known) // 2]:
                 self._remove(gap)
 
     def _put(self, gap: Gap) -> None:
@@ -134,38 +154,46 @@ class Revision:
         self.changed[gap.low] = None
 
 
-def _few(marks: list[Mark]) -> tuple[Mark, ...]:
-    """Sorted marks; if they are too many, about half as many for the same deleted keys."""
+def _limit_marks(marks: list[Mark]) -> tuple[Mark, ...]:
+    """Merges neighbours in a sorted list of marks if there are too many, keeping the total."""
     if len(marks) <= GAP_MARK_COUNT_MAX:
         return tuple(marks)
-    least = 2 * sum(count for _, count in marks) // GAP_MARK_COUNT_MAX
-    joined, waiting = [marks[0]], 0
+    count_per_mark = 2 * sum(count for _, count in marks) // GAP_MARK_COUNT_MAX
+    merged = [marks[0]]
+    pending_count = 0
     for key, count in marks[1:-1]:
-        waiting += count
-        if waiting >= least:
-            joined.append((key, waiting))
-            waiting = 0
-    return (*joined, (marks[-1][0], marks[-1][1] + waiting))
+        pending_count += count
+        if pending_count >= count_per_mark:
+            merged.append((key, pending_count))
+            pending_count = 0
+    last_key, last_count = marks[-1]
+    return (*merged, (last_key, last_count + pending_count))
 
 
 def split(gap: Gap, keys: list[bytes]) -> list[Gap]:
-    """The parts of a gap that are worth knowing after keys were written into it: those with marks.
-    Between the first mark and the last, deleted keys may be spread like the new ones. If each part
-    has enough of them then, all are kept."""
-    first, last = gap.marks[0][0], gap.marks[-1][0]
+    """Splits a gap at newly written keys, and returns the parts that are worth keeping.
+
+    Parts with marks are always kept. Unmarked parts between them may also contain deleted keys.
+    They are kept if an even distribution would give each part at least `DELETED_COUNT_MIN`.
+    """
+    first = gap.marks[0][0]  # the key of the first mark
+    last = gap.marks[-1][0]
+    # `ends` lists the boundaries of the parts, from just before the first mark to after the last.
     low = max((key for key in keys if key < first), default=gap.low)
     high = min((key for key in keys if key >= last), default=gap.high)
     ends = [low, *sorted(key for key in keys if first <= key < last), high]
-    parts: dict[int, list[Mark]] = {}  # by the position of their `high`
+    part_count = len(ends) - 1
+    parts: dict[int, list[Mark]] = {}  # each part's marks, by the index of its upper end in `ends`
     for mark in gap.marks:
-        parts.setdefault(bisect_left(ends, mark[0], 1, len(ends) - 1), []).append(mark)
-    share = gap.deleted_count // (len(ends) - 1)
-    if share >= DELETED_COUNT_MIN and len(parts) < len(ends) - 1:
-        # The parts with marks give up what the others get. Otherwise the estimate would grow
-        # exponentially in a gap that is split and joined again and again.
+        index = bisect_left(ends, mark[0], 1, part_count)
+        parts.setdefault(index, []).append(mark)
+    share = gap.deleted_count // part_count
+    if share >= DELETED_COUNT_MIN and len(parts) < part_count:
+        # Reduce the existing marks by the amount that the unmarked parts receive. Otherwise the
+        # estimate would grow exponentially in a gap that is split and joined repeatedly.
         for marks in parts.values():
-            marks[:] = [(key, count * len(parts) // (len(ends) - 1)) for key, count in marks]
-        for at in range(1, len(ends)):
-            if at not in parts:
-                parts[at] = [(ends[at - 1] + b"\0", share // 2), (ends[at], share // 2)]
-    return [Gap(ends[at - 1], ends[at], tuple(marks)) for at, marks in parts.items()]
+            marks[:] = [(key, count * len(parts) // part_count) for key, count in marks]
+        for index in range(1, len(ends)):
+            if index not in parts:
+                parts[index] = [(ends[index - 1] + b"\0", share // 2), (ends[index], share // 2)]
+    return [Gap(ends[index - 1], ends[index], tuple(marks)) for index, marks in parts.items()]
