@@ -33,21 +33,20 @@ broker:
   # an integer from 1 to 1000000000.
   #delayed_max:
   # Maximum total size of waiting tasks. Further submits are refused with QUEUE_FULL. The
-  # tasks that count against delayed_max may take as much again. Allowed: a size from 64KiB
-  # to 1024TiB, such as 1048576 or 1MiB.
+  # tasks that count against delayed_max have a separate limit of the same size. Allowed: a
+  # size from 64KiB to 1024TiB, such as 1048576 or 1MiB.
   #queue_bytes_threshold: 1GiB
-  # Maximum number of workflows that are suspended or about to go on. They do not count as
+  # Maximum number of workflows that are suspended or about to resume. They do not count as
   # waiting tasks. Further submits of workflows are refused with QUEUE_FULL. Allowed: an
   # integer from 1 to 1000000000.
   #suspended_max: 2000000
-  # Maximum total size of the steps and arguments of workflows that have begun and not
-  # ended. Above it, workflows that have not begun wait, and further submits of workflows
-  # are refused with QUEUE_FULL. Allowed: a size from 64KiB to 1024TiB, such as 1048576 or
-  # 1MiB.
+  # Maximum total size of the steps and arguments of workflows that are in progress. Above
+  # it, no more workflows are started, and further submits of workflows are refused with
+  # QUEUE_FULL. Allowed: a size from 64KiB to 1024TiB, such as 1048576 or 1MiB.
   #steps_max_bytes: 2GiB
-  # Maximum total size of the output and kept logs of tasks that have not ended. Above it, a
-  # task's output stops growing at 16 KiB, and new pieces replace its oldest. Allowed: a
-  # size from 64KiB to 1024TiB, such as 1048576 or 1MiB.
+  # Maximum total size of the output and stored logs of unfinished tasks. Above it, a task's
+  # output stops growing at 16 KiB, and new output replaces the oldest. Allowed: a size from
+  # 64KiB to 1024TiB, such as 1048576 or 1MiB.
   #output_max_bytes: 1GiB
   # Default lease duration, used if neither the queue nor the claim sets one. Allowed: a
   # number from 1 to 86400 (seconds).
@@ -61,10 +60,10 @@ broker:
   # level 5 the default is 1MiB. Allowed: a size from 1 to 16320KiB, such as 1048576 or
   # 1MiB.
   #payload_size_max: 3MiB
-  # Maximum size of a result. Larger ones are refused with RESULT_TOO_LARGE. It also holds
-  # for steps, signals, answers and values, which may always have 1MiB. Below feature level
-  # 5 those have no more, and the default is 1MiB. Allowed: a size from 1 to 16320KiB, such
-  # as 1048576 or 1MiB.
+  # Maximum size of a result. Larger ones are refused with RESULT_TOO_LARGE. The limit also
+  # applies to steps, signals, answers and values, but for them it is at least 1MiB. Below
+  # feature level 5, their limit is always 1MiB, and this setting defaults to 1MiB. Allowed:
+  # a size from 1 to 16320KiB, such as 1048576 or 1MiB.
   #result_size_max: 3MiB
 
 # The data folder, durability and retention.
@@ -84,9 +83,9 @@ persistence:
   # How long finished tasks and their results are kept. Allowed: a number from 0 to 3650
   # (days).
   #completed_task_retention_days: 7
-  # Maximum total size of finished tasks. The oldest are deleted first. Tasks above 1MiB,
-  # maps, and values of maps above 1MiB each have a separate limit of the same size.
-  # Allowed: a size from 0 to 1024TiB, such as 1048576 or 1MiB.
+  # Maximum total size of finished tasks. The oldest are deleted first. Separate limits of
+  # the same size apply to tasks above 1MiB, to maps, and to map values above 1MiB. Allowed:
+  # a size from 0 to 1024TiB, such as 1048576 or 1MiB.
   #retention_max_bytes: 1GiB
   # How long dead letters are kept. Allowed: a number from 0 to 3650 (days).
   #dead_letter_retention_days: 30
@@ -111,8 +110,8 @@ persistence:
 
 # Replication between the nodes of a cluster.
 raft:
-  # Run as a member of the cluster in peers. If false, the node is a single broker. Allowed:
-  # true or false.
+  # Run as a member of the cluster that peers lists. If false, the node is a single broker.
+  # Allowed: true or false.
   #enabled: false
   # Unique name of this node. Never reuse it for another node. Allowed: 1 to 64 characters
   # from A-Z a-z 0-9 . _ -.
@@ -127,9 +126,9 @@ raft:
   # include this node. Allowed: a list of NODE_ID=HOST:PORT, such as node2=10.0.0.2:6380.
   #peers: []
   # Address that leads to the Raft port of any node, such as a Kubernetes Service. It is
-  # dialled while a member is not found by its host name. TASKQ_DISCOVERY sets it, too;
-  # version 0.2.0 ignores that variable. Allowed: HOST:PORT, with an IPv6 address in
-  # brackets.
+  # used while a member cannot be found by its host name. You can also set it with
+  # TASKQ_DISCOVERY, a variable that version 0.2.0 ignores. Allowed: HOST:PORT, with an IPv6
+  # address in brackets.
   #discovery:
   # Shared secret that authenticates nodes if no certificates are set. Allowed: at least 16
   # characters.
@@ -174,7 +173,7 @@ api:
   # such as https://example.com.
   #cors_origins: []
   # Reverse proxies whose Forwarded, X-Forwarded-* and X-Real-IP headers the REST port
-  # believes. Allowed: a list of networks or addresses, such as 10.20.0.0/24.
+  # trusts. Allowed: a list of networks or addresses, such as 10.20.0.0/24.
   #trusted_proxies: 127.0.0.0/8, ::1/128
   # Maximum number of connections to the REST port. Further connections are refused with
   # status 503. Allowed: an integer from 1 to 100000.
@@ -186,8 +185,9 @@ api:
   # Maximum number of waiting calls of one API key, if auth.enabled is true. Allowed: an
   # integer from 1 to 40000.
   #max_waiting_calls_per_key: 1000
-  # While another tenant is active, a request above 256 KiB is followed by a pause of so
-  # many times its duration. 0 turns these pauses off. Allowed: an integer from 0 to 100.
+  # While another tenant is active, a request above 256 KiB is followed by a pause. The
+  # pause is the request's duration multiplied by this factor. 0 turns these pauses off.
+  # Allowed: an integer from 0 to 100.
   #pacing_factor: 40
   # Maximum size of the headers of an HTTP request. Allowed: a size from 1KiB to 1MiB, such
   # as 1048576 or 1MiB.
@@ -195,7 +195,7 @@ api:
   # Maximum size of the body of an HTTP request. Allowed: a size from 1KiB to 64MiB, such as
   # 1048576 or 1MiB.
   #body_size_max: 16MiB
-  # Time-out for receiving an HTTP request, and for sending its response. Allowed: a number
+  # Timeout for receiving an HTTP request, and for sending its response. Allowed: a number
   # from 0.1 to 3600 (seconds).
   #request_timeout_secs: 30
   # Require TLS 1.2 or 1.3 on the client, REST and gRPC ports. Allowed: true or false.
@@ -234,8 +234,8 @@ webhooks:
   # Private networks that webhooks may call. All other non-public addresses are refused.
   # Allowed: a list of networks or addresses, such as 10.20.0.0/24.
   #own_networks: []
-  # Time-out for one delivery attempt, from the DNS lookup to the response. Allowed: a
-  # number from 0.1 to 300 (seconds).
+  # Timeout for one delivery attempt, from the DNS lookup to the response. Allowed: a number
+  # from 0.1 to 300 (seconds).
   #timeout_secs: 10
   # Maximum number of concurrent webhook requests from this node, to all receivers. Allowed:
   # an integer from 1 to 1000.
