@@ -227,24 +227,29 @@ class AsyncClient(Core):
                 raise with_upgrade_hint(error) from None
         return AsyncTaskHandle(self, *task_in(reply))
 
-    async def _send_submit(self, request: Any, seconds: float, retry_full: bool) -> Any:
+    async def _send_submit(
+        self, request: Submit | Enqueue, seconds: float, retry_full: bool
+    ) -> Any:
         """Sends the request for a single submit, and returns the reply.
 
         A blocking caller first sends the request from its own thread, because that is faster.
         Inside a running task, some submits need `send_with_wait` on the event loop instead. That
         function tells the cluster which task is submitting, and tells the worker about any wait.
         """
-        in_run = current_run.get(None) is not None
-        needs_loop = in_run and (retry_full or type(request) is Enqueue)
+        is_in_task = current_run.get(None) is not None
+        # `Enqueue` is the request for a task with newer options, such as a unique key.
+        needs_loop = is_in_task and (retry_full or type(request) is Enqueue)
         if seconds and blocks(self) and not needs_loop:
             try:
                 return self.channel.request(request, seconds, retry_full=bool(retry_full))
             except QueueFull:
-                if not in_run:
+                if not is_in_task:
                     raise
         return await self._send_on_loop(request, seconds, retry_full)
 
-    async def _send_on_loop(self, request: Any, seconds: float, retry_full: bool) -> Any:
+    async def _send_on_loop(
+        self, request: Submit | Enqueue, seconds: float, retry_full: bool
+    ) -> Any:
         send = partial(send_with_wait, command=request, seconds=seconds, retry_full=retry_full)
         return await on_loop(self, send, seconds or self.channel.timeout)
 
@@ -290,6 +295,12 @@ class AsyncClient(Core):
         - `retry_full`: if a queue is full, send its tasks again until `timeout` has passed.
 
         Returns a list in the order of `tasks`. Each item is a handle, or the error for that task.
+        For example, with a blocking client:
+
+            specs = [TaskSpec(queue="emails", payload=address) for address in addresses]
+            for outcome in client.submit_many(specs):
+                if isinstance(outcome, TaskqError):
+                    print("Not confirmed:", outcome)
         """
         seconds = timeout_seconds(self, timeout)
         refuse_in_workflow("Client.submit_many")
@@ -312,7 +323,8 @@ class AsyncClient(Core):
             return await exceed_caps(core, sent.commands, answers, deadline)
 
         with sending(commands, self.channel.name) as sent:
-            answers = sent(await on_loop(self, send_all, seconds or self.channel.timeout))
+            answers = await on_loop(self, send_all, seconds or self.channel.timeout)
+            answers = sent(answers)  # Reports the answers to telemetry.
         outcomes: list[AsyncTaskHandle | TaskqError] = []
         for answer in answers:
             if isinstance(answer, tuple):  # Replies are tuples, and errors are not.

@@ -202,6 +202,11 @@ class Client:
         - `timeout`: the time limit for each batch.
         - `retry_full`: wait if a queue is full. The pipeline gives up once no task has been
           accepted for the length of `timeout`.
+
+        For example:
+
+            with client.pipeline():
+                handles = [client.submit("emails", address) for address in addresses]
         """
         return Pipeline(self.core, timeout_seconds(self.core, timeout), retry_full=bool(retry_full))
 
@@ -211,6 +216,7 @@ class Client:
     submit_atomic = converting(AsyncClient.submit_atomic, _blocking_handles)
     tasks = iterating(AsyncClient.tasks)
     dead = iterating(AsyncClient.dead)
+    # With `through_call`, a method sends its requests through `call`, which users may override.
     search = iterating(AsyncClient.search, through_call)
     count = blocking(AsyncClient.count, through_call)
     task_names = blocking(AsyncClient.task_names, through_call)
@@ -349,7 +355,11 @@ def _blocking_session_method(
 class WorkerSession:
     """Lets a custom worker claim tasks and report their outcomes. `Client.worker` creates it.
 
-    To simply run functions as tasks, use `Worker` instead.
+    To simply run functions as tasks, use `Worker` instead. A session is used like this:
+
+        session = client.worker(name="shouter")
+        for task in session.claim(["texts"], wait=10):
+            session.complete(task, task.payload.upper())
     """
 
     def __init__(self, core: AsyncWorkerSession) -> None:

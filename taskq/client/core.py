@@ -71,14 +71,14 @@ class Core:
         return await request(self, command, timeout)
 
     def send(
-        self, command: Any, timeout: Duration | None = None, **how: Any
+        self, command: Any, timeout: Duration | None = None, **options: Any
     ) -> asyncio.Future[Any]:
         """Sends a command, and immediately returns a future for the reply.
 
-        This allows many requests to be in progress at once. `how` is passed to `Channel.send`.
+        This allows many requests to be in progress at once. `options` go to `Channel.send`.
         """
         seconds = None if timeout is None else seconds_of(timeout, "timeout")
-        return self.channel.send(command, seconds, **how)
+        return self.channel.send(command, seconds, **options)
 
     def pages(self, command: Any, limit: int | None = None) -> AsyncIterator[list[Any]]:
         """Iterates over the pages of a listing command, and stops after `limit` records."""
@@ -122,7 +122,7 @@ class ClientPart:
         self._client = client
 
 
-def next_page(command: Value, after: Any) -> Value:
+def next_page(command: Value, after: object) -> Value:
     """Returns a copy of a listing command that continues at the cursor `after`."""
     listing: Any = command
     if after == listing.after:
@@ -147,7 +147,7 @@ def for_caller(core: Owner, caller: Caller) -> Owner:
     if caller is Caller.OWN_LOOP:
         return original
 
-    async def call(command: Any, timeout: Duration | None = None) -> Any:
+    async def call(command: object, timeout: Duration | None = None) -> Any:
         """Runs the original `call` on the loop, because a program's override may need asyncio."""
         adapted = for_caller(source, caller)
         seconds = timeout_seconds(adapted, timeout)
@@ -156,7 +156,7 @@ def for_caller(core: Owner, caller: Caller) -> Owner:
     return _copy(original, _caller=caller, _original=original, call=call)
 
 
-def _copy(value: Value, **changes: Any) -> Value:
+def _copy(value: Value, **changes: object) -> Value:
     """Returns a shallow copy of an object, with some attributes replaced."""
     duplicate = object.__new__(type(value))  # `copy` fails while Python shuts down
     vars(duplicate).update(vars(value), **changes)
@@ -176,18 +176,22 @@ def timeout_seconds(core: Core, timeout: Duration | None) -> float:
     return core.channel.timeout if timeout is None else seconds_of(timeout, "timeout")
 
 
-async def request(core: Core, command: Any, timeout: Duration | None = None, **how: Any) -> Any:
+async def request(
+    core: Core, command: object, timeout: Duration | None = None, **options: Any
+) -> Any:
     """Sends a command like `Core.call`, and passes the keyword arguments to `Channel.send`."""
     if core._caller is Caller.OWN_LOOP:
-        return await core.send(command, timeout, **how)
-    seconds = timeout_seconds(core, timeout) + how.get("wait", 0.0)
-    return await on_loop(core, lambda loop_core: loop_core.send(command, timeout, **how), seconds)
+        return await core.send(command, timeout, **options)
+    seconds = timeout_seconds(core, timeout) + options.get("wait", 0.0)
+    return await on_loop(
+        core, lambda loop_core: loop_core.send(command, timeout, **options), seconds
+    )
 
 
 async def on_loop(core: C, work: Callable[[C], Awaitable[Value]], seconds: float) -> Value:
     """Runs `work(core)` on the loop that owns the connection, and returns its result.
 
-    If the caller has an open pipeline, its pending submits are sent first.
+    If the caller is inside `with client.pipeline():`, its pending submits are sent first.
 
     `seconds` is the timeout of the requests that `work` sends. The loop enforces that
     timeout. Here it only decides when to give up on a loop that has stalled.
@@ -255,7 +259,7 @@ def through_call(client: Any) -> Any:
     override that calls one of them would recurse forever.
     """
 
-    async def call(command: Any, timeout: Duration | None = None) -> Any:
+    async def call(command: object, timeout: Duration | None = None) -> Any:
         return client.call(command, timeout)
 
     return _copy(thread_core(client), call=call)
@@ -270,7 +274,7 @@ def blocking(
     `core_of(self)` returns the object on which the async method is called.
     """
 
-    def wrapper(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Value:
+    def wrapper(self: object, /, *args: P.args, **kwargs: P.kwargs) -> Value:
         return finish(method(core_of(self), *args, **kwargs))
 
     return described_as(method, wrapper)
@@ -282,7 +286,7 @@ def converting(
 ) -> Callable[Concatenate[Any, P], Converted]:
     """Works like `blocking`, and passes the result through `convert(self, result)`."""
 
-    def wrapper(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Converted:
+    def wrapper(self: object, /, *args: P.args, **kwargs: P.kwargs) -> Converted:
         return convert(self, finish(method(thread_core(self), *args, **kwargs)))
 
     return described_as(method, wrapper, convert.__annotations__["return"])
@@ -294,7 +298,7 @@ def iterating(
 ) -> Callable[Concatenate[Any, P], Iterator[Value]]:
     """Turns an async generator method into a blocking generator method, like `blocking`."""
 
-    def wrapper(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[Value]:
+    def wrapper(self: object, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[Value]:
         values = method(core_of(self), *args, **kwargs)
         # If an event loop runs in this thread, its hooks register an async generator at the first
         # `anext`, and close it when the loop ends. A blocking iterator may outlive that loop, so

@@ -172,7 +172,14 @@ class AsyncTaskHandle(BaseHandle[Any]):
 
 
 class TaskHandle(BaseHandle[BlockingClient]):
-    """A submitted task."""
+    """A submitted task. `Client.submit` and `Client.task` return this handle.
+
+    For example:
+
+        handle = client.submit("emails", b"ann@example.com")
+        print(handle.id, handle.status().state)
+        result = handle.result(timeout=60)
+    """
 
     __slots__ = ()
 
@@ -186,7 +193,7 @@ class TaskHandle(BaseHandle[BlockingClient]):
         source = self._source
         if type(source) is Source or client._has_own_result():
             return client.result(source.task_id, timeout=timeout)
-        # The task was submitted in a pipeline, whose sources can prefetch results.
+        # The task was submitted in a pipeline, so its source may have prefetched the result.
         return source.result(client, timeout)
 
     def cancel(self, force: bool = False) -> CancelStatus:

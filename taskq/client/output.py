@@ -144,7 +144,7 @@ class AsyncOutputStream:
     ) -> None:
         self._core = core
         self._follower = follower
-        # Waits until the cluster has the task, and returns its id.
+        # For a task that may not have been sent yet: waits for the submit, and returns the id.
         self._arrival = arrival
         self._seconds = math.inf if timeout is None else seconds_of(timeout, "timeout")
         self._deadline = time.monotonic() + self._seconds
@@ -311,7 +311,8 @@ class Follower:
             elif kind == _GAP and not is_in_gap:
                 items.append(Gap(number=number, cursor=cursor))
             is_in_gap = kind == _GAP
-        has_new_progress = self._progress_version not in (None, page.progress_version)
+        wants_progress = self._progress_version is not None
+        has_new_progress = wants_progress and self._progress_version != page.progress_version
         if has_new_progress and not page.more:
             # A reset is reported only to a reader that has seen an earlier version.
             if page.progress is not None or self._progress_version:

@@ -199,8 +199,8 @@ class PipelinedSubmit:
 class PipelineSender:
     """Sends the submits of one `with` block.
 
-    The sending uses the context variables of the code that created the sender. `seconds` and
-    `retry_full` are the defaults for the block's submits.
+    Requests are sent with the context variables of the code that created the sender. `seconds` (the
+    timeout) and `retry_full` are the defaults for the block's submits.
     """
 
     def __init__(self, core: Sending, seconds: float, retry_full: bool) -> None:
@@ -438,7 +438,7 @@ class PipelineSender:
 
     async def _submit(self, commands: list[Any], seconds: float) -> list[Any]:
         try:
-            if not seconds:
+            if not seconds:  # With `timeout=0`, a submit never waits or exceeds a cap.
                 send = partial(send_within_caps, self._core)
                 return await submit_all(commands, send, self.channel.timeout)
             return await submit_all(commands, partial(send_submits, self._core), seconds)

@@ -50,7 +50,7 @@ FETCH_SECONDS = 0.5
 FRESH_SECONDS = 1.0
 
 # Results that were requested before this time are invalid; see `forget_fetched`.
-_forgotten_at = -math.inf
+_invalidated_at = -math.inf
 
 
 class _Prefetched(NamedTuple):
@@ -154,7 +154,7 @@ class InPipeline(Source):
         if fetched is None:
             return None
         has_expired = time.monotonic() - fetched.requested_at > FRESH_SECONDS
-        if has_expired or fetched.requested_at <= _forgotten_at:
+        if has_expired or fetched.requested_at <= _invalidated_at:
             self.streak = 0
             return None
         return fetched
@@ -180,8 +180,8 @@ class ReadAhead:
 
 def forget_fetched() -> None:
     """Invalidates all prefetched results. Call it when this process may have deleted tasks."""
-    global _forgotten_at  # noqa: PLW0603
-    _forgotten_at = time.monotonic()
+    global _invalidated_at  # noqa: PLW0603
+    _invalidated_at = time.monotonic()
 
 
 async def _fetch(first: InPipeline, channel: Channel) -> None:

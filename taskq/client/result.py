@@ -92,10 +92,12 @@ async def _poll_until_end(
     while True:
         seconds_left = max(0.0, deadline - loop.time())
         poll_seconds = RESULT_WAIT_SECONDS if run is None else DEADLOCK_CHECK_SECONDS
-        wait = min(seconds_left, channel.wait_seconds(poll_seconds, task)) if may_wait else 0.0
-        may_wait = True
+        wait = 0.0
+        if may_wait:
+            wait = min(seconds_left, channel.wait_seconds(poll_seconds, task))
+        may_wait = True  # Only the first query may skip the wait.
         seconds = wait + channel.timeout
-        if timeout:
+        if timeout:  # With `timeout=0`, the single query gets the client's usual timeout.
             seconds = min(seconds_left, seconds)
         try:
             view = await core.send(QueryStatus(task, int(wait * 1000)), seconds)
@@ -148,7 +150,7 @@ class RunWait:
         self._awaited = awaited_task(WaitTargetKind.OUTCOME, task_id, seconds)
         self._note: NoteWait | None = None  # The request that told the cluster about this wait.
         self._is_noted = False  # Whether the cluster has accepted that request.
-        self._is_refused = False  # Whether the cluster is too old to support that request.
+        self._is_unsupported = False  # Whether the cluster is too old to support that request.
         self._was_warned = False  # Whether the lack of a slot has been reported.
         self.has_ended = False  # The caller sets this when the awaited task has ended.
 
@@ -205,7 +207,7 @@ class RunWait:
 
     async def _check_deadlock(self) -> Exception | None:
         """Tells the cluster about the wait, and returns an error if there is a deadlock."""
-        if self._is_refused:
+        if self._is_unsupported:
             return None
         if not self._is_noted:
             tokens = [run.token for run in runs_of(self._run)][:BATCH_COUNT_MAX]
@@ -214,7 +216,7 @@ class RunWait:
                 await self._client.send(self._note)
             except InvalidRequest:  # The cluster is below feature level 3.
                 self._note = None
-                self._is_refused = True
+                self._is_unsupported = True
                 return None
             self._is_noted = True
         explained = await self._client.send(ExplainTasks([self._task_id]))

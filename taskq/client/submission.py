@@ -34,7 +34,8 @@ else:
     Result = TypeVar("Result", covariant=True)  # noqa: PLC0105
 
 _SUBMIT_MESSAGE = MESSAGE_OF[SubmitTask]
-# The defaults of the fields after id, queue, name and payload. Validation skips these objects.
+# The defaults of all fields after the first four, which are id, queue, name and payload.
+# Validation recognizes these objects by identity, and does not check them again.
 _DEFAULTS = SubmitTask(None, "")[4:]
 _ALIASES = frozenset(name for name, option in OPTIONS.items() if option.alias_of)
 _POSITIONS = {name: position for position, name in enumerate(SubmitTask._fields)}
@@ -87,7 +88,10 @@ class TaskSpec(SubmitOptions, _Content, Generic[Result]):
     """Describes a task to submit later, for example with `submit_many`.
 
     Its fields are the arguments of `Client.submit`, except for `timeout` and `retry_full`. For a
-    spec from `Task.spec`, the type parameter is the type of the task's result.
+    spec from `Task.spec`, the type parameter is the type of the task's result. For example:
+
+        spec = TaskSpec(queue="emails", payload=b"ann@example.com", priority="high")
+        handle = client.submit_spec(spec)
     """
 
     if not TYPE_CHECKING:
@@ -138,7 +142,7 @@ def maker_of(spec: TaskSpec[Any]) -> Any:
     return getattr(spec, "_maker", None)
 
 
-def set_maker(spec: TaskSpec[Any], task: Any) -> None:
+def set_maker(spec: TaskSpec[Any], task: object) -> None:
     """Records which of an app's tasks created a spec."""
     spec._maker = task  # type: ignore[attr-defined]
 
@@ -168,7 +172,8 @@ def _compile_options_set_in() -> Callable[[TaskSpec], dict[str, Any]]:
         default_source = None if default is None else name
         value = f"spec.{name}"
         if name == "delay":
-            # `_delay` skips the check that `refuse_call` adds. A subclass may override `delay`.
+            # `refuse_call` wraps `delay` in a slow property, so read the raw slot `_delay`.
+            # A subclass may override `delay`, and therefore cannot use this shortcut.
             value = "(spec._delay if type(spec) is TaskSpec else spec.delay)"
         lines.append(f"if {value} is not {default_source}: found[{name!r}] = {value}")
     namespace["TaskSpec"] = TaskSpec

@@ -317,7 +317,7 @@ def outcome_of(view: TaskView) -> bytes | None:
     )
 
 
-def status_of(kind: type[Status], view: Any, /, **converted: Any) -> Status:
+def status_of(kind: type[Status], view: object, /, **converted: object) -> Status:
     """Builds the dataclass `kind` from `converted`, and copies its other fields from `view`."""
     copied = {member.name for member in fields(kind)} - converted.keys()  # type: ignore[arg-type]
     return kind(**{name: getattr(view, name) for name in copied}, **converted)
@@ -345,8 +345,8 @@ class WaitReason:
       unfinished children.
     - `note`: the note on the block or closed limit. For a suspended workflow, it says what the
       workflow is waiting for.
-    - `deadlock`: whether this task is in a deadlock. A running task waits for it, but it cannot
-      end, because the runs that block it are waiting, too.
+    - `deadlock`: whether this task is in a deadlock. A running task waits for this task, and the
+      running tasks that hold this task back are themselves waiting.
     - `tasks_ahead`: the ids of up to three tasks with `until_end` that must end first.
     - `cancel_note`: names the shielded work that delays a workflow's cancellation.
     - `cycle`: the ids of up to eight tasks that wait for each other. It is set only if this task
@@ -482,7 +482,7 @@ def added_up(pages: Iterable[FailureGroup]) -> tuple[Failure, ...]:
     )
 
 
-def set_state(status: Any, state: list[Any]) -> None:
+def set_state(status: Any, state: list[object]) -> None:
     """Restores a pickled status. Fields that an older version lacked get their defaults."""
     for index, member in enumerate(dataclasses.fields(status)):
         value = state[index] if index < len(state) else member.default

@@ -83,7 +83,7 @@ class Requests(Protocol):
     def channel(self) -> InCluster: ...
 
     def send(
-        self, command: Any, timeout: Duration | None = None, **how: Any
+        self, command: Any, timeout: Duration | None = None, **options: Any
     ) -> asyncio.Future[Any]: ...
 
 
@@ -178,8 +178,8 @@ class AsyncWorkerSession:
         """
         self._notice_fork()
         monotonic_now, wall_now = _now()
-        monotonic_heard, wall_heard = self._last_reply_at
-        silence = max(monotonic_now - monotonic_heard, wall_now - wall_heard)
+        monotonic_replied_at, wall_replied_at = self._last_reply_at
+        silence = max(monotonic_now - monotonic_replied_at, wall_now - wall_replied_at)
         is_renewing = self._renewing is not None and not self._renewing.done()
         cluster_id = self._client.channel.cluster_id
         cluster_changed = bool(self._cluster_id) and cluster_id != self._cluster_id
@@ -380,7 +380,7 @@ class AsyncWorkerSession:
         - `timeout`: overrides the client's timeout.
         - `unknown_task`: says that this worker does not know the task's name, so the task should
           wait for a newer worker. The wait begins at `delay`, and grows with each such release. The
-          tenth makes the task dead, with the reason `UNKNOWN_TASK`.
+          tenth release makes the task dead, with the reason `UNKNOWN_TASK`.
         """
         command = Nack(task.task_id, task.token, duration_ms(delay, "delay"), unknown_task)
         reply = await self._client.send(command, timeout)
@@ -428,7 +428,7 @@ class AsyncWorkerSession:
         self._last_reply_at = _now()
         return reply
 
-    def pushed(self, command: Any) -> None:
+    def pushed(self, command: object) -> None:
         """Handles a message that a node has sent without a request. The client calls this."""
         if isinstance(command, CancelRequested) and self.on_cancel is not None:
             self.on_cancel(CancelNotice(*command))

@@ -53,8 +53,8 @@ def mark_unknown_outcomes(command: Any, reply: BatchReply) -> BatchReply:
 
     Each refusal is marked as unknown, unless it proves that the earlier attempt failed, too.
     """
-    # `doubted` needs the command that was refused. In a batch of submits or outcomes, that is the
-    # member itself. Otherwise it is the batch command.
+    # `doubted` does the marking, and needs the command that was refused. In a batch of submits or
+    # outcomes, that is the member itself. Otherwise it is the batch command.
     members = command[0] if type(command) in (SubmitTasks, TaskResults) else repeat(command)
     answers: list[Any] = []
     for answer, member in zip(reply.answers, members, strict=False):
@@ -106,7 +106,7 @@ async def submit_all(
     deadline = loop.time() + seconds
     retry_until = loop.time() + retry_seconds
     answers: list[Any] = list(commands)  # Each submit is later replaced by its answer.
-    submits: list[Any] = commands
+    submits: list[Any] = commands  # The same list, with a looser type.
     # The positions of the commands to send. Commands and replies are tuples, and errors are not.
     pending = [index for index, command in enumerate(commands) if isinstance(command, tuple)]
     while pending:

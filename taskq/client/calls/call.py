@@ -100,6 +100,7 @@ class Call:
 
     @property
     def changes_state(self) -> bool:
+        """Whether the request changes the cluster's state, as opposed to only reading it."""
         return self.row.sort is Sort.COMMAND
 
     def next_attempt(self, now: float, cluster_id: str = "") -> Any:
@@ -150,6 +151,7 @@ class Call:
         if refusal.unknown or elsewhere:
             if self.refusal_count == 1:
                 return 0.0
+            # The second refusal gets the shortest pause, and each later refusal doubles it.
             return max(hint, doubled(RETRY_SECONDS, self.refusal_count - 2, RETRY_SECONDS_MAX))
         return hint or RETRY_SECONDS
 
@@ -174,7 +176,7 @@ class Call:
         self.command = None
 
     def refuse(self, refusal: Refusal) -> None:
-        """Ends the call with a refusal."""
+        """Ends the call with a refusal, or with OutcomeUnknown if it may have been carried out."""
         self.fail(as_exception(doubted(refusal, unknown=self.unknown, command=self.command)))
 
     def expire(self, timeout_text: str, reason: str) -> None:

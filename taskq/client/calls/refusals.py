@@ -8,7 +8,7 @@ attempt was lost, because that attempt may have been carried out.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from taskq.commands import Ack, TaskResult
 from taskq.errors import ErrorCode, Refusal, refuse
@@ -64,7 +64,7 @@ def is_retryable(refusal: Refusal, *, retry_full: bool) -> bool:
     return refusal.code in _TEMPORARY or (retry_full and refusal.code in _FULL)
 
 
-def doubted(refusal: Refusal, *, unknown: bool, command: Any) -> Refusal:
+def doubted(refusal: Refusal, *, unknown: bool, command: object) -> Refusal:
     """Returns the refusal to report to the caller, marked as unknown if the outcome is in doubt.
 
     Pass `unknown=True` if an earlier attempt may have been carried out. Most refusals are then
@@ -98,27 +98,28 @@ def doubted(refusal: Refusal, *, unknown: bool, command: Any) -> Refusal:
     return refusal._replace(message=text, unknown=True)
 
 
-def unsupported_commands(farewell: Refusal, commands: Iterable[Any]) -> set[type]:
+def unsupported_commands(closing_reason: Refusal, commands: Iterable[object]) -> set[type]:
     """Returns the command types that a node does not support, after it has closed the connection.
 
-    `farewell` is the node's reason for closing, and `commands` are the unanswered commands. The
+    `closing_reason` is the node's last message, and `commands` are the unanswered commands. The
     node does not say which command it failed on. The client assumes that it was the newest type,
     because a node that lacks any of the types must also lack the newest.
     """
-    if _LONG_LIST not in farewell.message:
+    if _LONG_LIST not in closing_reason.message:
         return set()
-    # `LATER` maps a command type to the feature level (the protocol version) that introduced it.
+    # `LATER` maps a command type to the cluster feature level that introduced it.
     levels = {type(command): LATER[type(command)] for command in commands if type(command) in LATER}
     highest_level = max(levels.values(), default=0)
     return {command_type for command_type, level in levels.items() if level == highest_level}
 
 
-def _too_old(refusal: Refusal, command: Any, detail: str) -> Refusal:
+def _too_old(refusal: Refusal, command: object, detail: str) -> Refusal:
     """Rewrites a refusal to say that the node is too old for the command."""
     name = MESSAGE_OF[type(command)].name
     text = f"the node runs an older version that does not support {name}{detail}"
     return refusal._replace(message=f"{text}: {UPGRADE_ADVICE}")
 
 
-def _completes(command: Any) -> bool:
+def _completes(command: object) -> bool:
+    """Returns whether a command reports that a task has completed successfully."""
     return type(command) is Ack or (type(command) is TaskResult and command.ok)

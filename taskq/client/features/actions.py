@@ -5,7 +5,8 @@ that a workflow has declared as compensation for one of its steps.
 
 There are two interfaces, and the cluster applies the same rules to both:
 
-- `client.actions` selects tasks by their ids or by a filter. It requires feature level 3.
+- `client.actions` selects tasks by their ids or by a filter. It requires feature level 3. A
+  cluster's feature level determines which commands it accepts.
 - `Client.cancel`, `redrive`, `delete_dead` and `purge_queue` are older, and work with clusters of
   all versions. They are defined at the end of this module.
 """
@@ -205,7 +206,10 @@ class Actions:
     - `progress`: called with the result so far after each page of tasks.
     - `timeout`: the time limit for each page.
 
-    If a call raises an error, the changes from earlier pages remain.
+    If a call raises an error, the changes from earlier pages remain. A typical call is:
+
+        result = client.actions.cancel(queue="emails", tag="campaign:spring")
+        print(result.done, "tasks were cancelled or asked to stop")
 
     If a workflow has run its undos, `redrive` skips its children. To redrive them anyway, pass
     `task_ids` without `state`.

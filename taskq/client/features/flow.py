@@ -122,7 +122,13 @@ class AsyncLimits(ClientPart):
 
 
 class Limits:
-    """Manages cluster-wide rate and concurrency limits. It is available as `client.limits`."""
+    """Manages cluster-wide rate and concurrency limits. It is available as `client.limits`.
+
+    For example:
+
+        client.limits.put("mail-api", rate="500/m", concurrency=10)
+        client.submit("emails", b"ann@example.com", limits=["mail-api"])
+    """
 
     def __init__(self, core: AsyncLimits) -> None:
         self.core = core

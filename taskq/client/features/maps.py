@@ -94,7 +94,7 @@ class AsyncMap(ClientPart):
             query = GetKeys(self.name, wanted[start : start + KEY_COUNT_MAX])
             reply = await self._client.call(query, timeout)
             values.update((pair.key, pair.value) for pair in reply.pairs)
-            start += reply.looked_at  # The node may have answered only the first of these keys.
+            start += reply.looked_at  # The node may have answered only the first few keys.
         return values
 
     async def set(
@@ -142,7 +142,11 @@ class AsyncMap(ClientPart):
         The key sorts after all keys that were appended before. `ttl` and `timeout` are as in `set`.
         """
         command = SetKey(
-            self.name, None, as_bytes(value, "value"), _ttl_ms(ttl), change_id=new_task_id()
+            map=self.name,
+            key=None,
+            value=as_bytes(value, "value"),
+            ttl_ms=_ttl_ms(ttl),
+            change_id=new_task_id(),
         )
         reply = await self._client.call(command, timeout)
         return appended_key(reply.version)
@@ -297,7 +301,14 @@ class Map:
 
 
 class Maps:
-    """The maps of a cluster. `maps[name]` returns a map without sending a request."""
+    """The maps of a cluster. `maps[name]` returns a map without sending a request.
+
+    For example:
+
+        settings = client.maps["settings"]
+        settings.set("theme", b"dark", ttl=3600)
+        theme = settings.get("theme")
+    """
 
     __iter__ = None  # see `AsyncMaps`
 

@@ -60,10 +60,10 @@ def put_command(name: str, spec: TaskSpec, options: ScheduleOptions) -> PutSched
     option is invalid, and InvalidRequest if the task is invalid.
     """
     try:
-        written = _with_options(_with_task(name, spec), options)
-        written = PutSchedule(*all_exact(list(written)))  # Converts subclasses of str and int.
-        MESSAGE_OF[PutSchedule].parse(list(written))  # Validates the fields.
-        command = canonical(written)
+        requested = _with_options(_with_task(name, spec), options)
+        requested = PutSchedule(*all_exact(list(requested)))  # Converts subclasses of str and int.
+        MESSAGE_OF[PutSchedule].parse(list(requested))  # Validates the fields.
+        command = canonical(requested)
         command = command._replace(timezone=zone_name(command.timezone))
         check_schedule(command)
         check_cron(command.cron, command.timezone)
@@ -77,7 +77,7 @@ def put_command(name: str, spec: TaskSpec, options: ScheduleOptions) -> PutSched
         raise ValueError(f"schedule {name}: {error}") from None
     durations = (options.get("every"), options.get("jitter"), options.get("grace"))
     warnings = [duration_warning(duration) for duration in durations if isinstance(duration, str)]
-    for text in [*warnings, *put_warnings(written)]:
+    for text in [*warnings, *put_warnings(requested)]:
         if text:
             warn_caller(f"Schedule {name}: {text}")
     return command

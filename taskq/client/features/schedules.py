@@ -152,7 +152,7 @@ class AsyncSchedule(ClientPart):
         self, since: datetime, until: datetime | None = None, *, limit: int = BACKFILL_COUNT
     ) -> list[AsyncTaskHandle]:
         """Submits the schedule's task for past due times; see `Schedule.backfill`."""
-        first_ms = max(wall_ms(since, "since"), 1)
+        first_ms = max(wall_ms(since, "since"), 1)  # In the protocol, 0 means that no date is set.
         last_ms = WALL_MS_MAX if until is None else wall_ms(until, "until")
         if last_ms < first_ms:
             raise ValueError("until: must not be before since")
@@ -301,7 +301,10 @@ class Schedules(Generic[H]):
     """The schedules of a cluster: `app.schedules` and `client.schedules`.
 
     `schedules[name]` returns a `Schedule` without a request. `name in schedules`,
-    `del schedules[name]` and loops over the names work as with a dictionary.
+    `del schedules[name]` and loops over the names work as with a dictionary. For example:
+
+        app.schedules.put("nightly-report", send_report, cron="30 2 * * *")
+        app.schedules["nightly-report"].pause("The mail server is down.")
     """
 
     def __init__(self, core: AsyncSchedules, handle: Callable[[AsyncTaskHandle], H]) -> None:

@@ -20,7 +20,7 @@ from taskq.client.submitting.terms import as_label, as_text
 from taskq.client.views import arguments_of, state_filter, status_of
 from taskq.limits import KIB
 from taskq.messages.actions import ListTaskNames, TaskNameView
-from taskq.messages.search import WAIT_PATTERN, CountTasks, SearchTasks
+from taskq.messages.search import WAIT_PATTERN, CountPage, CountTasks, SearchPage, SearchTasks
 from taskq.primitives.exact import exact
 from taskq.results import TaskState
 from taskq.text.tag import short_tag
@@ -132,7 +132,7 @@ class TaskCount:
     as_of: datetime
 
 
-def _with_page(before: TaskCount | None, page: Any, count: int) -> TaskCount:
+def _with_page(before: TaskCount | None, page: SearchPage | CountPage, count: int) -> TaskCount:
     """Adds a page with `count` matches to the totals. `before` is None for the first page."""
     if before is None:
         as_of = datetime_of(page.wall_ms) or datetime.now(UTC)
@@ -179,6 +179,11 @@ async def search(
     - `args`: whether to include the tasks' arguments.
     - `progress`: called with a `TaskCount` after each page of tasks that the cluster has examined.
     - `timeout`: the time limit for each page.
+
+    For example, with a blocking client:
+
+        for task in client.search(state="dead", tag="order_id:4711"):
+            print(task.id, task.reason)
     """
     command = SearchTasks(**filter_fields(where), payload_size_max=_PAYLOAD_SIZE_MAX if args else 0)
     so_far: TaskCount | None = None

@@ -131,17 +131,17 @@ async def read_pages(
 
     Internal records that a worker needs only to replay the workflow are left out.
     """
-    found: dict[tuple[bool, str], Step] = {}
+    steps_by_key: dict[tuple[bool, str], Step] = {}
     unread: list[int] = []
     after = 0
     previous_version = None
     while True:
-        count = first.limit if limit is None else min(first.limit, limit - len(found))
+        count = first.limit if limit is None else min(first.limit, limit - len(steps_by_key))
         page = await read_page(ask, first._replace(after=after, limit=count))
         version = (page.origin, page.generation)
         if previous_version is not None and version != previous_version:
             # Steps were dropped between two pages, so start over.
-            found = {}
+            steps_by_key = {}
             unread = []
             after = 0
             previous_version = None
@@ -149,13 +149,13 @@ async def read_pages(
         for step in page.steps:
             if not is_turn_note(step.kind, step.name):
                 key = (step.kind in _SEPARATE_NAMESPACE, step.name)
-                found[key] = step
+                steps_by_key[key] = step
         unread += page.unread
-        if page.after is None or len(found) == limit:
+        if page.after is None or len(steps_by_key) == limit:
             break
         after = page.after
         previous_version = version
-    in_order = sorted(found.values(), key=lambda step: step.made)
+    in_order = sorted(steps_by_key.values(), key=lambda step: step.made)
     return TaskSteps(
         id=UUID(bytes=first.task_id),
         state=TaskState(page.state),
@@ -163,7 +163,7 @@ async def read_pages(
         steps=tuple(_step_status(step) for step in in_order),
         count=page.count,
         size=page.size,
-        complete=page.after is None or len(found) >= page.count,
+        complete=page.after is None or len(steps_by_key) >= page.count,
         hidden=page.hidden,
         generation=page.generation,
         time=datetime_of(page.wall_ms),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from taskq.client.runtime.real_sleep import real_sleep_async
 from taskq.errors import (
@@ -26,7 +26,7 @@ PAUSE_SECS = 0.5
 WARNING_INTERVAL_SECS = 10.0
 
 _OUTAGES = (ConnectionFailed, OutcomeUnknown, ProtocolError, Unavailable, OSError)
-_CROWDED = (ErrorCode.TOO_MANY_WORKERS, ErrorCode.TOO_MANY_CLAIMS)
+_CAPACITY_CODES = (ErrorCode.TOO_MANY_WORKERS, ErrorCode.TOO_MANY_CLAIMS)
 
 
 def is_dismissal(error: BaseException) -> bool:
@@ -36,7 +36,9 @@ def is_dismissal(error: BaseException) -> bool:
 
 def is_temporary(error: BaseException) -> bool:
     """Returns whether a request that failed with this error may succeed later."""
-    if isinstance(error, RequestRefused) and (error.retry_after > 0 or error.code in _CROWDED):
+    if isinstance(error, RequestRefused) and (
+        error.retry_after > 0 or error.code in _CAPACITY_CODES
+    ):
         return True
     return isinstance(error, _OUTAGES)
 
@@ -94,7 +96,7 @@ class Contact:
         hint_secs = error.retry_after if isinstance(error, RequestRefused) else 0.0
         await real_sleep_async(max(hint_secs, PAUSE_SECS))
 
-    async def repeat(self, request: Callable[..., Awaitable[Reply]], *arguments: Any) -> Reply:
+    async def repeat(self, request: Callable[..., Awaitable[Reply]], *arguments: object) -> Reply:
         """Returns the reply to `request(*arguments)`, and retries after temporary errors."""
         while True:
             try:

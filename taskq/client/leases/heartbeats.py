@@ -60,7 +60,8 @@ class Heartbeats:
                 pass  # The heartbeat is due.
             deadline = contact.now() + HEARTBEAT_SECONDS
             await self.send_one()
-            # Any time past the deadline was a stall of this process, so it does not count.
+            # If `send_one` returned after its deadline, this process was stalled. That extra time
+            # does not count as silence from the cluster.
             silent_secs = min(contact.now(), deadline) - contact.answered_at
             if silent_secs > silence_secs_max:
                 raise WorkerLost(

@@ -21,7 +21,8 @@ from taskq.client.worker_session import HEARTBEAT_SECONDS
 from taskq.limits import HEARTBEAT_TOKEN_COUNT_MAX
 from taskq.results import ClaimedTask
 
-# The cluster's clock decides when a run has timed out, so the worker asks this much later.
+# Only the cluster decides that a run has timed out. The worker checks this long after the timeout,
+# so that the time limit has also passed on the cluster's clock.
 TIMEOUT_MARGIN_SECS = 0.25
 # At least this many heartbeats are sent within the length of a lease.
 _HEARTBEATS_PER_LEASE = 3

@@ -212,12 +212,12 @@ class Keeper:
         except asyncio.CancelledError:
             if not self._is_closed:
                 for task in tasks:
-                    self.spawn(self._release_unseen(task))
+                    self.spawn(self._release_undelivered(task))
             raise
         self._holder.delayed()
         return [task for task in tasks if task.token not in reply.invalid]
 
-    async def _release_unseen(self, task: ClaimedTask) -> None:
+    async def _release_undelivered(self, task: ClaimedTask) -> None:
         """Releases a task that the holder never got."""
         with suppress(*FAILURES):  # the lease has ended, or will expire
             await self._link.release([Nack(task.task_id, task.token)])
@@ -289,7 +289,7 @@ class Keeper:
                 old_task = self.held.lose(task.token)
                 if old_task is not None:
                     self._holder.stop(old_task, LEASE_LOST)
-                self.spawn(self._release_unseen(task))
+                self.spawn(self._release_undelivered(task))
 
     def withdraw_if_full(self) -> None:
         """Cancels the claims that wait at the broker, if the holder has no capacity left."""

@@ -107,7 +107,7 @@ class Reports:
                     await self._send_batch([outcome])
                 return
             answers = [error] * len(batch)
-        await self._take_answers(batch, answers)
+        await self._handle_answers(batch, answers)
 
     async def _send_alone(
         self, report: RetryAfter | Release, after: asyncio.Future[None] | None
@@ -125,7 +125,7 @@ class Reports:
             self._contact.answered()
         except FAILURES as error:
             answer = error
-        await self._take_answers([report], [answer])
+        await self._handle_answers([report], [answer])
         if isinstance(report, PauseRun):
             await self._lift_barriers(1)
 
@@ -138,7 +138,7 @@ class Reports:
             self._contact.answered()
         except FAILURES as error:
             answer = error
-        await self._take_answers(batch, [answer] * len(batch))
+        await self._handle_answers(batch, [answer] * len(batch))
         await self._lift_barriers(len(batch))
 
     async def _lift_barriers(self, count: int) -> None:
@@ -148,15 +148,15 @@ class Reports:
         self.barrier_count -= count
         self._changed.set()
 
-    async def _take_answers(self, reports: Sequence[Report], answers: list[Answer]) -> None:
+    async def _handle_answers(self, reports: Sequence[Report], answers: list[Answer]) -> None:
         """Passes final answers to the holder, and retries reports that failed temporarily."""
         held = self._held
-        repeats: list[tuple[Report, TaskqError]] = []
+        retries: list[tuple[Report, TaskqError]] = []
         for report, answer in zip(reports, answers, strict=True):
             holding = held[report.token]
             if isinstance(answer, FAILURES) and is_temporary(answer):
                 holding.was_repeated = True
-                repeats.append((report, answer))
+                retries.append((report, answer))
                 continue
             replacement = self._holder.answered(holding, report, answer)
             if replacement is not None:
@@ -164,10 +164,10 @@ class Reports:
             elif holding.phase is LeasePhase.SENDING:  # Otherwise the holder has resumed the run.
                 held.forget(report.token)
         self._changed.set()
-        if repeats:
-            _, first_error = repeats[0]
+        if retries:
+            _, first_error = retries[0]
             await self._contact.pause(first_error)
-            for report, _ in repeats:
+            for report, _ in retries:
                 self.put(report)
 
 

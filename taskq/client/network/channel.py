@@ -108,7 +108,7 @@ class Channel:
 
     def send(
         self,
-        command: Any,
+        command: object,
         timeout: float | None = None,
         *,
         wait: float = 0.0,
@@ -129,6 +129,7 @@ class Channel:
                 answered.set_result(reply)
                 return answered
         link = self._link
+        # A link serves only the event loop and the process that created it.
         if link is None or link.loop is not asyncio.get_running_loop() or self._pid != os.getpid():
             link = self._new_link()
         seconds = (self.timeout if timeout is None else timeout) + wait
@@ -163,7 +164,7 @@ class Channel:
 
     def request(
         self,
-        command: Any,
+        command: object,
         timeout: float | None = None,
         *,
         wait: float = 0.0,
@@ -204,8 +205,11 @@ class Channel:
                 raise OutcomeUnknown(f"{row.name}: may have been carried out: {error}") from None
             raise
 
-    def ask_directly(self, command: Any, seconds: float) -> Any:
-        """Tries a command on the direct connection. Returns a reply, a `Refusal` or a `Miss`."""
+    def ask_directly(self, command: object, seconds: float) -> Any:
+        """Tries a command on the direct connection. Returns a reply, a `Refusal` or a `Miss`.
+
+        A `Miss` means that the request was not sent, or that its answer was lost.
+        """
         if Channel.guard is not None:
             reply = Channel.guard(command)
             if reply is not None:
@@ -269,7 +273,7 @@ class Channel:
         old = self._link
         pid = os.getpid()
         if old is not None:
-            self._leave(old, loop)
+            self._abandon_link(old, loop)
         _, custom_name, _ = self._arguments
         if self._pid != pid and not custom_name:
             self.name = f"pid {pid}"
@@ -287,7 +291,7 @@ class Channel:
         )
         return self._link
 
-    def _leave(self, old: Link, loop: asyncio.AbstractEventLoop) -> None:
+    def _abandon_link(self, old: Link, loop: asyncio.AbstractEventLoop) -> None:
         """Abandons a link, because calls now come from another process or another loop."""
         if self._pid != os.getpid():
             _inherited.append(old)

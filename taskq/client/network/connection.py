@@ -59,8 +59,8 @@ TICKS = 12
 _KEEPALIVE_TICKS: Final = 3
 # If requests are unanswered and the node is silent for this many ticks, a ping is sent.
 _PING_AFTER_TICKS: Final = 2
-# After this many ticks of such silence, the node counts as dead. The whole idle timeout is as long
-# as a call's default timeout, so waiting for it would leave no time to try another node.
+# After this many ticks of such silence, the node counts as dead. This is well below a call's
+# default timeout, which leaves time to try another node.
 _DEAD_AFTER_TICKS: Final = 4
 
 # If an urgent request is unanswered and the node is silent for this long, a ping is sent.
@@ -78,7 +78,8 @@ HAND_OVER_SECONDS = 0.5
 # A frame of this size counts as large. A ping has to wait behind it, and network buffers hide how
 # much of it has arrived.
 LARGE_SIZE = 256 * KIB
-# The node may be silent for as long as large requests take at this rate, in bytes per second.
+# The slowest expected upload, in bytes per second. A silent node does not count as dead while it
+# could still be receiving large requests at this rate.
 SLOWEST_RATE = 32 * KIB
 
 # The errors that encoding raises if a command is invalid or too large.
@@ -208,6 +209,7 @@ class Connection(asyncio.Protocol):
 
     def ping(self) -> None:
         """Sends a ping, unless a ping or withdrawal is in flight. The reply names the leader."""
+        # Pings and withdrawals are the only requests whose list of calls is empty.
         carries_only_calls = all(self._in_flight.values())
         if not self._ended and carries_only_calls and self._transport:
             self._pinged_at = self._loop.time()

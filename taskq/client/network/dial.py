@@ -166,8 +166,10 @@ class Dialer:
         """
         while True:
             await real_sleep_async(jitter().uniform(0.5, 1.5) * REDIAL_SECONDS)
-            slow = {connection.address for connection in self._handshaking}
-            addresses = [address for address in self._target.addresses if address not in slow]
+            in_progress = {connection.address for connection in self._handshaking}
+            addresses = [
+                address for address in self._target.addresses if address not in in_progress
+            ]
             with contextlib.suppress(TaskqError):
                 return await self.race(addresses, CONNECT_SECONDS)
 
@@ -181,7 +183,7 @@ class Dialer:
         errors as `round`.
         """
         attempts = [partial(self.connect, address, seconds, avoided) for address in addresses]
-        return await self._winner(attempts, addresses, "no other node is known")
+        return await self._first_connection(attempts, addresses, "no other node is known")
 
     async def connect(
         self, address: Address, seconds: float, avoided: Collection[Address] = ()
@@ -228,7 +230,7 @@ class Dialer:
             return await self._open(address, places[0])
         self._shared_names.add(address)
         attempts = [partial(self._open, address, place) for place in places]
-        return await self._winner(attempts, places, "the name has no address")
+        return await self._first_connection(attempts, places, "the name has no address")
 
     async def _open(
         self, address: Address, place: Address | None, unopened: Connection | None = None
@@ -304,7 +306,7 @@ class Dialer:
             raise ConnectionFailed("a node of another cluster answered")
         self._cluster.check(address, hello.cluster_id, asyncio.get_running_loop().time())
 
-    async def _winner(
+    async def _first_connection(
         self,
         attempts: Sequence[Callable[[], Awaitable[Connection]]],
         addresses: Sequence[Address],

@@ -110,7 +110,7 @@ class Direct:
         self._counted_since = 0.0
         self._is_stopped = False
 
-    def ask(self, command: Any, seconds: float) -> Any:
+    def ask(self, command: object, seconds: float) -> Any:
         """Sends a command whose timeout is `seconds`. Returns a reply, a `Refusal` or a `Miss`."""
         if seconds < DEADLINE_SECONDS_MIN or not self._lock.acquire(blocking=False):
             return Miss.NOT_SENT
@@ -124,12 +124,12 @@ class Direct:
             if self._is_stopped:
                 self._close_unless_used()
 
-    def _ask(self, command: Any, seconds: float) -> Any:
+    def _ask(self, command: object, seconds: float) -> Any:
         direct = self._socket
         if direct is None:
             self._count_call()
             return Miss.NOT_SENT
-        if self._current() is not self._main or direct.has_news():
+        if self._current() is not self._main or direct.has_incoming_event():
             self._close()
             return Miss.NOT_SENT
         self._was_used = True
@@ -269,11 +269,11 @@ class DirectSocket:
         """Closes the socket. The node discards any request that it is still holding."""
         self._socket.close()
 
-    def has_news(self) -> bool:
+    def has_incoming_event(self) -> bool:
         """Returns whether the node has closed the connection or announced a new leader."""
         return bool(self._poll.poll(0))
 
-    def ask(self, command: Any, deadline_seconds: float, wait_seconds: float) -> Any:
+    def ask(self, command: object, deadline_seconds: float, wait_seconds: float) -> Any:
         """Sends a command, and returns a reply, a `Refusal` or a `Miss`.
 
         `deadline_seconds` is the timeout that the node is told. This method itself waits for at
@@ -299,9 +299,9 @@ class DirectSocket:
         expected_types = (MESSAGE_OF[type(command)].reply, Refusal)
         return answer if type(answer) in expected_types else Miss.LOST
 
-    def _answer(self, request_id: int, seconds: float) -> Any:
+    def _answer(self, request_id: int, seconds: float) -> object:
         """Reads the answer to a request. Returns None if it does not arrive within `seconds`."""
-        until = time.monotonic() + seconds
+        deadline = time.monotonic() + seconds
         while seconds > 0 and self._poll.poll(seconds * 1000):
             try:
                 data = self._socket.recv(_READ_SIZE)
@@ -315,5 +315,5 @@ class DirectSocket:
                         return None
                     if event.request_id == request_id:
                         return event.value
-            seconds = until - time.monotonic()
+            seconds = deadline - time.monotonic()
         return None

@@ -66,7 +66,7 @@ _log = logging.getLogger("taskq.client")
 class PushListener(Protocol):
     """Receives the messages that a node sends without a request."""
 
-    def pushed(self, command: Any) -> None: ...
+    def pushed(self, command: object) -> None: ...
 
 
 class Link:
@@ -137,7 +137,7 @@ class Link:
 
     def send(
         self,
-        command: Any,
+        command: object,
         timeout: float,
         *,
         retry_full: bool = False,
@@ -163,7 +163,7 @@ class Link:
         return call.future
 
     def send_withdrawable(
-        self, command: Any, timeout: float
+        self, command: object, timeout: float
     ) -> tuple[asyncio.Future[Any], Callable[[], None]]:
         """Sends a long poll. Returns a future for the reply, and a function to withdraw it.
 
@@ -176,7 +176,7 @@ class Link:
 
     def _start(
         self,
-        command: Any,
+        command: object,
         timeout: float,
         retry_full: bool,
         late: Callable[[Any], None] | None,
@@ -305,7 +305,7 @@ class Link:
                 connection.ping()  # The reply names the leader, if there is one by then.
             elif refusal.code == ErrorCode.UNAVAILABLE.value and not refusal.unknown:
                 self._leave(connection)
-        elif refusal.code in _CANNOT_SERVE and self._has_strayed(connection):
+        elif refusal.code in _CANNOT_SERVE and self._is_misrouted(connection):
             connection.drain()
         if not call.wants_another_attempt(refusal):
             call.refuse(refusal)
@@ -322,7 +322,7 @@ class Link:
         else:
             self._send_again(call)
 
-    def _has_strayed(self, connection: Connection) -> bool:
+    def _is_misrouted(self, connection: Connection) -> bool:
         """Returns whether a load balancer has sent an overflow connection to the wrong node."""
         if not connection.is_overflow or self.hello is None or connection.hello is None:
             return False
@@ -337,7 +337,7 @@ class Link:
         self._draining.add(connection)
         connection.drain()
 
-    def pushed(self, command: Any) -> None:
+    def pushed(self, command: object) -> None:
         """Notifies the listeners of a message that a node has pushed."""
         for listener in tuple(self._listeners):
             # Use `call_soon`, so that an exception in a listener cannot close the connection.

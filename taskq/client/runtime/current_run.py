@@ -69,7 +69,10 @@ class WaitingRun(Protocol):
 
     @property
     def room_until(self) -> float:
-        """The Unix time at which half of the run's time limit has passed."""
+        """The Unix time at which submits stop waiting for capacity in a full queue.
+
+        This is when half of the run's time limit has passed.
+        """
 
     @property
     def is_stuck(self) -> bool:

@@ -50,9 +50,9 @@ class LoopThread:
 
     def __init__(self) -> None:
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._other = OtherLoop()  # Hides the program's own loop while this loop runs.
-        self._making = threading.Lock()  # Held while the loop is being created.
-        self._is_made = threading.Event()  # Set once the loop exists.
+        self._program_loop = OtherLoop()  # Hides the program's own loop while this loop runs.
+        self._creation_lock = threading.Lock()  # Held while the loop is being created.
+        self._loop_created = threading.Event()  # Set once the loop exists.
         # Locked while the background thread exists. A lock can be tested and set atomically.
         self._has_thread = threading.Lock()
         self._turn = threading.Lock()  # Held by the thread that is running the loop.
@@ -162,17 +162,17 @@ class LoopThread:
         to the thread that created it.
         """
         if self._loop is None and self._has_thread.locked():
-            self._is_made.wait(_START_SECONDS)
+            self._loop_created.wait(_START_SECONDS)
         loop = self._loop
         if loop is None or loop.is_closed():
             return self._make_loop()
         return loop
 
     def _make_loop(self) -> asyncio.AbstractEventLoop:
-        with self._making:
+        with self._creation_lock:
             if self._loop is None or self._loop.is_closed():
-                self._loop = new_loop(self._other)
-                self._is_made.set()
+                self._loop = new_loop(self._program_loop)
+                self._loop_created.set()
             return self._loop
 
     def _serve(self) -> None:
@@ -213,11 +213,11 @@ class LoopThread:
 
     def _run_loop(self, loop: asyncio.AbstractEventLoop) -> None:
         self._runner = threading.get_ident()
-        self._other.suspend()
+        self._program_loop.suspend()
         try:
             loop.run_forever()
         finally:
-            self._other.resume()
+            self._program_loop.resume()
             self._runner = None
 
 

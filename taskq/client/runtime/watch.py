@@ -134,7 +134,9 @@ class WatchedCall(AbstractContextManager["WatchedCall[Reply]"], Generic[Reply]):
         if self._returned:
             return self._returned[0]
         try:
-            raise cancelled if self._raised is None else self._raised
+            if self._raised is None:
+                raise cancelled
+            raise self._raised
         finally:
             self._raised = None  # Breaks a reference cycle through the traceback.
 

@@ -77,7 +77,7 @@ def refuse_call(cls: type, name: str, advice: str) -> None:
     """
     slot = vars(cls)[name]
 
-    def read(self: object) -> Any:
+    def read(self: object) -> object:
         caller = sys._getframe(1)
         # The caller's current instruction consists of two bytes.
         operation, argument = caller.f_code.co_code[caller.f_lasti : caller.f_lasti + 2]

@@ -29,7 +29,7 @@ Method = TypeVar("Method", bound=Callable[..., Any])
 LIST_HEADING = "\n\nOptions:\n\n"
 
 
-def unconverted(value: Any, _name: str) -> Any:
+def unconverted(value: Value, _name: str) -> Value:
     """Returns the value unchanged. This is the default converter of an option."""
     return value
 
@@ -118,7 +118,7 @@ def documents(table: Any, default: object = MISSING) -> Callable[[Method], Metho
 
 
 def takes(
-    table: Callable[P, Any], default: object = MISSING
+    table: Callable[P, object], default: object = MISSING
 ) -> Callable[[Callable[..., Value]], Callable[Concatenate[Any, P], Value]]:
     """Works like `documents`, and also gives the method the table's signature for type checkers.
 

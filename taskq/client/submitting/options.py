@@ -49,7 +49,7 @@ def _priority(value: object, name: str) -> int:
     raise ValueError(f"{name}: must be {', '.join(PRIORITIES)} or 0 to 255, not {value!r}")
 
 
-def _backoff(value: Any, name: str) -> int:
+def _backoff(value: Duration | bool, name: str) -> int:
     """Converts a backoff to milliseconds. True selects the default, as it does in Celery."""
     return BACKOFF_MS_DEFAULT if value is True else duration_ms(value, name)
 

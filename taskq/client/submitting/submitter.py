@@ -3,9 +3,9 @@
 Outside a task, a submit is a single request. Inside a running task, which is called a run, two
 things need more care.
 
-Unique keys: a submit normally joins the existing task that has the same key. A run that submits its
-own key would join itself. The submit therefore identifies the run in `SUBMITTER`, which is one of
-the new task's terms (its options in the protocol).
+Unique keys: a submit normally joins the existing task that has the same key. If a run submitted a
+task with its own key, it would join itself, and no new task would run. So the submit tells the
+cluster which run sent it, in the `SUBMITTER` term. A term is a named option attached to a task.
 
 Caps: a cap limits how many tasks may wait in a queue. If a cap refuses a submit, the run waits for
 capacity. But the waiting tasks may be unable to start until this very run ends. If the worker can
@@ -59,10 +59,10 @@ class Sending(Protocol):
 
     channel: Channel
 
-    def send(self, command: Any, timeout: float, **how: Any) -> asyncio.Future[Any]: ...
+    def send(self, command: Any, timeout: float, **options: Any) -> asyncio.Future[Any]: ...
 
 
-def send_submits(client: Sending, command: Any, seconds: float) -> asyncio.Future[Any]:
+def send_submits(client: Sending, command: object, seconds: float) -> asyncio.Future[Any]:
     """Sends a submit request without waiting for capacity, and returns a future for the reply."""
     run = current_run.get(None)
     if run is None:
@@ -70,7 +70,7 @@ def send_submits(client: Sending, command: Any, seconds: float) -> asyncio.Futur
     return asyncio.ensure_future(_attempt(client, run, command, seconds))
 
 
-def send_within_caps(client: Sending, command: Any, seconds: float) -> asyncio.Future[Any]:
+def send_within_caps(client: Sending, command: object, seconds: float) -> asyncio.Future[Any]:
     """Works like `send_submits`, but does not exempt any task from a cap."""
     run = current_run.get(None)
     if run is None:
@@ -78,7 +78,7 @@ def send_within_caps(client: Sending, command: Any, seconds: float) -> asyncio.F
     return asyncio.ensure_future(_send_from(client, run, command, seconds))
 
 
-async def send_with_wait(client: Sending, command: Any, seconds: float, retry_full: bool) -> Any:
+async def send_with_wait(client: Sending, command: object, seconds: float, retry_full: bool) -> Any:
     """Sends a submit request, and returns the reply.
 
     With `retry_full`, or inside a run, it waits for capacity if the queue is full.
@@ -148,7 +148,7 @@ def _time_for_last_attempt(deadline: float) -> float:
     return max(deadline - time.monotonic(), _LAST_SECONDS)
 
 
-async def _attempt(client: Sending, run: WaitingRun, command: Any, seconds: float) -> Any:
+async def _attempt(client: Sending, run: WaitingRun, command: object, seconds: float) -> Any:
     """Makes one attempt to submit from a run, and returns the reply.
 
     If a cap refuses tasks that have to wait for this run, they are resent with an exemption.
@@ -183,7 +183,7 @@ def _as_submit_tasks_reply(reply: BatchReply) -> BatchReply:
     return BatchReply(answers)
 
 
-async def _send_from(client: Sending, run: WaitingRun, command: Any, seconds: float) -> Any:
+async def _send_from(client: Sending, run: WaitingRun, command: object, seconds: float) -> Any:
     """Sends a request, and adds the `SUBMITTER` term to each task that has a unique key.
 
     If the cluster is too old for that term, the request is sent again without it.
@@ -237,7 +237,7 @@ async def _retry_while_full(
         await pause_for_capacity(pause)
 
 
-def _exempt_blocked_tasks(command: Any, run: WaitingRun, seconds: float) -> Enqueue | None:
+def _exempt_blocked_tasks(command: object, run: WaitingRun, seconds: float) -> Enqueue | None:
     """Exempts the tasks that have to wait for this run. Returns None if there are no such tasks."""
     is_last = capacity_wait_seconds(seconds) < _LAST_SECONDS
     return _exempted(command, lambda task: run.holds_up(task.queue, task.terms, is_last=is_last))
@@ -267,6 +267,7 @@ def _with_submitter(command: Enqueue, run: WaitingRun) -> Enqueue:
 
 
 def _warn_if_joined_itself(run: WaitingRun, reply: BatchReply) -> None:
+    # The first field of a successful answer is the task's id.
     task_ids = {fields[0] for ok, fields in reply.answers if ok}
     for member in runs_of(run):
         if member.id.bytes in task_ids:
