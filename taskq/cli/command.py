@@ -88,7 +88,7 @@ class Command(click.Command):
                 )
         return super().parse_args(ctx, args)
 
-    def invoke(self, ctx: click.Context) -> Any:
+    def invoke(self, ctx: click.Context) -> object:
         """Runs the command, and converts its exceptions to exit codes."""
         # A shell replaces ~ only at the beginning of a word, not in --data=~/tasks.
         for name, value in ctx.params.items():
@@ -351,7 +351,7 @@ def pass_client(function: Callable[..., None]) -> Callable[..., None]:
     """Adds `cluster_options`, and passes the command a `client` instead of URL and timeout."""
 
     @wraps(function)
-    def run(url: str | None, request_timeout: float, **others: Any) -> None:
+    def run(url: str | None, request_timeout: float, **others: object) -> None:
         with connected(url, request_timeout) as client:
             function(client=client, **others)
 

@@ -13,7 +13,7 @@ import os
 import sys
 import traceback
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import click
 
@@ -152,7 +152,7 @@ class TaskqGroup(click.Group):
         try:
             return super().resolve_command(ctx, args)
         except click.UsageError as error:
-            similar = difflib.get_close_matches(args[0], _MODULES, 1)
+            similar = difflib.get_close_matches(args[0], _MODULES, n=1)
             if not similar or "Did you mean" in error.message:
                 raise
             raise click.UsageError(f"{error.message} Did you mean {similar[0]!r}?", ctx) from None
@@ -218,7 +218,7 @@ def cli() -> None:
 def run(arguments: Sequence[str]) -> int:
     """Runs the command line and returns the exit code."""
     try:
-        outcome: Any = cli.main(args=list(arguments), prog_name="taskq", standalone_mode=False)
+        outcome: object = cli.main(args=list(arguments), prog_name="taskq", standalone_mode=False)
     except click.exceptions.Exit as end:
         return end.exit_code
     except click.Abort:

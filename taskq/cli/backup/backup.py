@@ -68,7 +68,7 @@ def list_backups(folder: str, as_json: bool) -> None:
             for backup, is_complete in listed
         ]
         title = f"Backups in {store.path('')}"
-        spare = ("cluster", "taken")
+        spare = ("cluster", "taken")  # These columns are hidden if the terminal is too narrow.
         show(table(title, columns, rows, numbers=("size",), keep=columns, spare=spare))
 
 
@@ -76,6 +76,7 @@ def _document(path: str, backup: series.Backup, complete: bool | None) -> dict[s
     """Returns the entry of a backup in the JSON output of `taskq backup list`."""
     return {
         "file": path,
+        # `cluster` is empty if the backup's header could not be read.
         "taken": backup.taken if backup.cluster else None,
         "cluster": backup.cluster,
         "size": backup.size,

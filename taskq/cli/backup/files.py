@@ -93,7 +93,8 @@ def opened(file: str, cluster_id: str) -> Iterator[Opened]:
 
 
 def _warn_skipped(store: Store, backup: series.Backup) -> None:
-    warn(f"{store.path(backup.name)} is {'incomplete' if backup.cluster else 'archived'}: skipped.")
+    problem = "incomplete" if backup.cluster else "archived"
+    warn(f"{store.path(backup.name)} is {problem}: skipped.")
 
 
 def _open_unless_prefix(file: str) -> tuple[BinaryIO, int] | None:
@@ -145,7 +146,7 @@ def head_document(head: BackupHead) -> dict[str, Any]:
         "node_id": head.node_id,
         "server_version": head.server_version,
         "index": head.index,
-        "term": head.terms[1],
+        "term": head.terms[1],  # `terms` has the Raft terms of the last two log entries.
         "stale": head.stale,
         "taken": datetime.fromtimestamp(head.wall_ms / 1000, UTC),
     }

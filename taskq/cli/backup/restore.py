@@ -127,7 +127,9 @@ def bootstrap_backup(file: str, path: Path | None, cluster: str, as_json: bool) 
     address = ""
     if group and (config.raft.advertise or config.raft.peers):
         address = group.members[node_id]
-    restored = _restore(file, cluster, data_dir, node_id, group is not None, address)
+    restored = _restore(
+        file, cluster, data_dir, node_id, raft_enabled=group is not None, address=address
+    )
     print_answer({"restored": restored, "reason": None}, _summary(restored), as_json)
 
 

@@ -232,7 +232,7 @@ def resume_schedule(client: Client, name: str, as_json: bool) -> None:
 @pass_client
 def delete_schedule(client: Client, name: str, as_json: bool) -> None:
     """Delete a schedule. Tasks that it has submitted are not affected."""
-    app = client.schedules[name].status(0).app
+    app = client.schedules[name].status(count=0).app
     client.schedules.delete(name)
     _print_outcome(as_json, name, "deleted")
     if app:
@@ -274,7 +274,7 @@ def backfill_schedule(
     Dates without a time zone are read in the schedule's time zone.
     """
     schedule = client.schedules[name]
-    zone = schedule.status(0).timezone
+    zone = schedule.status(count=0).timezone
     last = None if until is None else _parse_past_time(until, zone, "--until")
     try:
         handles = schedule.backfill(_parse_past_time(since, zone, "--since"), last, limit=limit)
@@ -312,7 +312,7 @@ def _report_backfill(name: str, handles: Sequence[TaskHandle], *, as_json: bool)
 def _replaced_count(created: Sequence[TaskHandle]) -> int:
     """Counts the new tasks that were cancelled by a later task with the same unique key."""
     count = 0
-    for handle in created[:-1]:
+    for handle in created[:-1]:  # No later task can have replaced the last task.
         with contextlib.suppress(NotFound):  # The task has finished and been removed.
             status = handle.status()
             if status.terms.get("on_conflict") != REPLACE:
@@ -355,7 +355,8 @@ def sync_schedules(
     else:
         summary = "\n".join(sentence for _, sentence in sentences(command, answer))
         print_text(summary or f"{command.app} has no schedules.")
-    ctx.exit(exits.FAILED if answer.outdated or answer.taken else exits.OK)
+    has_rejections = answer.outdated or answer.taken
+    ctx.exit(exits.FAILED if has_rejections else exits.OK)
 
 
 def _print_outcome(as_json: bool, name: str, action: str) -> None:

@@ -96,7 +96,7 @@ def demo_command(
         cleanup.callback(stop_signals.ignore)
         try:
             cluster, worker = _start(stop_signals, cleanup, data, concurrency)
-            equal = _run(stop_signals, cluster, worker, file_count, as_json)
+            totals_match = _run(stop_signals, cluster, worker, file_count, as_json)
             if not once and not as_json:
                 _run_until_stopped(cluster, worker)
         except Interrupted as stop:
@@ -105,7 +105,7 @@ def demo_command(
         except BaseExceptionGroup as group:
             # Report the first failure. The other asyncio tasks were cancelled because of it.
             raise group.exceptions[0] from None
-    ctx.exit(exits.OK if equal else exits.FAILED)
+    ctx.exit(exits.OK if totals_match else exits.FAILED)
 
 
 def _start(
@@ -286,7 +286,7 @@ async def _count_by_tasks(
         try:
             await asyncio.wait([watching, counting], return_when=asyncio.FIRST_COMPLETED)
             if watching.done():
-                watching.result()
+                watching.result()  # Raises the error from `check_children`.
             return await counting
         finally:
             watching.cancel()
@@ -347,7 +347,7 @@ async def _kill_leader(cluster: LocalCluster, half_done: asyncio.Event) -> _Outa
         try:
             await half_done.wait()
             killed = await _wait_for_leader(client, other_than="")
-            await probe.wait_for_probe_sent_after(0.0)
+            await probe.wait_for_probe_sent_after(0.0)  # The measurement needs an earlier reply.
             killed_at = time.perf_counter()
             cluster.kill(killed)
             leader = await _wait_for_leader(client, other_than=killed)
@@ -362,7 +362,8 @@ async def _wait_for_leader(client: AsyncClient, other_than: str) -> str:
     deadline = time.perf_counter() + RECOVERY_SECS
     while time.perf_counter() < deadline:
         try:
-            leader: str = (await client.call(GetCluster(stale=True), 1.0)).leader
+            status = await client.call(GetCluster(stale=True), timeout=1.0)
+            leader: str = status.leader
         except TaskqError:
             leader = ""
         if leader not in ("", other_than):
@@ -413,6 +414,8 @@ class _Probe:
 
     def longest_gap(self, since: float) -> float:
         """Returns the longest gap between two replies that ended after `since`, in seconds."""
-        before = [moment for moment in self.answers if moment <= since][-1:]
+        before = [moment for moment in self.answers if moment <= since]
         after = [moment for moment in self.answers if moment > since]
-        return max((later - earlier for earlier, later in pairwise(before + after)), default=0.0)
+        # The first gap begins at the last reply before `since`.
+        gaps = [later - earlier for earlier, later in pairwise(before[-1:] + after)]
+        return max(gaps, default=0.0)

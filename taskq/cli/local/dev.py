@@ -66,7 +66,7 @@ def dev_command(
             while broker.status is None:
                 reloader.poll()
                 time.sleep(POLL_SECS)
-            reloader.stop(POLL_SECS)
+            reloader.stop(drain_secs=POLL_SECS)  # Without a broker, tasks cannot report results.
             raise Failure(f"The broker exited unexpectedly with status {broker.status}.")
         except Interrupted:
             events.log("stopping", "\nStopping the worker and the broker ...")

@@ -44,7 +44,7 @@ BROKER_MODULES = {
 }
 
 # The program that each child runs with `python -c`. It does the following:
-# 1. It reads its parameters from a JSON argument. It appends `path` to `sys.path` if `keeps` is
+# 1. It reads its parameters from a JSON argument. It appends `path` to `sys.path` if `extend` is
 #    true, and otherwise replaces `sys.path`.
 # 2. It imports taskq and calls `gc.freeze`, so that garbage collection skips taskq's modules.
 # 3. It deletes the worker's start-up report file if this taskq is too old to write a report, which
@@ -52,8 +52,9 @@ BROKER_MODULES = {
 # 4. It calls the function `entry` in `child.py`.
 _BOOT = (
     "import gc, importlib.util, json, os, sys; gc.disable(); "
-    "keeps, path, entry, parent, arguments, scratch = json.loads(sys.argv.pop()); "
-    "sys.path[:] = sys.path * keeps + path; from taskq.cli.local import child; "
+    "extend, path, entry, parent, arguments, scratch = json.loads(sys.argv.pop()); "
+    "sys.path[:] = (sys.path if extend else []) + path; "
+    "from taskq.cli.local import child; "
     "gc.freeze(); gc.enable(); "
     f"report = entry == 'worker' and os.environ.get('{REPORT_VARIABLE}'); "
     "report and not importlib.util.find_spec('taskq.worker.supervision') and os.unlink(report); "
@@ -99,7 +100,8 @@ class ChildProcess:
         self.python = folder.python() if folder else sys.executable
         # With `folder`, the child builds its own `sys.path`, because a deploy may add packages.
         path = [folder.follow(ROOT)] if folder else sys.path
-        boot = [bool(folder), path, entry, os.getpid(), list(arguments), str(scratch or "")]
+        keeps_own_path = bool(folder)
+        boot = [keeps_own_path, path, entry, os.getpid(), list(arguments), str(scratch or "")]
         variables = dict(os.environ)
         if folder:
             variables.update(folder.variables())
@@ -200,7 +202,7 @@ class NodeProcess(ChildProcess):
         self,
         name: str,
         scratch: Path,
-        settings: Mapping[str, Any],
+        settings: Mapping[str, object],
         *,
         config: Path | None = None,
         log: Path | None = None,

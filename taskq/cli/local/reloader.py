@@ -80,9 +80,9 @@ class Reloader:
 
     def _replace(self, changed: list[Path]) -> None:
         first = changed[0]
-        shown = first.relative_to(Path.cwd()) if first.is_relative_to(Path.cwd()) else first
+        path_text = first.relative_to(Path.cwd()) if first.is_relative_to(Path.cwd()) else first
         more = f" and {len(changed) - 1} more" if len(changed) > 1 else ""
-        self._events.log("reload", f"{shown}{more} changed: restarting the worker.")
+        self._events.log("reload", f"{path_text}{more} changed: restarting the worker.")
         self.stop(DRAIN_SECS)
         for path in changed:
             drop_bytecode(path)

@@ -22,10 +22,10 @@ from taskq.worker.supervision import Failed, Ready
 
 # A new worker is overdue once its start-up has taken this many times as long as the old worker's.
 LOCK_WAIT_FACTOR = 2
-# If a worker has opened a locked file and is this much overdue, it is probably awaiting the lock.
+# A worker that has opened a locked file, and is overdue by this long, probably waits for the lock.
 LOCK_WAIT_SECS = 5.0
 # A lock may also be held in a server, such as PostgreSQL. The only evidence is that both workers
-# connected to the same server at start-up. That is weak, so the worker must be more overdue.
+# connected to the same server at start-up. That is weak evidence, so this wait is longer.
 SERVER_WAIT_SECS = 30.0
 
 

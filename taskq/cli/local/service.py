@@ -170,7 +170,10 @@ def _choose_ports(
         if may_move and (is_duplicate or not take([port], cleanup)):
             note(f"Port {port} is in use; using a free port (choose one with {path}).")
             port = 0
-        ports[path] = port or free_ports(1, {*ports.values(), config.raft.port})[0]
+        if not port:
+            used_ports = {*ports.values(), config.raft.port}
+            [port] = free_ports(1, but=used_ports)
+        ports[path] = port
     return ports
 
 

@@ -84,7 +84,7 @@ class Supervised(Generic[Child]):
         self._restart_at = now + pause
         if self._killed:
             return f"{self.name} was killed."
-        log_tail = self.process.last_words(3)
+        log_tail = self.process.last_words(count=3)
         text = f"{self.name} exited ({exit_status_text(self.process.status)})"
         if self.given_up:
             text += f" {self.short_lives} times and will not be restarted"

@@ -168,7 +168,7 @@ def up_command(
                 _run_service(events, stop_signals, cleanup, service, worker_arguments)
             else:
                 _run_broker(events, stop_signals, cleanup, data, port, log_level)
-            ctx.exit(exits.FAILED)
+            ctx.exit(exits.FAILED)  # The functions above return only after a failure.
         except Interrupted:
             events.log("stopping", f"\nStopping the {components} ...")
         finally:
@@ -381,7 +381,7 @@ def _run_cluster(
             ports,
             held=stop_signals.held,
             log_level=log_level,
-            monitoring_ports=monitoring if monitoring[0] else None,
+            monitoring_ports=monitoring if monitoring[0] else None,  # Port 0 means any free port.
             rest_ports=rest,
             grpc_ports=grpc,
         )

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
-# Folders of installed packages, which are not part of the standard library.
+# Installed packages and cached bytecode are not part of the standard library's source.
 _EXCLUDED_FOLDERS = {"site-packages", "dist-packages", "__pycache__"}
 
 

@@ -50,7 +50,12 @@ class WorkerProcess(ChildProcess):
             environment[APP_URL_VARIABLE] = url
         command += [argument for argument in arguments if argument != script]
         super().__init__(
-            "worker", command, None, environment=environment, output=sys.__stdout__, folder=folder
+            "worker",
+            command,
+            log=None,
+            environment=environment,
+            output=sys.__stdout__,
+            folder=folder,
         )
 
     def drain(self, may_wait: Callable[[], bool]) -> None:
@@ -118,6 +123,7 @@ class ReloadableWorker(WorkerProcess):
 
     @property
     def is_serving(self) -> bool:
+        """Whether the worker has started successfully, and is still claiming tasks."""
         return self.status is None and isinstance(self.report(), Ready) and not self.is_retired
 
     def report(self) -> Ready | Failed | None:

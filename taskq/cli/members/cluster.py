@@ -130,7 +130,7 @@ def upgrade_cluster(client: Client, level: int | None, yes: bool, as_json: bool)
             raise Failure(
                 "Nothing was changed. Pass --yes to raise the level without confirmation."
             )
-    reply = client.call(UpgradeCluster(level or 0))
+    reply = client.call(UpgradeCluster(level or 0))  # 0 selects the highest possible level.
     if as_json:
         print_json(reply)
     elif reply.level == reply.before:

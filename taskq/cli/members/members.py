@@ -69,6 +69,7 @@ def add_member(client: Client, node: str, address: str, timeout: float, as_json:
     """
     reply = insist(client, AddMember(node, address), timeout)
     _print_outcome(reply, f"{node} is now a member", as_json)
+    # `configured` has the members whose `raft.peers` setting already lists all members.
     if not as_json and len(reply.configured) < len(reply.members):
         print_text(advice(reply))
 
@@ -119,6 +120,7 @@ def replace_member(
                 f"{new} is now a member. {old} was not one, so nothing was removed."
             ) from None
     _print_outcome(reply, f"{new} is now a member; {old} was removed", as_json)
+    # `configured` has the members whose `raft.peers` setting already lists all members.
     if not as_json and len(reply.configured) < len(reply.members):
         print_text(advice(reply))
 

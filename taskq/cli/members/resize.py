@@ -3,6 +3,9 @@
 The desired members are NAME-0, NAME-1 and so on, like the pods of a StatefulSet. The command stores
 no state. Before each step, it queries the leader and makes a new plan. An interrupted run can
 therefore be repeated, and two runs with the same count may overlap.
+
+A learner is a node that is being added and cannot vote yet. `relied_on` tests whether a member is
+healthy.
 """
 
 from __future__ import annotations
@@ -58,7 +61,10 @@ _POD_NAME = re.compile(r"(?P<name>.+)-(?P<number>0|[1-9][0-9]*)")
 
 
 def _checked_address(_ctx: click.Context, _param: click.Parameter, text: str | None) -> str | None:
-    if text is not None and (NODE not in text or not text.rpartition(":")[2].isdecimal()):
+    if text is None:
+        return None
+    _, _, port = text.rpartition(":")
+    if NODE not in text or not port.isdecimal():
         raise click.BadParameter(f"must be HOST:PORT with {NODE}, such as {NODE}.taskq-peers:6380")
     return text
 
@@ -111,7 +117,8 @@ def resize_cluster(
     if members:
         text += f" The members are {list_text(member.node_id for member in members)}."
     print_text(text)
-    # No advice is needed if the newest pod is configured, because restarted pods get its settings.
+    # Advise the user to update `raft.peers`, unless the newest pod already lists all members there.
+    # In that case the other pods get the same setting when they restart.
     if run.last_change and run.added and run.added[-1] not in run.last_change.configured:
         print_text(advice(run.last_change))
     unhealthy = [member.node_id for member in members if not relied_on(member)]
@@ -276,8 +283,9 @@ class _Resizing:
 
 
 def _resolves(address: str) -> bool:
+    host, _, _ = address.rpartition(":")
     try:
-        return bool(socket.getaddrinfo(address.rpartition(":")[0], None))
+        return bool(socket.getaddrinfo(host, None))
     except (OSError, UnicodeError):
         return False
 
@@ -384,7 +392,7 @@ def _next_steps(status: ClusterStatus, name: str, count: int, *, adds: bool) -> 
     # Among equally healthy members, start with the highest pod number.
     leaving = sorted(
         (member for member in members.values() if member.node_id not in wanted),
-        key=lambda member: (relied_on(member), -int(member.node_id.rpartition("-")[2])),
+        key=lambda member: (relied_on(member), -_pod_number(member.node_id)),
     )
     remove = [member.node_id for member in leaving]
     healthy = [member.node_id for member in staying if relied_on(member)]
@@ -395,6 +403,12 @@ def _next_steps(status: ClusterStatus, name: str, count: int, *, adds: bool) -> 
         remove=remove,
         obstacle=_obstacle(staying, len(add), remove),
     )
+
+
+def _pod_number(node_id: str) -> int:
+    """Returns the number at the end of an id such as "taskq-2"."""
+    _, _, number = node_id.rpartition("-")
+    return int(number)
 
 
 def _obstacle(staying: Sequence[MemberView], added_count: int, remove: Sequence[str]) -> str:

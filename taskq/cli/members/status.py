@@ -3,6 +3,9 @@
 `taskq cluster status`, `taskq top` and the web UI all use this module, so that they always agree.
 The module sends no requests.
 
+`COUNTED` contains the roles that count toward a majority. `OUTSIDE` contains the roles of nodes
+that are still being added or have been removed. `relied_on` tests whether a member is healthy.
+
 Several functions take two optional lists of node ids:
 
 - `unasked`: members that could not be queried because their address is unknown. The default is all
@@ -124,7 +127,7 @@ def _waiting_node_lines(members: list[MemberView]) -> list[str]:
     return []
 
 
-def _row(member: MemberView) -> tuple[Any, ...]:
+def _row(member: MemberView) -> tuple[object, ...]:
     from rich.text import Text
 
     styles: dict[str, str] = {role.value: style for role, style in _ROLE_STYLES.items()}
@@ -240,7 +243,8 @@ def _no_leader_text(
     lost = [member for member in voters(members) if member.role not in COUNTED]
     if unasked is None:
         unasked = [member.node_id for member in lost if not member.address]
-    if available_count >= needed or any(member.condition in MENDABLE for member in lost):
+    has_fixable_member = any(member.condition in MENDABLE for member in lost)
+    if available_count >= needed or has_fixable_member:
         return text
     if unasked:
         were = "was" if len(unasked) == 1 else "were"

@@ -314,6 +314,7 @@ def _authorities(path: Path) -> bytes:
 
 @contextmanager
 def _reading(path: Path) -> Iterator[None]:
+    """Converts the errors from parsing a certificate file to a Failure that names the file."""
     try:
         yield
     except NotPem as error:
@@ -373,7 +374,8 @@ def _load_certificates(target: str) -> list[Certificate]:
     try:
         return [certificate_at(address.host, address.port, CONNECT_TIMEOUT_SECS)]
     except ssl.SSLError as error:
-        raise Failure(f"{address} has no certificate: {NO_TLS.partition(':')[0]}.") from error
+        problem, _, _advice = NO_TLS.partition(":")
+        raise Failure(f"{address} has no certificate: {problem}.") from error
     except OSError as error:
         reason = error.strerror or str(error)
         raise Failure(

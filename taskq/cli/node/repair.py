@@ -126,7 +126,7 @@ def _skip_entry(folder: Path, index: int, *, accepted: bool, as_json: bool) -> N
 def _describe_entry(entry: bytes) -> str:
     """Returns the names of the commands in a log entry, or the reason why it is unreadable."""
     try:
-        commands = decode_entry(entry)[2]
+        _elapsed_ms, _wall_ms, commands = decode_entry(entry)
         return ", ".join(type(command).__name__ for command in commands) or "nothing"
     except UnreadableEntry as error:
         return str(error)

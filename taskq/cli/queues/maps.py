@@ -42,7 +42,7 @@ def key_argument(function: Callable[..., None]) -> Callable[..., None]:
     @click.argument("key")
     @click.option("--json-key", is_flag=True, help='KEY is a JSON string, such as "a\\u0000b".')
     @wraps(function)
-    def run(key: str, json_key: bool, **others: Any) -> None:
+    def run(key: str, json_key: bool, **others: object) -> None:
         function(key=_parse_key(key, json_key), **others)
 
     return run

@@ -29,7 +29,7 @@ def parse_arguments(text: str) -> list[Any] | dict[str, Any]:
     return values
 
 
-def parse_value(text: str, hint: str = "") -> Any:
+def parse_value(text: str, hint: str = "") -> object:
     """Parses any JSON value, and raises ValueError if it is invalid.
 
     If `hint` is given, it is appended to a syntax error instead of the default advice about quotes.

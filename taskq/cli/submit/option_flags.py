@@ -54,13 +54,13 @@ def _parse_date(text: str) -> datetime:
     return moment
 
 
-def _parsed_with(parse: Callable[[Any], Any], **settings: Any) -> dict[str, Any]:
+def _parsed_with(parse: Callable[[Any], object], **settings: object) -> dict[str, Any]:
     """Returns arguments for `click.option` that convert the flag's value with `parse`.
 
     A ValueError from `parse` is reported as a usage error.
     """
 
-    def convert(_: click.Context, flag: click.Parameter, value: Any) -> Any:
+    def convert(_: click.Context, flag: click.Parameter, value: object) -> object:
         try:
             return None if value is None else parse(value)
         except ValueError as error:
@@ -102,7 +102,7 @@ def _flag(name: str, option: Option) -> Callable[[Function], Function]:
         settings |= {"default": option.default, "show_default": True}
     flag = flag_of(name)
     if type_name == "bool":
-        flag += f"/--no-{flag[2:]}"
+        flag += "/--no-" + flag.removeprefix("--")
     aliases = [flag_of(alias) for alias, other in OPTIONS.items() if other.alias_of == name]
     help_text = option.meaning
     if "multiple" in settings:

@@ -196,6 +196,7 @@ def _check_type(client: Client, signal: Deliver, id_argument: str) -> None:
     receiver = signal.start or client.status(
         _find_receiver(client, id_argument, signal.queue, signal.unique or None), args=False
     )
+    # `finish` and `slices.finish` run an operation to its end, without an event loop.
     function = finish(find_function(through_call(client).call, receiver.queue, receiver.name))
     if function is None or signal.name not in function.signals:
         note(f"The value is not checked: {receiver.name} has published no type for {signal.name}.")
@@ -255,7 +256,9 @@ def _send(client: Client, signal: Deliver) -> tuple[UUID, bool]:
             return receiver, not is_new
         sent = client.call(signal)
     except InvalidRequest as error:
-        if error.code != ErrorCode.PAYLOAD_TOO_LARGE or len(signal.value) <= VALUE_SIZE_MAX:
+        is_too_large = error.code == ErrorCode.PAYLOAD_TOO_LARGE
+        is_caused_by_value = is_too_large and len(signal.value) > VALUE_SIZE_MAX
+        if not is_caused_by_value:
             raise
         raise click.BadParameter(f"is too large: {error.message}", param_hint="VALUE") from None
     except OutcomeUnknown as error:

@@ -89,7 +89,8 @@ def _check_terms(options: dict[str, Any]) -> None:
     """Raises click.UsageError if flow control options, such as `--unique`, are inconsistent."""
     try:
         # Building a dummy request runs the client's validation.
-        make_command("any", b"", "", {name: options[name] for name in OPTION_OF_TERM.values()})
+        checked_options = {name: options[name] for name in OPTION_OF_TERM.values()}
+        make_command(queue="any", payload=b"", name="", options=checked_options)
     except ValueError as error:
         raise click.UsageError(f"{error}.") from None
 

@@ -126,7 +126,7 @@ def _cancel_by_id(client: Client, task_ids: Sequence[UUID], *, force: bool, as_j
         at_risk = undos.pending_undos(undos.with_descendants(client, initial_statuses))
     answers, errors, code = verbs.cancel_each(client, task_ids, force=force)
     dropped = {task_id: names for task_id, names in at_risk.items() if task_id not in errors}
-    may_be_deferred = []
+    may_be_deferred = []  # The workflows that may finish shielded work before they stop.
     # "requested" means that the task was asked to stop, but has not ended yet.
     for answer in answers:
         if answer["requested"] and answer["id"] in undos_of_dead:
@@ -278,9 +278,9 @@ def _print_outcome(outcome: Outcome, as_json: bool) -> None:
         note(f"{error[:1].upper()}{error[1:]}.")
     skipped = outcome.skipped
     # Summarize the skipped tasks, unless the errors above have already listed all of them.
-    are_all_named = bool(outcome.errors) and skipped.total() <= _ERROR_COUNT_SHOWN
-    has_unnamed_children = skipped[SkipReason.UNDONE] > len(outcome.errors)
-    if skipped and (not are_all_named or has_unnamed_children):
+    are_all_listed = bool(outcome.errors) and skipped.total() <= _ERROR_COUNT_SHOWN
+    has_unlisted_children = skipped[SkipReason.UNDONE] > len(outcome.errors)
+    if skipped and (not are_all_listed or has_unlisted_children):
         reasons = [
             f"{count_text(count)} {reason.replace('_', ' ')}" for reason, count in skipped.items()
         ]

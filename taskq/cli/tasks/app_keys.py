@@ -49,7 +49,7 @@ class AppKeys:
         """Returns a piece of output or a log line as text, or a placeholder if decryption fails."""
         with suppress(DecryptionError):
             data = decrypted(self._encryption, data, purpose, task_id.bytes)
-        return plain_text(data, "")
+        return plain_text(data, _content_type="")
 
     def result(self, data: bytes | None, task_id: UUID) -> bytes | None:
         """Returns a task's result, decrypted if the app has keys. May raise DecryptionError."""
@@ -114,9 +114,9 @@ class AppKeys:
         return find_key(self._encryption, sealed.key_id_of(step.value)) is not None
 
     def _displayable_step(self, step: StepStatus, task_id: UUID, value_size: int) -> StepStatus:
-        # Only the records of compensation tasks have a serial. They are not encrypted or truncated.
-        if serial_of(step.kind, step.name):
-            return step
+        is_compensation = bool(serial_of(step.kind, step.name))
+        if is_compensation:
+            return step  # The record of a compensation task is never encrypted or truncated.
         if self._has_key(step):
             with suppress(DecryptionError):
                 plaintext = self._decrypt_value(step, task_id.bytes)

@@ -144,7 +144,7 @@ async def _key_usage(client: AsyncClient, task: FoundTask, status: TaskStatus | 
             key_ids.update(key_id for key_id in step_key_ids if key_id)
             may_have_restarted = history.generation > 0
             if column != "ended" and history.hidden:
-                is_complete = not history.count
+                is_complete = history.count == 0  # Hidden steps may use any key.
             elif column != "ended":
                 # Also count unencrypted signals, which the workflow may still have to read.
                 signals = [step.value for step in history.steps if step.kind == StepKind.SIGNAL]
@@ -172,7 +172,7 @@ async def _written_keys(client: AsyncClient, status: TaskStatus) -> set[str]:
 
     follower = Follower(status.id.bytes, decode=note_key)
     while status.has_output and not follower.is_current:
-        follower.take(await client.send(follower.request(0)))
+        follower.take(await client.send(follower.request(wait_ms=0)))
     if status.has_log:
-        await read_log(client, status.id.bytes, None, note_key)
+        await read_log(client, status.id.bytes, attempt=None, decode=note_key)
     return key_ids

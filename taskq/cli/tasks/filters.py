@@ -49,7 +49,7 @@ class _Moment(click.ParamType):  # type: ignore[type-arg]  # generic from click 
         return max(moment, datetime.fromtimestamp(0, UTC))
 
 
-def _single_value(_: click.Context, flag: click.Parameter, values: tuple[Any, ...]) -> Any:
+def _single_value(_: click.Context, flag: click.Parameter, values: tuple[object, ...]) -> object:
     """Returns the only value of a flag, or None if the flag was not given.
 
     A repeated flag is rejected, because click would silently keep the last value and select the
@@ -87,7 +87,7 @@ def filter_flags(function: Callable[..., None]) -> Callable[..., None]:
     """Adds the filter flags to a command, which receives their values in the dictionary `where`."""
 
     @wraps(function)
-    def run(*arguments: Any, **others: Any) -> None:
+    def run(*arguments: object, **others: object) -> None:
         values = {name: others.pop(name) for name in _FLAGS}
         where = {name: value for name, value in values.items() if value is not None}
         function(*arguments, where=where, **others)

@@ -158,7 +158,7 @@ def report_task(
     step_fields: dict[str, Any] = {}
     step_tables: list[RenderableType] = []
     # The table also shows a step that is being retried, even if no step has been stored yet.
-    if status.has_steps or (not as_json and status.retries and failed_step(status.error)):
+    if status.has_steps or (not as_json and _is_retrying_step(status)):
         from taskq.cli.tasks.tree import StepReader, steps_document, steps_table
 
         with status_line() as show_status:
@@ -175,8 +175,8 @@ def report_task(
             read_log(
                 through_call(client),
                 status.id.bytes,
-                None,
-                lambda data, _: keys.text(data, sealed.LOG, status.id),
+                attempt=None,
+                decode=lambda data, _: keys.text(data, sealed.LOG, status.id),
             )
         )
     if as_json:
@@ -196,6 +196,11 @@ def report_task(
         _show_status(status, args, rows, step_tables, log_parts)
         if not every and len(args or "") == ARGS_LENGTH_MAX:
             note(f"For the whole arguments: taskq status --all {status.id}")
+
+
+def _is_retrying_step(status: TaskStatus) -> bool:
+    """Returns whether a task has been retried, and its last error came from a workflow step."""
+    return bool(status.retries and failed_step(status.error))
 
 
 def _values_document(values: dict[str, bytes | None]) -> dict[str, Any]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from typing import Any
 from uuid import UUID
 
 import click
@@ -24,7 +23,7 @@ class TaskIdType(click.ParamType):  # type: ignore[type-arg]  # generic from cli
     name = "id"
 
     def convert(
-        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+        self, value: object, param: click.Parameter | None, ctx: click.Context | None
     ) -> IdOrPrefix:
         """Returns a full id as a UUID, and a prefix as a string. Rejects any other value."""
         if isinstance(value, UUID):

@@ -43,7 +43,8 @@ _BASIC_FILTERS = {"queue", "state", "name"}
 
 # On a narrower terminal, the details are printed below each task instead of in columns.
 _WIDE_MIN = 150
-_ID_SIZE = 36
+# When arguments are printed below a task, they get at least this width.
+_ARGUMENTS_WIDTH_MIN = 36
 # The total width of the columns that are always shown, not counting the queue and the name.
 _FIXED_COLUMNS_WIDTH = 75
 # The width of the additional columns that are shown in a pipe or on a very wide terminal.
@@ -75,7 +76,8 @@ def tasks_command(client: Client, where: dict[str, Any], newest: bool, **options
     If you filter only by --queue, --state and --name, the oldest tasks come first. With any other
     filter, the command works like `taskq search`, and the newest tasks come first.
     """
-    if options["count"] or where.keys() - _BASIC_FILTERS:
+    search_filters = where.keys() - _BASIC_FILTERS
+    if options["count"] or search_filters:
         _search(client, where, **options)
         return
     limit = options["limit"]
@@ -292,6 +294,7 @@ def _show_lines(
     """Prints a heading for each task, with its call and its details indented below."""
     from rich.text import Text
 
+    line_width = width - 2  # The lines below a heading are indented by two spaces.
     lines = [Text(title, style="bold")]
     for task, task_details in zip(tasks, details, strict=True):
         state = state_name(task)
@@ -299,14 +302,15 @@ def _show_lines(
         suffix = f"{padding}  {task.queue}  {age_text(task.submitted_at)} ago"
         lines += [Text(), Text.assemble(f"{task.id}  ", state_text(state), (suffix, "dim"))]
         name = visible_line(task.name)
-        call = _truncate(task_details["arguments"], max(width - len(name) - 4, _ID_SIZE))
+        arguments_width = max(line_width - len(name) - len("()"), _ARGUMENTS_WIDTH_MIN)
+        call = _truncate(task_details["arguments"], arguments_width)
         if not task.payload_hidden and name and task.args is not None:
             call = f"({call})"
         elif name and call:
             call = f" {call}"
-        below = [(name + call, ""), (_truncate(task_details["tags"], width - 2), "cyan")]
-        below.append((_truncate(task_details["reason"], width - 2), "red"))
+        below = [(name + call, ""), (_truncate(task_details["tags"], line_width), "cyan")]
+        below.append((_truncate(task_details["reason"], line_width), "red"))
         if task_details["waits for"]:
-            below.append((_truncate(f"waits for {task_details['waits for']}", width - 2), ""))
+            below.append((_truncate(f"waits for {task_details['waits for']}", line_width), ""))
         lines += [Text(f"  {text}", style=style) for text, style in below if text]
     show(Text("\n").join(lines))

@@ -180,7 +180,7 @@ def steps_table(reader: StepReader, status: TaskStatus) -> list[RenderableType]:
     note = status.waits.note if status.waits and is_suspended else ""
     tree = _Tree(reader)
     entries = reader.entries(task, status.submitted_at, note)
-    rows = list(tree.rows(with_retries(status, entries), "", _TOP_COUNT))
+    rows = list(tree.rows(with_retries(status, entries), indent="", count=_TOP_COUNT))
     if not rows:
         return []
     wait_reasons = _reasons(reader, [row.entry for row in rows])
@@ -285,7 +285,7 @@ def _dead_children(rows: Sequence[_Row]) -> Iterator[str]:
             yield f"Dead child {_truncate(entry.name, _NAME_LENGTH)}: {entry.step.child_id}"
 
 
-def _result_layout(cells: Sequence[Sequence[Any]]) -> tuple[int, bool]:
+def _result_layout(cells: Sequence[Sequence[object]]) -> tuple[int, bool]:
     """Returns the width of the result column, and whether the column of task ids fits.
 
     Results are truncated to this width, because a wrapped line would break the tree's branches.

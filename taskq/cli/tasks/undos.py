@@ -126,7 +126,9 @@ def _declared_after(client: Client, task_id: UUID, step: str) -> list[str]:
     parts = [part for part in task.steps if (part.name + SEPARATOR).startswith(step + SEPARATOR)]
     if not parts:
         return []
-    return pending_since(task, min(part.made for part in parts))
+    # `made` is a sequence number that records when a step was created.
+    first_created = min(part.made for part in parts)
+    return pending_since(task, first_created)
 
 
 def summary(undos: UndoNames) -> str:

@@ -264,17 +264,17 @@ def _redrive_from(
     try:
         before = listed.get(task_id)
         if before is not None:
-            now = client.status(task_id, args=False)
-            if now.parent and has_rollback_mark(now.reason):
+            current = client.status(task_id, args=False)
+            if current.parent and has_rollback_mark(current.reason):
                 text = f"task {task_id} belongs to a workflow that has run its undos"
                 return [RequestRefused(SkipReason.UNDONE.value, text)]
-            if now.parent in listed:  # Redriving both would repeat the child's work.
+            if current.parent in listed:  # Redriving both would repeat the child's work.
                 text = f"task {task_id} is left to its parent"
                 return [RequestRefused(SkipReason.LEFT_TO_PARENT.value, text)]
             if (
-                now.state != before.state
-                or now.ended_at != before.ended_at
-                or now.attempt != before.attempt
+                current.state != before.state
+                or current.ended_at != before.ended_at
+                or current.attempt != before.attempt
             ):
                 text = f"task {task_id} has changed since it was selected"
                 return [RequestRefused(SkipReason.CHANGED.value, text)]
@@ -549,12 +549,14 @@ def _act_on_counted(client: Client, verb: Verb, tasks: _Counted) -> Outcome:
     return outcome
 
 
-def _send_action(client: Client, outcome: Outcome, work: Work, **selection: Any) -> None:
+def _send_action(client: Client, outcome: Outcome, work: Work, **selection: object) -> None:
     """Calls the verb's method of `client.actions`, and adds its result to the outcome."""
     method = getattr(client.actions, outcome.verb.action.value)
-    outcome.add(
-        method(**selection, progress=lambda so_far: work.update(outcome.done + so_far.done))
-    )
+
+    def show_progress(so_far: ActionResult) -> None:
+        work.update(outcome.done + so_far.done)
+
+    outcome.add(method(**selection, progress=show_progress))
 
 
 def _in_chunks(

@@ -104,7 +104,8 @@ class PlainOutput:
         now = time.monotonic()
         for item in items:
             if isinstance(item, Progress):
-                self._progress = None if item == Progress(0) else item
+                is_reset = item == Progress(done=0)
+                self._progress = None if is_reset else item
             elif not isinstance(item, Piece):
                 self._write_buffered()
                 self._show_interruption(item)
@@ -178,10 +179,12 @@ class PlainOutput:
             self._write("\n")
 
     def _write(self, text: str) -> None:
-        (sys.stderr if self._stderr else sys.stdout).write(text)
+        stream = sys.stderr if self._stderr else sys.stdout
+        stream.write(text)
 
     def _flush(self) -> None:
-        (sys.stderr if self._stderr else sys.stdout).flush()
+        stream = sys.stderr if self._stderr else sys.stdout
+        stream.flush()
         if self._progress is None:
             self._shown_progress = None
         elif self._has_progress_to_show() and time.monotonic() >= self._next_progress_at:

@@ -34,7 +34,7 @@ DEBUG_VARIABLE = "TASKQ_DEBUG"
 PIPE_WIDTH = 200
 
 
-def to_json(value: Any) -> Any:
+def to_json(value: object) -> Any:
     """Recursively converts a value from the client library to JSON-compatible types.
 
     UUIDs and dates become strings, and enum members become their lower-case names. Bytes are
@@ -61,17 +61,17 @@ def to_json(value: Any) -> Any:
     return value
 
 
-def print_json(document: Any) -> None:
+def print_json(document: object) -> None:
     """Prints the JSON document of a command."""
     _print(json_text(document, indent=2))
 
 
-def print_json_line(document: Any) -> None:
+def print_json_line(document: object) -> None:
     """Prints a JSON document on a single line, as used for events and errors."""
     _print(json_text(document))
 
 
-def json_text(document: Any, indent: int | None = None) -> str:
+def json_text(document: object, indent: int | None = None) -> str:
     """Serializes a document as JSON, with all control characters escaped."""
     return visible_json(json.dumps(to_json(document), indent=indent, ensure_ascii=False))
 
@@ -81,7 +81,7 @@ def print_text(text: str) -> None:
     _print(visible(text))
 
 
-def print_answer(document: Any, text: str, as_json: bool) -> None:
+def print_answer(document: object, text: str, as_json: bool) -> None:
     """Prints a command's result: `document` if `as_json` is set, and otherwise `text`."""
     if as_json:
         print_json(document)
@@ -95,14 +95,14 @@ class Events:
     def __init__(self, as_json: bool) -> None:
         self._as_json = as_json
 
-    def answer(self, event: str, text: str, **fields: Any) -> None:
+    def answer(self, event: str, text: str, **fields: object) -> None:
         """Prints the command's main result, such as "ready". Its text goes to standard output."""
         if self._as_json:
             print_json_line({"event": event, **fields})
         else:
             print_text(text)
 
-    def log(self, event: str, text: str, **fields: Any) -> None:
+    def log(self, event: str, text: str, **fields: object) -> None:
         """Prints a status message. Its text goes to standard error, or into the JSON "message"."""
         if self._as_json:
             print_json_line({"event": event, "message": text.strip(), **fields})

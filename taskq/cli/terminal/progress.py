@@ -59,7 +59,7 @@ def status_line() -> Iterator[Callable[[str], None]]:
             return
         text = text[: console(stderr=True).width - 3]
         size = max(size, len(text))
-        sys.stderr.write(f"\r{text:<{size}}")
+        sys.stderr.write("\r" + text.ljust(size))
         sys.stderr.flush()
 
     try:
@@ -67,7 +67,8 @@ def status_line() -> Iterator[Callable[[str], None]]:
     finally:
         if size:
             # Erase two extra columns, in case the terminal has echoed "^C".
-            sys.stderr.write(f"\r{'':<{size + 2}}\r")
+            blanks = " " * (size + 2)
+            sys.stderr.write(f"\r{blanks}\r")
             sys.stderr.flush()
 
 

@@ -7,7 +7,7 @@ is to wrap its text onto further lines.
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Sequence
-from typing import Any, TypeGuard
+from typing import TypeGuard
 
 from rich import box
 from rich.cells import cell_len, chop_cells
@@ -36,7 +36,7 @@ Cell = str | Text
 def table(
     title: str,
     columns: Sequence[str],
-    rows: Iterable[Sequence[Any]],
+    rows: Iterable[Sequence[object]],
     *,
     numbers: Sequence[str] = (),
     keep: Sequence[str] = (),
@@ -93,7 +93,7 @@ def table(
     return rich_table
 
 
-def pairs(title: str, rows: Iterable[tuple[str, Any]]) -> Table:
+def pairs(title: str, rows: Iterable[tuple[str, object]]) -> Table:
     """Returns a two-column table of names and values. Rows with an empty value are omitted."""
     rich_table = Table(
         title=title,
@@ -119,7 +119,7 @@ def side_by_side(*tables: Table | LongTable) -> Table:
     return grid
 
 
-def _cell(value: Any) -> Cell:
+def _cell(value: object) -> Cell:
     """Converts a value to a cell. Control characters are escaped now, as that affects the width."""
     if isinstance(value, Text):
         return value
@@ -127,7 +127,7 @@ def _cell(value: Any) -> Cell:
     return text if text.isascii() and text.isprintable() else visible_line(text)
 
 
-def _text(value: Any) -> Text:
+def _text(value: object) -> Text:
     """Wraps a value in `Text`, so that Rich does not interpret a name like "[red]" as markup."""
     return value if isinstance(value, Text) else Text(visible(str(value)))
 
@@ -254,8 +254,9 @@ class LongTable:
         Returns an empty string if any cell is styled, is not ASCII, or does not fit its column.
         """
         padded = []
+        cells_by_column = zip(*self._rows, strict=True)
         for column, size, cells in zip(
-            self._table.columns, self._sizes, zip(*self._rows, strict=True), strict=True
+            self._table.columns, self._sizes, cells_by_column, strict=True
         ):
             if not _are_plain(cells) or max(map(len, cells)) > size:
                 return ""
@@ -279,9 +280,12 @@ class LongTable:
             if self._table.columns[index].justify == "right":
                 yield blanks
                 blanks = ""
-            yield cell if isinstance(cell, str) or cell.style else cell.plain
+            if isinstance(cell, str) or cell.style:
+                yield cell
+            else:
+                yield cell.plain  # The caller can merge plain strings.
             gap = blanks + "  "
-        yield gap[:-1] + "\n"
+        yield gap[:-1] + "\n"  # The right edge has one space instead of two.
         if any(overflow):
             yield from self._row_pieces(overflow)
 

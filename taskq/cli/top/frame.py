@@ -31,7 +31,10 @@ from taskq.text.duration import duration_text
 from taskq.text.visible import visible_line
 
 WIDTH_MIN = 60
+# The number of values in a sparkline.
 CURVE_SIZE = 20
+# A column of this size gets all the space that the other columns leave.
+_REMAINING_WIDTH = 0
 SENTENCE_LINES_MAX = 3
 # The table of members does not grow beyond this width.
 MEMBERS_WIDTH_MAX = 100
@@ -174,7 +177,7 @@ def _rate_text(rate: float) -> str:
 
 
 def _members(status: ClusterStatus, width: int) -> list[Text]:
-    columns = [_Column("member", 0, left=True), _Column("role", 11, left=True)]
+    columns = [_Column("member", _REMAINING_WIDTH, left=True), _Column("role", 11, left=True)]
     columns += [_Column("applied", 12), _Column("lag", 7), _Column("heard", 7)]
     columns += [_Column("free", 9), _Column("log", 9)]
     rows: list[Sequence[Cell]] = [
@@ -216,7 +219,10 @@ def _queues(sample: Sample, width: int, row_limit: int) -> list[Text]:
     if show_suspended:
         names.append("susp.")
     names += ["running", "dead"]
-    columns = [_Column("queue", 0, left=True), _Column("waiting", BAR_SIZE, left=True)]
+    columns = [
+        _Column("queue", _REMAINING_WIDTH, left=True),
+        _Column("waiting", BAR_SIZE, left=True),
+    ]
     columns += [_Column(name, max(6, len(name))) for name in names]
     ordered = nsmallest(row_limit, queues, key=urgency)
     behind_width = max(len(behind_text(queue)) for queue in ordered)
@@ -246,7 +252,7 @@ def _workers(workers: Sequence[WorkerStatus], width: int, row_limit: int) -> lis
     """Returns the table of workers, with the busiest worker first."""
     if not workers:
         return [Text("  worker", style="bold"), Text("  none", style="dim")]
-    columns = [_Column("worker", 0, left=True), _Column("busy", BAR_SIZE, left=True)]
+    columns = [_Column("worker", _REMAINING_WIDTH, left=True), _Column("busy", BAR_SIZE, left=True)]
     columns += [_Column("running", 7), _Column("slots", 7), _Column("CPU", 7), _Column("memory", 9)]
     columns += [_Column("seen", 8)]
     ordered = nsmallest(
@@ -272,7 +278,7 @@ class _Column(NamedTuple):
     """A column of a table."""
 
     title: str
-    size: int  # The width. A column with size 0 gets all remaining space.
+    size: int  # The width in characters, or `_REMAINING_WIDTH`.
     left: bool = False  # Whether the column is left-aligned.
 
 

@@ -161,6 +161,7 @@ async def _read(client: AsyncClient, task_id: bytes) -> _Workflow | None:
             details = await client.call(DescribeTask(task_id, FRAME_SIZE_MAX // 2))
             while pages[-1].after is not None and not pages[-1].hidden:
                 pages.append(await read_page(client.call, request._replace(after=pages[-1].after)))
+            # One more small page shows whether the workflow has restarted in the meantime.
             last = await client.call(ReadSteps(task_id, after=pages[-1].last, limit=1))
             task = task_details(details)
             first = pages[0]
@@ -218,6 +219,7 @@ class _Checker:
         workload = self._workload
         payload = task.payload or b""
         function = workload.find(task.name) if workload.is_workflow(task.name) else None
+        # Every app has the built-in graph workflow, so that name does not show who owns the task.
         if task.queue not in self._queues and (function is None or task.name == GRAPH_NAME):
             raise Unchecked(f"The app does not name its queue, {task.queue}.")
         if function is None:

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, wait
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
-from typing import Any, Self
+from typing import Self
 
 from taskq.cli import last_words
 from taskq.cli.command import warn
@@ -79,7 +79,7 @@ class Replayer:
             if not self._has_abandoned_replay:
                 Channel.guard = None
 
-    def _guard(self, command: Any) -> CancelReply | None:
+    def _guard(self, command: object) -> CancelReply | None:
         """Intercepts each request before a client sends it.
 
         Returns None to allow the request, or a reply to use instead of sending it. Raises

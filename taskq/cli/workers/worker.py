@@ -66,7 +66,7 @@ class _WorkerCommand(Command):
                 continue
             os.environ[name] = plain(value)
             if name not in known:
-                similar = difflib.get_close_matches(name, known, 1)
+                similar = difflib.get_close_matches(name, known, n=1)
                 hint = f"; did you mean {similar[0]}?" if similar else "."
                 note(f"Warning: the variable {variable} is not a worker setting{hint}")
         return super().parse_args(ctx, args)
@@ -338,7 +338,7 @@ def _warn_of_two_clusters(url: str | None, app_url: str | None) -> None:
 
 def start_log(as_json: bool, level: str | None = None) -> None:
     """Writes the log to standard error, unless the program has configured logging."""
-    configure(log_handler(as_json, sturdy_stream(2)), level)
+    configure(log_handler(as_json, sturdy_stream(2)), level)  # File descriptor 2 is standard error.
 
 
 def log_handler(as_json: bool, stream: TextIO) -> logging.Handler:
