@@ -1,7 +1,8 @@
-"""Carts that others talk to, and the catalogue. The simulator and live clusters run it.
+"""A workload of shopping cart workflows, which tests signals and the function catalogue.
 
-Senders add items with `start`, and repeat them. A cart answers each with its place, and ends when
-it is idle or full. Some carts keep a slot of one lane until their end.
+Senders add items with signals that start the cart if necessary, and also send duplicates. A cart
+answers each signal with the item's position, and ends when it is idle or full. Some carts keep a
+concurrency slot until they end. Both the simulator and the live experiments run this workload.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""What clients did and heard, call by call; what was killed; and what is there at the end.
+"""The record of an experiment: all client calls, all killed processes, and the final state.
 
-Written by the loads of `chaos.live`, judged by `chaos.checkers`. Plain data that goes through JSON,
-so that the history of a failure can be kept and judged again. Times are seconds of one monotonic
-clock; a task's id is its 16 bytes as hex.
+The workloads of `chaos.live` write a history, and `chaos.checkers` verifies it. It can be saved as
+JSON, so that a failure can be checked again later. Times are seconds on one monotonic clock, and
+task ids are hexadecimal strings.
 """
 
 from __future__ import annotations

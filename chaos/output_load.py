@@ -1,8 +1,11 @@
-"""Runs that write output, and readers that check it. The simulator and live clusters run it.
+"""A workload in which tasks write output, and readers verify it.
 
-Runs repeat writes, fail, give up and vanish. The result of a task or step names the run that has
-ended it, and how many pieces it wrote. A reader that discards pieces at `Again` must end with
-exactly these. After a `Gap` some may be missing, but none may be of another run.
+The tasks repeat writes, fail, give up and disappear. The result of a task or step identifies the
+run that completed it, and the number of pieces that this run wrote. A reader that discards earlier
+pieces at each `Again` must end up with exactly those pieces. After a `Gap`, pieces may be missing,
+but none may come from another run.
+
+Both the simulator and the live experiments run this workload.
 """
 
 from __future__ import annotations

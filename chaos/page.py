@@ -1,4 +1,4 @@
-"""chaos/RESULTS.md: the verdict, then a row for each kind of fault and each experiment. Pure."""
+"""Renders `chaos/RESULTS.md`, with the overall verdict and a row for each fault and experiment."""
 
 from __future__ import annotations
 

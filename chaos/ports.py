@@ -1,4 +1,4 @@
-"""Ports of 127.0.0.1 for the servers that tests, campaigns and benchmarks start."""
+"""Finds free loopback ports for the servers that tests, campaigns and benchmarks start."""
 
 from __future__ import annotations
 

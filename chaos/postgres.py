@@ -1,4 +1,4 @@
-"""A PostgreSQL server, and a pgbouncer before it, on loopback with data of their own."""
+"""Runs a private PostgreSQL server on loopback, and a PgBouncer in front of it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Results, kept: a line of JSON for each run that the page tells, and the page made of them."""
+"""Stores the result of each experiment as a line of JSON, and regenerates `RESULTS.md`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When an experiment was made, with which code, and on what machine."""
+"""Describes when an experiment ran, with which code, and on which machine."""
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
-"""Attacks on a running cluster: whoever has no right to get in tries to, on every port, and a
-well-behaved client is served all the time.
+"""Security tests that attack every port of a test cluster, while a normal client keeps working.
 
-    python -m chaos.attack     runs them and keeps the table (SECURITY.md)
+`python -m chaos.attack` runs the tests. Each attack is one *row* of the table in SECURITY.md.
 
-scene      the cluster, its keys and certificates; what its nodes hold
-stranger   one connection of somebody who knows the protocol
-rows       keys, queues, peers, tls, noise, crowds: the attacks, each a row of the table
-gateway/   those against REST, gRPC and the page
-run        one after the other, measured; page: the table
+- `scene` sets up the cluster, with its keys and certificates.
+- `stranger` is an attacker's connection.
+- `rows` lists the attacks, which are in `keys`, `queues`, `peers`, `listeners`, `noise` and
+  `crowds`.
+- `gateway/` has the attacks on REST, gRPC and the web UI.
+- `run` runs and measures the attacks, and `page` renders the table.
 """

@@ -1,4 +1,4 @@
-"""`python -m chaos.attack`: attacks running clusters and keeps the table. `make attack` runs it."""
+"""Runs the security tests, and updates their table in SECURITY.md. Used by `make attack`."""
 
 from __future__ import annotations
 
@@ -19,15 +19,19 @@ SECURITY = Path(__file__).parents[2] / "SECURITY.md"
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"]})
-@click.option("--minutes", default=2.0, show_default=True, help="Of noise on every port.")
-@click.option("--crowd", default=10_000, show_default=True, help="Connections that say nothing.")
-@click.option("--tries", default=300, show_default=True, help="Of each kind.")
+@click.option("--minutes", default=2.0, show_default=True, help="How long to send random bytes.")
+@click.option("--crowd", default=10_000, show_default=True, help="Number of idle connections.")
+@click.option("--tries", default=300, show_default=True, help="Number of attempts of each kind.")
 @click.option(
-    "--only", "names", multiple=True, metavar="ROW", help="A row, or plain, tls or gateway."
+    "--only",
+    "names",
+    multiple=True,
+    metavar="ROW",
+    help="Run only this attack, or those for one cluster setup: plain, tls or gateway.",
 )
-@click.option("--short", is_flag=True, help="What CI has time for: seconds; rows beside others.")
-@click.option("--home", metavar="FOLDER", help="Keeps the nodes' folders and logs there.")
-@click.option("--no-keep", is_flag=True, help="Prints the table and keeps nothing.")
+@click.option("--short", is_flag=True, help="Run brief attacks concurrently, as CI does.")
+@click.option("--home", metavar="FOLDER", help="Keep the nodes' data and logs in this folder.")
+@click.option("--no-keep", is_flag=True, help="Print the results without recording them.")
 def main(
     minutes: float,
     crowd: int,
@@ -37,33 +41,37 @@ def main(
     home: str | None,
     no_keep: bool,
 ) -> None:
-    """Tries to get into running clusters, on every port, and measures what that costs them.
+    """Start test clusters, attack all their ports, and measure the cost to the nodes.
 
-    Ends with 1 where somebody was let in, or a node was not as before.
+    The exit code is 1 if an attack gained access or harmed a node.
     """
     unknown = set(names) - {row.name for row in ROWS} - set(FORMS)
     if unknown:
         known = ", ".join(row.name for row in ROWS)
         raise click.UsageError(f"no row {', '.join(sorted(unknown))}; there are: {known}")
-    rows = [row for row in ROWS if not names or {row.name, row.form} & set(names)]
+    rows = list(ROWS)
+    if names:
+        rows = [row for row in rows if row.name in names or row.form in names]
     amount = Amount(minutes * 60, crowd, tries)
     if short:
         amount = SHORT
     with tempfile.TemporaryDirectory(prefix="taskq-attack-") as scratch:
-        told = asyncio.run(run(Path(home or scratch), rows, amount, beside=short))
-    click.echo("\n".join(page.table(told)))
-    wrong = page.wrong(told)
-    for row in told["rows"]:
+        report = asyncio.run(run(Path(home or scratch), rows, amount, beside=short))
+    click.echo("\n".join(page.table(report)))
+    violations = page.wrong(report)
+    for row in report["rows"]:
         click.echo(f"{row['name']}: {row['secs']:g} s, {row['whys']}", err=True)
-    for line in wrong:
+    for line in violations:
         click.echo(line, err=True)
     if not no_keep and not names:
-        append("attacks", {**told, "violations": len(wrong), "first_violations": wrong[:5]})
-        page.write(SECURITY, told)
-    sys.exit(1 if wrong else 0)
+        append(
+            "attacks", {**report, "violations": len(violations), "first_violations": violations[:5]}
+        )
+        page.write(SECURITY, report)
+    sys.exit(1 if violations else 0)
 
 
-# A test does so much: every row, seconds.
+# The settings for `--short`, with which every attack takes only seconds.
 SHORT = Amount(noise_secs=2.0, crowd=1_500, tries=20, gateway_count=2)
 
 

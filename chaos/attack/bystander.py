@@ -1,4 +1,4 @@
-"""A well-behaved client, served all the time: it submits, claims and completes, task after task."""
+"""A normal client that submits, claims and completes tasks throughout the attacks."""
 
 from __future__ import annotations
 

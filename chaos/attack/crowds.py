@@ -1,4 +1,4 @@
-"""Rows of too many connections, and of those that misuse the monitoring port."""
+"""Attacks that open too many connections, or misuse the monitoring port."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Guests, in the row about false nodes: a certificate of the nodes' authority lets in any name.
+"""Attacks on the Raft port by a guest, which has a trusted certificate but is not a member.
 
-Here that is no node: an authority that signs web servers, too, signed it. It may say who it is and
-where it is reached, as a node does that is to be added. It says everything else that nodes say.
+This can happen if the nodes' certificate authority also signs other certificates, such as those of
+web servers. A guest is only allowed to announce its name and address, as a joining node does. Here
+it also sends all other messages that nodes exchange.
 """
 
 from __future__ import annotations

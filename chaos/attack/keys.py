@@ -1,4 +1,4 @@
-"""Rows about keys: none, wrong ones, one that was revoked, one with too small a role."""
+"""Attacks with an API key that is missing, wrong or revoked, or has an insufficient role."""
 
 from __future__ import annotations
 

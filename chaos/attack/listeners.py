@@ -1,4 +1,4 @@
-"""Rows about TLS on the ports for clients: plaintext, and certificates that do not belong here."""
+"""Attacks on the TLS client ports, with plaintext and with untrusted certificates."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How much the memory of processes grows, by the kernel's own record of their peaks (proc(5))."""
+"""Measures the memory growth of processes, using the peaks that Linux reports in /proc."""
 
 from __future__ import annotations
 

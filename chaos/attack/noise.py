@@ -1,4 +1,4 @@
-"""Rows of bytes that mean harm: noise, pickles, frames that are slow, too large, or bombs."""
+"""Attacks with random bytes, pickles, and frames that are slow, oversized or costly to decode."""
 
 from __future__ import annotations
 

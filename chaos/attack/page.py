@@ -1,4 +1,4 @@
-"""The table in SECURITY.md, made of the last line of results/attacks.jsonl."""
+"""Renders the table in SECURITY.md from the last line of `results/attacks.jsonl`."""
 
 from __future__ import annotations
 

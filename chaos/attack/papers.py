@@ -1,4 +1,4 @@
-"""Certificates for a cluster under attack, and those that its attackers show. All made here."""
+"""Generates the certificates for the test cluster and for its attackers."""
 
 from __future__ import annotations
 

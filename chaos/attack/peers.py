@@ -1,4 +1,4 @@
-"""Rows about the Raft port: who is no node, a recording of one that is, a node that went mad."""
+"""Attacks on the Raft port by an unknown peer, by replayed traffic, and by a misbehaving node."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
-"""The row about other queues: keys that are limited to `ours.*` reach for tasks of `theirs.mail`.
+"""Tests tenant isolation: keys for the queues `ours.*` try to access the queue `theirs.mail`.
 
-Somebody else's tasks are in every state there: waiting, leased (with a token that the attacker has
-come to know), dead, and so many that pages of lists end among them. A task of another queue must be
-told of as one that does not exist. The attacker knows somebody else's workers by their ids, too,
-and acts under their names.
+The victim has waiting, leased and dead tasks, enough for listing pages to end among them. The
+attacker knows a lease token and the ids of the victim's workers, and impersonates those workers.
+The cluster must answer as if the victim's tasks did not exist.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The table's rows: what is tried, against which form of the cluster, and what it may cost."""
+"""Lists all attacks, each with the cluster setup that it needs and the cost that it may cause."""
 
 from __future__ import annotations
 

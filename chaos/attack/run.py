@@ -1,4 +1,4 @@
-"""Runs rows against running clusters and measures what they cost the nodes."""
+"""Runs attacks against test clusters, and measures the resources that the nodes use."""
 
 from __future__ import annotations
 

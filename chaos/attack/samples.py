@@ -1,5 +1,7 @@
-"""A legal request of any kind, made from what the registry says of its fields: an attack that goes
-through all of them needs no list that could be out of date."""
+"""Generates a valid request of any type from the message registry.
+
+Attacks can thus cover all requests without keeping a list that could become outdated.
+"""
 
 from __future__ import annotations
 

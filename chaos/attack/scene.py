@@ -1,8 +1,10 @@
-"""The cluster under attack: three nodes that want keys, and what they hold while it goes on.
+"""Sets up the cluster under attack: three nodes that require API keys, and their data.
 
-Three forms: `plain` (the client port in the clear, the Raft port with a secret), `tls`
-(certificates everywhere, a client's, too) and `gateway` (`plain` with REST, gRPC and the page). The
-keys are in a file that the nodes watch.
+The keys are in a file that the nodes watch. There are three setups, called *forms*:
+
+- `plain`: the client port is unencrypted, and the Raft port uses a shared secret.
+- `tls`: all ports use TLS, and clients also need certificates.
+- `gateway`: like `plain`, with REST, gRPC and the web UI.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""One connection of somebody who may know the protocol, and follows it only as far as it serves."""
+"""An attacker's connection, which can follow the protocol or deviate from it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What became of the tries of one attack."""
+"""Collects the outcomes of the attempts that one attack makes."""
 
 from __future__ import annotations
 

@@ -1,10 +1,13 @@
-"""Promises, checked over a recorded history and what the node says at the end. Pure functions.
+"""Checks a recorded history and the cluster's final state against `docs/promises.md`.
 
-Each rule takes an `Evidence` and yields one sentence per violation. An unknown outcome may be
-either. Only order in real time is relied on: what ended before something else began came first.
-Cluster time never runs faster than the clock of the history, which gives the bounds for leases and
-delays; where the clocks of nodes are made wrong, `Evidence` is told how wrong. `README.md` is the
-table of the rules; `python -m chaos.checkers FILE` judges a history that was kept.
+Each rule is a pure function that takes an `Evidence`, and yields one sentence per violation. A call
+with an unknown outcome may or may not have taken effect. Two calls are only considered ordered if
+one ended before the other began.
+
+Cluster time never runs faster than the history's clock, which gives bounds for leases and delays.
+If an experiment distorts the nodes' clocks, `Evidence` must be told by how much.
+
+`README.md` lists the rules. `python -m chaos.checkers FILE` checks a saved history.
 """
 
 from __future__ import annotations

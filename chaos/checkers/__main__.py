@@ -1,4 +1,4 @@
-"""`python -m chaos.checkers FILE`: judges a history that an experiment kept."""
+"""Checks a history that an experiment has saved: `python -m chaos.checkers FILE`."""
 
 from __future__ import annotations
 
@@ -13,31 +13,38 @@ from chaos.checkers import CHECKERS, Evidence
 from chaos.checkers.linear import linearizability
 from chaos.history import History
 
+# The maximum number of violations that are printed for each rule.
 SHOWN_COUNT = 20
 
 
 @click.command()
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
-@click.option("--rate", nargs=2, type=float, default=(1.0, 1.0), help="Of cluster time: from, to.")
-@click.option("--jumps", default=0.0, help="What jumps of clocks may add to it, seconds.")
+@click.option(
+    "--rate",
+    nargs=2,
+    type=float,
+    default=(1.0, 1.0),
+    help="Lowest and highest speed of cluster time, relative to real time.",
+)
+@click.option("--jumps", default=0.0, help="Seconds that clock jumps may add to cluster time.")
 def main(file: Path, rate: tuple[float, float], jumps: float) -> None:
-    """Judge the history in FILE by every rule. Exit code 1: a promise was broken."""
+    """Check the history in FILE against all rules. The exit code is 1 if any is violated."""
     history = History.load(file)
     evidence = Evidence(history, clock_rate=rate, clock_jump_secs=jumps)
     outcomes = Counter(call.outcome for call in history.calls)
     print(f"{len(history.calls)} calls {dict(outcomes)}, {len(evidence.final.tasks)} tasks")
-    broken = 0
+    violation_count = 0
     for check in CHECKERS:
         started = time.process_time()
-        lines = list(check(evidence))
+        violations = list(check(evidence))
         secs = time.process_time() - started
-        print(f"{check.__name__:22} {len(lines):6} broken {secs:8.3f} s")
-        for line in lines[:SHOWN_COUNT]:
-            print(f"    {line}")
-        broken += len(lines)
+        print(f"{check.__name__:22} {len(violations):6} broken {secs:8.3f} s")
+        for violation in violations[:SHOWN_COUNT]:
+            print(f"    {violation}")
+        violation_count += len(violations)
     found = linearizability(evidence)
     print(f"searched {found.tasks} tasks in {found.steps} steps, {len(found.undecided)} undecided")
-    sys.exit(1 if broken else 0)
+    sys.exit(1 if violation_count else 0)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,7 @@
-"""What was submitted is there, once, whole, and counted (P1, P2, P4)."""
+"""Checks that each submitted task exists exactly once, is intact, and is counted.
+
+These are the promises P1, P2 and P4 in `docs/promises.md`.
+"""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""How far cluster time may run from the clock of the history.
+"""Computes how far cluster time may deviate from the clock of the recorded history.
 
-Cluster time advances by the monotonic clock of whoever leads. On a machine whose clocks are right
-that is the clock of the history, at most slower by the times without a leader. Where an experiment
-lets the clocks of nodes run at other rates, or jump, the history says when, or its judge is told;
-every bound that such a time touches is widened.
+Cluster time advances with the leader's monotonic clock. Normally it matches the history's clock,
+except that it may pause while there is no leader. Some experiments make the nodes' clocks jump or
+change speed. The history or the caller then specifies those periods, and all time bounds that
+overlap them are widened.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Nothing runs before it is due (P5)."""
+"""Checks that no task runs before it is due (promise P5 in `docs/promises.md`)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A history with its final read-out, sorted by task and by token. What rules are judged by."""
+"""Indexes a history and its final state by task and by lease token, as input for the rules."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Leases: at most one is valid, no earlier end than promised, tokens only grow (P3, P8)."""
+"""Checks that a task has at most one valid lease, no lease ends early, and tokens only grow.
+
+These are the promises P3 and P8 in `docs/promises.md`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Each task's history is linearizable: all that was said of it fits one order of the calls (P7)."""
+"""Checks that each task's history is linearizable (promise P7 in `docs/promises.md`).
+
+That is, one sequential order of the calls must explain all replies about the task.
+"""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""Who may be first (P5): by priority, then in the order of the submits.
+"""Checks that tasks start by priority, then in submit order (promise P5 in `docs/promises.md`).
 
-Only sure inversions count. Tokens tell which of two claims came first, even where they overlap. A
-task stood in its queue when another was taken if its submit had been acknowledged before, it has no
-delay, and it was given out later than the other, for the first time. Where a token that nobody was
-told of may have been for it, nothing is said of it.
+Only certain violations are reported. Lease tokens show which of two claims came first, even if the
+calls overlapped. A task was certainly waiting during a claim if its submit had been acknowledged,
+it had no delay, and it was first claimed later. A task is skipped if a claim whose reply was lost
+may have taken it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Ends of tasks: one completion, acknowledged ends stay, refusals are true (P4, P7)."""
+"""Checks that tasks complete once, acknowledged outcomes persist, and refusals are truthful.
+
+These are the promises P4 and P7 in `docs/promises.md`.
+"""
 
 from __future__ import annotations
 

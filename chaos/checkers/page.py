@@ -1,4 +1,4 @@
-"""The page `README.md`, made from the rules: `python -m chaos.checkers.page`."""
+"""Generates this package's `README.md` from the rules: `python -m chaos.checkers.page`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""An abandoned lease is over in bounded time, as long as there is service (P2)."""
+"""Checks that an abandoned lease ends in bounded time while the cluster is available.
+
+This is promise P2 in `docs/promises.md`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A request that is repeated brings nothing new (P4): what is known only to who asks twice."""
+"""Checks that repeating a claim returns no new tasks (promise P4 in `docs/promises.md`)."""
 
 from __future__ import annotations
 

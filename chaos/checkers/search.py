@@ -1,10 +1,11 @@
-"""Is there an order of one task's calls that explains all its answers?
+"""Searches for a sequential order of one task's calls that explains all their replies.
 
-The search of Wing and Gong ("Testing and verifying concurrent objects", 1993) with the memory of
-Lowe ("Testing for linearizability", 2017), as in Porcupine: the next call is one that began before
-all others that are not yet in the order had ended. Times matter here, as leases and delays do not
-end before theirs. Each step is put at its earliest moment: all other bounds are ends of calls, so
-nothing is gained by a later one.
+Like Porcupine, it uses the algorithm of Wing and Gong ("Testing and verifying concurrent objects",
+1993) with Lowe's memoization ("Testing for linearizability", 2017). A call can come next if it
+began before any of the remaining calls ended.
+
+Times also matter, because leases and delays must not end early. Each step is placed at its earliest
+possible time. A later time never helps, because the only upper bounds are the ends of calls.
 """
 
 from __future__ import annotations

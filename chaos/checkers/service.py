@@ -1,4 +1,4 @@
-"""When there was service, by what was acknowledged; and that it came back."""
+"""Derives the periods of availability from acknowledged calls, and checks that outages end."""
 
 from __future__ import annotations
 

@@ -1,12 +1,12 @@
-"""One task as its clients may see it: what each call does to it, and what it does by itself.
+"""A sequential model of one task, as its clients can observe it.
 
     ABSENT --submit--> SCHEDULED --due--> READY --claim--> LEASED --complete--> COMPLETED
                                             ^                | fail, release, cancel, lease ends
                                             +----------------+-> RETRYING, DEAD, CANCELLED ...
 
-Sequential: calls one after the other, each at one moment. Only lower bounds of time are kept (a
-lease does not end by itself before, a delay is not over before); upper bounds are rules of their
-own. Written from the promises, not from `taskq.machine`.
+Calls take effect one at a time. The model only has lower bounds on time: leases and delays do not
+end early. Other rules check the upper bounds. The model is written from the promises, independently
+of `taskq.machine`.
 """
 
 from __future__ import annotations

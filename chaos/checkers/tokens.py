@@ -1,8 +1,7 @@
-"""Tokens that nobody was told of: leases that a claim brought whose answer was lost.
+"""Infers the leases that no client knows, because the replies to their claims were lost.
 
-Tokens are given out one by one, 1, 2, 3 ..., each once. A number that no answer holds, though a
-greater one was seen, is a lease that no client knows; and by the claims around it, it is known when
-it began.
+Lease tokens are consecutive integers. A gap among the tokens that clients have received therefore
+reveals such a lease. The claims with the neighbouring tokens show when it began.
 """
 
 from __future__ import annotations

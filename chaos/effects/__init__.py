@@ -1,6 +1,7 @@
-"""The test of effects: what random workflows do to a shop, whatever happens to them.
+"""Checks the side effects that random workflows have on a simulated shop, under faults.
 
-`programs` draws a workflow and a schedule from a seed, `shop` is the world on which it acts, `play`
-runs it on the test broker, and `checks` judges the trace. They use only taskq's public interface,
-so they also run on a release. The package `undos` does the same for declared undos.
+`programs` generates a workflow and its faults from a seed. `play` runs the workflow on the test
+broker, `shop` records its effects, and `checks` verifies them. These modules use only taskq's
+public interface, so they also run against a release. The package `undos` does the same for declared
+compensation.
 """

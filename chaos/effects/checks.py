@@ -1,4 +1,4 @@
-"""Judges what has come of a program, by the promises W1 to W6."""
+"""Checks the trace of a workflow against the promises W1 to W6 in `docs/promises.md`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Runs a program on the test broker, and does to it what its schedule says."""
+"""Runs a generated workflow on the test broker, and injects its scheduled events and faults."""
 
 from __future__ import annotations
 

@@ -1,8 +1,11 @@
-"""Draws an order as people write it, and a schedule of what happens to it.
+"""Generates a realistic order workflow, and a schedule of events and faults for it.
 
-A program is Python source. It is written as a coroutine, and the plain form is made by deleting
-`async` and `await`. Each program is correct if workflows keep their promises, so some shapes are
-never drawn: for example, a child that charges beside a step that fails outlives the refund.
+A program is the Python source of a coroutine. Its synchronous form is made by deleting `async` and
+`await`.
+
+Every program must be correct as long as taskq keeps its promises, so some patterns are never
+generated. For example, if a child task charges the customer while a parallel step fails, the charge
+could happen after the refund.
 """
 
 from __future__ import annotations

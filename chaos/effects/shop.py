@@ -1,4 +1,4 @@
-"""The world outside of taskq: what programs call, and the trace of all that has happened."""
+"""The simulated shop that generated workflows call. It records a trace of all effects."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""taskq on a real Kubernetes that runs on this machine. See README.md."""
+"""Tests taskq on a real Kubernetes cluster that runs on this machine. See README.md."""

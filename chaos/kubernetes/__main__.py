@@ -1,4 +1,4 @@
-"""`make kubernetes`: plays the pages and the exercises on a real Kubernetes."""
+"""Tests the deployment guides and operational exercises on Kubernetes: `make kubernetes`."""
 
 from __future__ import annotations
 
@@ -31,15 +31,21 @@ def say(text: str) -> None:
 
 @click.command()
 @click.option("--list", "listed", is_flag=True, help="List the pages and exercises, and exit.")
-@click.option("--page", "pages", multiple=True, type=click.Choice(list(PAGES)), help="Repeatable.")
+@click.option(
+    "--page",
+    "pages",
+    multiple=True,
+    type=click.Choice(list(PAGES)),
+    help="Run the commands of this documentation page. Can be repeated.",
+)
 @click.option(
     "--exercise",
     "names",
     multiple=True,
     type=click.Choice([*EXERCISES, "all"]),
-    help="Repeatable.",
+    help="Run this exercise. Can be repeated.",
 )
-@click.option("--form", type=click.Choice(list(FORMS)), help="Of the exercises. Default: all.")
+@click.option("--form", type=click.Choice(list(FORMS)), help="Installation method. Default: all.")
 @click.option(
     "--image",
     metavar="NAME:TAG",
@@ -50,9 +56,9 @@ def say(text: str) -> None:
     type=click.IntRange(1, 9),
     default=3,
     show_default=True,
-    help="How many to start, unless Kubernetes is already running.",
+    help="Number of machines to start, unless Kubernetes is already running.",
 )
-@click.option("--seed", type=int, help="Of the load. Default: random.")
+@click.option("--seed", type=int, help="Seed for the workload. Default: random.")
 @click.option("--keep/--no-keep", default=True, help="Put the results into the table (default).")
 @click.option("--json", "as_json", is_flag=True, help="Print each result as one line of JSON.")
 def main(
@@ -66,26 +72,23 @@ def main(
     keep: bool,
     as_json: bool,
 ) -> None:
-    """Play the pages and the exercises: all of them, unless some are named.
+    """Run the selected documentation pages and exercises, or by default all of them.
 
     Kubernetes is started and stopped, unless it is already running. The exit code is 1 if something
     failed, and 77 if this machine cannot run Kubernetes.
     """
     if listed:
-        print(*(f"page {name}" for name in PAGES), sep="\n")
-        print(*(f"exercise {name}: {one.told}" for name, one in EXERCISES.items()), sep="\n")
+        _print_choices()
         return
     if image is not None and ":" not in image:
         raise click.BadParameter("must have a tag, as in taskq:dev", param_hint="--image")
-    if why := lab.unavailable():
-        print(f"SKIPPED. {why}", file=sys.stderr)
+    if reason := lab.unavailable():
+        print(f"SKIPPED. {reason}", file=sys.stderr)
         sys.exit(UNAVAILABLE)
     if not pages and not names:
-        pages, names = tuple(PAGES), ("all",)
-    exercises = [one for one in EXERCISES.values() if {one.name, "all"} & set(names)]
-    exercises = [one for one in exercises if form in (None, *one.forms)]
-    if names and not exercises:
-        raise click.UsageError(f"These exercises do not have the form {form}.")
+        pages = tuple(PAGES)
+        names = ("all",)
+    exercises = _select_exercises(names, form)
     _check_machines(exercises, len(lab.machines()) if lab.is_up() else machines)
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
@@ -98,12 +101,13 @@ def main(
             raise click.ClickException(str(error)) from error
         for name in pages:
             error_text = _play_page(name, image)
-            failed += bool(error_text)
-            line = f"page {name}: " + (f"FAILED: {error_text}" if error_text else "passed")
-            print(json.dumps({"page": name, "error": error_text or None}) if as_json else line)
-        for one in [form] if form else FORMS:
-            own = [exercise for exercise in exercises if one in exercise.forms]
-            for rows in series_of(own, partial(run_series, one, image, seed, say)):
+            if error_text:
+                failed += 1
+            _print_page_result(name, error_text, as_json=as_json)
+        forms = [form] if form else list(FORMS)
+        for form_name in forms:
+            supported = [exercise for exercise in exercises if form_name in exercise.forms]
+            for rows in series_of(supported, partial(run_series, form_name, image, seed, say)):
                 failed += sum(not record.passed(row) for row in rows)
                 for row in rows:
                     print(json.dumps(row, sort_keys=True) if as_json else record.told(row))
@@ -114,10 +118,40 @@ def main(
     sys.exit(1 if failed else 0)
 
 
+def _print_choices() -> None:
+    for name in PAGES:
+        print(f"page {name}")
+    for name, exercise in EXERCISES.items():
+        print(f"exercise {name}: {exercise.told}")
+
+
+def _select_exercises(names: Sequence[str], form: str | None) -> list[Exercise]:
+    """Returns the named exercises that support the installation method `form`."""
+    exercises = list(EXERCISES.values())
+    if "all" not in names:
+        exercises = [exercise for exercise in exercises if exercise.name in names]
+    if form is not None:
+        exercises = [exercise for exercise in exercises if form in exercise.forms]
+    if names and not exercises:
+        raise click.UsageError(f"These exercises do not have the form {form}.")
+    return exercises
+
+
+def _print_page_result(name: str, error_text: str, *, as_json: bool) -> None:
+    if as_json:
+        print(json.dumps({"page": name, "error": error_text or None}))
+    elif error_text:
+        print(f"page {name}: FAILED: {error_text}")
+    else:
+        print(f"page {name}: passed")
+
+
 def _check_machines(exercises: Sequence[Exercise], count: int) -> None:
-    for one in exercises:
-        if one.machines > count:
-            raise click.UsageError(f"{one.name} needs {one.machines} machines, not {count}.")
+    for exercise in exercises:
+        if exercise.machines > count:
+            raise click.UsageError(
+                f"{exercise.name} needs {exercise.machines} machines, not {count}."
+            )
 
 
 def _prepare(stack: ExitStack, image: str | None, machines: int) -> str:
@@ -132,7 +166,7 @@ def _prepare(stack: ExitStack, image: str | None, machines: int) -> str:
 
 
 def _play_page(name: str, image: str) -> str:
-    """Returns what went wrong, if anything."""
+    """Runs the commands of a page. Returns the error text, or "" if they succeed."""
     say(f"Playing the page {name} ...")
     try:
         lab.recycle_volumes()
@@ -145,8 +179,14 @@ def _play_page(name: str, image: str) -> str:
 def series_of(
     exercises: Sequence[Exercise], run: Callable[[list[Exercise]], list[record.Row]]
 ) -> Iterator[list[record.Row]]:
-    """The rows of each series. After a failure the other exercises get a new installation."""
-    for waiting in ([one for one in exercises if (one is UPGRADE) == old] for old in (False, True)):
+    """Runs the exercises in series, and yields the results of each series.
+
+    A series shares one installation, and ends at its first failure. The upgrade runs separately,
+    because it must start from an older release.
+    """
+    regular = [exercise for exercise in exercises if exercise is not UPGRADE]
+    upgrades = [exercise for exercise in exercises if exercise is UPGRADE]
+    for waiting in (regular, upgrades):
         while waiting:
             rows = run(waiting)
             del waiting[: len(rows)]

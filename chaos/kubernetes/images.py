@@ -1,4 +1,7 @@
-"""Images for the machines. Docker builds them as `make image` does; there is no registry."""
+"""Builds container images as `make image` does, and copies them to the Kubernetes machines.
+
+No image registry is involved.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""The Kubernetes of kubernetes.sh: starting and stopping it, and running commands in it.
+"""Starts and stops the Kubernetes cluster of `kubernetes.sh`, and runs commands in it.
 
-Its addresses exist only in its own namespaces, so commands run in a *box*: `control`, which reaches
-the API server and all pods, or a machine (`m1`, `m2` ...). A box sees this machine's files, except
-for /run, /var/lib and /var/log.
+The cluster's addresses exist only in its own network namespaces, so each command runs in a *box*.
+The box `control` can reach the API server and all pods. The boxes `m1`, `m2` and so on are the
+machines. A box sees the host's files, except for /run, /var/lib and /var/log.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""An S3 server (SeaweedFS) that pods and commands in the box `control` can reach."""
+"""Runs an S3 server (SeaweedFS) that both pods and test commands can reach."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Experiments on real processes."""
+"""Experiments that inject faults into clusters of real node processes."""

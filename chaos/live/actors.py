@@ -1,4 +1,4 @@
-"""The tasks of a load: how they outlast a fault, and whether one ended before its time."""
+"""Helps a workload's asyncio tasks to retry during faults, and detects those that end early."""
 
 from __future__ import annotations
 

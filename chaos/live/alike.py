@@ -1,4 +1,4 @@
-"""Whether all nodes of a cluster hold the same: what they say, and what is on their disks (P6)."""
+"""Checks that all nodes report and store the same state (promise P6 in `docs/promises.md`)."""
 
 from __future__ import annotations
 

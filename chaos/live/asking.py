@@ -1,4 +1,4 @@
-"""A question to one node, which answers it itself: no search for the leader, no second attempt."""
+"""Sends a query to one specific node, without looking for the leader and without retries."""
 
 from __future__ import annotations
 

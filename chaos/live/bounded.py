@@ -1,10 +1,11 @@
-"""Whether what a node uses stays bounded over a long run. Pure.
+"""Checks that a node's use of resources stays bounded over a long run.
 
-The rule, for each node and gauge: the run is cut in three. The first third is left out: caches
-fill, and retention has not come round yet. In the last third the most is no more than in the
-middle third by a fifth of that and the gauge's slack; what grows steadily from a small start grows
-by half. A run shorter than ten minutes is all warming up, and not judged by this. And at no time is
-it more than the gauge's ceiling.
+For each node and gauge, the run is divided into thirds. The first third is ignored, because caches
+are filling and retention has not begun. The peak of the last third may exceed that of the middle
+third by 20 % plus the gauge's slack. A steady leak would exceed it by about 50 %.
+
+Runs shorter than ten minutes are exempt from that comparison. In every run, a gauge must stay
+within its absolute ceiling.
 """
 
 from __future__ import annotations

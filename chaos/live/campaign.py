@@ -1,9 +1,9 @@
-"""A round of a campaign: a new cluster under load, fault after fault, and then the judgement.
+"""Runs one round of a campaign, which injects a series of faults into a new cluster under load.
 
-    start -- load, probe -- strike ... strike -- load ends -- read out -- give out -- compare --
-    judge
+After the last fault, the round stops the load, reads all tasks, and claims the remaining ones. It
+then compares the nodes, and checks the history of calls.
 
-Rounds are short, so that histories are bounded: in memory, and in the time to judge them.
+Rounds are short, which bounds the memory for the history and the time to check it.
 """
 
 from __future__ import annotations

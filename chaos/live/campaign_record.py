@@ -1,4 +1,4 @@
-"""What is told of a round of a campaign, and the line that is kept of it."""
+"""Summarizes a round of a campaign, for its report and for the file of results."""
 
 from __future__ import annotations
 

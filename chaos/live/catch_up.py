@@ -1,7 +1,8 @@
-"""`python -m chaos.live.catch_up`: a follower that was away for 1,000,000 tasks is brought up.
+"""Measures how a follower catches up after missing 1,000,000 tasks.
 
-It comes back by a streamed snapshot while the cluster serves. Measured: how long that takes, the
-longest gap between acknowledged probes meanwhile, and the memory of the nodes against idle.
+The follower receives a snapshot while the cluster keeps serving. The experiment measures the
+duration, the longest gap between acknowledged submits, and the nodes' memory growth. Run it with
+`python -m chaos.live.catch_up`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Charts as SVG that stands in a page: colours are the page's, light or dark. Pure.
+"""Renders charts as inline SVG for the HTML reports.
 
-Classes: `s0` .. `s4` are series, `grid`, `tick`, `band`; the style sheet of the page gives them
-colours. Each mark has a title, which browsers show beside the pointer.
+The report's style sheet sets the colours, for light and dark mode. The CSS classes are `s0` to `s4`
+for the series, and `grid`, `tick` and `band`. Each mark has a tooltip.
 """
 
 from __future__ import annotations

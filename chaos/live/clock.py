@@ -1,12 +1,15 @@
-"""The clock of one node's process, told by libfaketime: wrong by as much as a file says, at once.
+"""Distorts the clocks of a node's process, using libfaketime and a control file.
 
-    WALL    the wall clock is wrong, the monotonic clock is real
-    STEADY  both are wrong alike: no machine does this, but virtual ones come near it
+The mode is chosen when the process starts:
 
-Which of the two is settled when a process starts. The file is read at every look at a clock that is
-wrong, which makes that some microseconds dearer; time-outs of system calls are stretched to fit the
-rate. What a node does not do, the library does badly: `time.sleep` fails in WALL, and a thread's
-wait for another with a time-out goes wrong in STEADY.
+- WALL distorts only the wall clock.
+- STEADY distorts the monotonic clock in the same way. Only virtual machines come close to this.
+
+Each reading of a distorted clock reads the file, so changes apply at once, at a cost of some
+microseconds. Timeouts of system calls are scaled to the clock's speed.
+
+libfaketime breaks two operations that nodes do not use: `time.sleep` in WALL, and timed waits
+between threads in STEADY.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Clocks that are wrong: by hours, by years, jumping to and fro, fast and slow.
+"""Faults that make clocks wrong by hours or years, jump back and forth, or run fast or slow.
 
-A wall clock may show anything (P8); the monotonic clock stays real then. That it jumps or runs at a
-wrong rate is more than any design stands for: rows of their own, with wider bounds for leases.
+taskq tolerates any wall clock (promise P8 in `docs/promises.md`). No design can fully tolerate a
+wrong monotonic clock. Those faults are therefore reported separately, and are checked with wider
+bounds for leases.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A cluster of real nodes, each a process of its own with folder, ports and log of its own."""
+"""Runs a cluster of real node processes, each with its own data folder, ports and log."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Two nemeses at once: while the first lasts, the second strikes."""
+"""Combines two faults, by injecting the second while the first is still active."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A real node in a container: as a `LiveNode`, but that an engine starts, kills and pauses it."""
+"""A variant of `LiveNode` that a container engine starts, kills and pauses."""
 
 from __future__ import annotations
 

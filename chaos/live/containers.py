@@ -1,8 +1,7 @@
-"""The members of a cluster as containers of the project's image, in a network of their own.
+"""Runs the members of a cluster as containers of the project's image, in a private network.
 
-Each has a fixed address, at which clients on this machine reach it, and a name that the engine's
-DNS knows while it runs: members find each other by name, as pods do. Folders are bind mounts, so
-that whoever judges a run can read them, and harm them.
+Clients on the host reach each container at a fixed address. Members find each other by DNS name, as
+pods do. Data folders are bind mounts, so that an experiment can inspect and damage them.
 """
 
 from __future__ import annotations

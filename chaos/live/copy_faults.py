@@ -1,6 +1,6 @@
-"""A copy of a member runs beside it, as after a machine was cloned with its disk.
+"""A fault that runs a copy of a member alongside it, as if its machine had been cloned.
 
-The others must keep to the true member, and the copy must say what it is.
+The other members must keep using the original, and the copy must report that it is a copy.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Harm by disks: the power fails, writes are slow, there is no room, the device reports errors.
+"""Disk faults: power cuts, slow writes, a full disk, and I/O errors.
 
-All on shimmed disks (`LiveCluster.equip`), in whose processes it is done: no root, no device of
-our own. See `chaos/live/rot_faults.py` for damage at rest.
+A library in the node's process simulates these faults (see `LiveCluster.equip`), so they need
+neither root nor a special device. `rot_faults.py` covers the corruption of stored files.
 """
 
 from __future__ import annotations

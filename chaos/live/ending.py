@@ -1,4 +1,4 @@
-"""How an experiment on a cluster ends: its row kept and printed, its folders kept if it failed."""
+"""Finishes an experiment. Records and prints its result, and keeps its folders if it failed."""
 
 from __future__ import annotations
 

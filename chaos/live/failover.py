@@ -1,9 +1,9 @@
-"""`python -m chaos.live.failover`: how long a cluster does not serve when something happens to it.
+"""Measures how long a cluster is unavailable after a fault: `python -m chaos.live.failover`.
 
-Three real processes under load, and a probe that submits every 10 ms, begun before the fault. Time
-without service is the longest gap between acknowledged probes. A second probe keeps a claim and a
-read waiting, and tells how long after an election they are answered again. At the end everything
-is read out and the history is judged; all nodes must hold the same.
+Three nodes run under load, while a probe submits a task every 10 ms. The outage is the longest gap
+between acknowledged submits. A second probe keeps a claim and a read waiting, and measures how soon
+after an election they are answered. At the end, the history is checked, and all nodes must have the
+same state.
 
 Faults that cut links run the nodes in network namespaces, which needs root.
 """

@@ -1,4 +1,4 @@
-"""What is kept of a run of `chaos.live.failover`: one line."""
+"""Summarizes a run of `chaos.live.failover` as one row of results."""
 
 from __future__ import annotations
 

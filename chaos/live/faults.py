@@ -1,4 +1,4 @@
-"""The faults of `chaos.live.failover`, by the words of its rows: nemeses and their targets."""
+"""Maps the fault names of `chaos.live.failover` to their implementations and targets."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Load that uses the features of level 2, and keeps its own account of what they promise.
+"""A workload that uses the features of feature level 2, and checks their guarantees.
 
-Unique keys with successors, debounce, lanes, limits, schedules and maps, all in one queue. Every
-request is repeated until it is answered, so the account is exact under any fault.
+It uses unique keys with successors, debounce, lanes, limits, schedules and maps, all in one queue.
+Every request is retried until it is answered, so the expected state is known under any fault.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The data folder of a node goes away while the node runs: deleted, or moved and put back.
+"""Faults that delete the data folder of a running node, or move it away and back.
 
-The node must acknowledge nothing more, and go on by itself as soon as there is a folder again. What
-it lacks then, the others give it.
+The node must stop acknowledging writes, and must recover by itself once a folder exists again. It
+then receives any missing data from the other nodes.
 """
 
 from __future__ import annotations

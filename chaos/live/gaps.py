@@ -1,4 +1,4 @@
-"""Times without service, from the moments at which probes were acknowledged. Pure."""
+"""Computes the length of outages from the times at which probes were acknowledged."""
 
 from __future__ import annotations
 

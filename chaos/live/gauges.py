@@ -1,4 +1,4 @@
-"""What a running node uses and counts, read from outside: /proc and its metrics."""
+"""Reads a running node's use of resources from /proc, and its counters from its metrics."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Takes all that a cluster still has to give, when everything else is over.
+"""Claims all remaining tasks at the end of an experiment.
 
-A task that is there and READY, but in no place where a claim finds it, would be lost all the same.
+This detects tasks that are stored as READY, but are effectively lost because no claim finds them.
 """
 
 from __future__ import annotations

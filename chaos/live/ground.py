@@ -1,7 +1,8 @@
-"""Where the nodes of a cluster under test live: as processes here, or on hosts of our own making.
+"""Defines a *ground*: the environment in which the nodes of a `LiveCluster` run.
 
-A ground gives each member its host and makes its node; one that has links between its hosts can cut
-and worsen them. `LiveCluster` stands on a ground; nemeses ask it for what it can do.
+A ground gives each member a host, and creates its node. Nodes may be local processes, or may have
+separate hosts whose network links can be cut or degraded. Faults ask the ground which of these
+abilities it has.
 """
 
 from __future__ import annotations

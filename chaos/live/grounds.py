@@ -1,4 +1,4 @@
-"""Grounds by the word for their form."""
+"""Selects the nodes' environment by its name: processes, namespaces or containers."""
 
 from __future__ import annotations
 

@@ -1,14 +1,14 @@
-"""`hold.py QUEUE DELAY JITTER LOSS SEED`: holds up the packets of a netfilter queue, loses some.
+"""Delays and drops the packets of a netfilter queue: `hold.py QUEUE DELAY JITTER LOSS SEED`.
 
-Runs in the network namespace whose rules send packets to that queue (`NFQUEUE`), which every
-kernel of a distribution has; `tc netem` does the same where it is built in, but not there. Each
-packet waits by itself, so that some overtake others; segments of a large send are packets of
-their own here, as on a wire. Speaks netlink by itself: only the numbers of packets pass through,
-never their content. Format: linux/netfilter/nfnetlink_queue.h.
+The program runs in the network namespace whose `NFQUEUE` rules feed the queue. It replaces `tc
+netem`, which not every kernel has. Each packet is delayed independently, so packets can be
+reordered. The segments of a large send count as separate packets, as on a real network.
 
-Imports nothing but the standard library: it starts in some hundredths of a second, many at once.
-Says `ready` on its output when it has the queue. When its input ends it lets out what waits,
-prints how many packets passed and how many were lost, and ends.
+It uses netlink directly (see linux/netfilter/nfnetlink_queue.h), and receives only the ids of
+packets. It imports only the standard library, so that many copies start quickly.
+
+It prints `ready` once it is attached to the queue. When its input closes, it releases all waiting
+packets, prints the numbers of passed and dropped packets, and exits.
 """
 
 from __future__ import annotations

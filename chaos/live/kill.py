@@ -1,8 +1,8 @@
-"""`python -m chaos.live.kill`: a node killed again and again under load loses nothing.
+"""Checks that a node loses nothing when it is killed repeatedly: `python -m chaos.live.kill`.
 
-One folder and port. Each round waits for a moment, kills the node with SIGKILL while requests are
-under way, sometimes kills its start, too, and starts it again. The load never pauses. At the end
-everything is read out and the history is judged.
+Each round kills the node with SIGKILL while requests are in progress, and restarts it with the same
+folder and port. Some rounds also kill it during start-up. The load never pauses. At the end, all
+tasks are read, and the history is checked.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""The ways between hosts that have a network namespace each, cut and worsened by the kernel.
+"""Cuts and degrades the network links between hosts, using firewall rules.
 
-    harm --> rules of the host where a packet arrives:  DROP, or NFQUEUE --> chaos/live/hold.py
+A rule either drops packets, or passes them to `hold.py` through `NFQUEUE`. The rules are on the
+receiving host. On the sending host, they would distort TCP, because Linux does not retransmit
+packets that are still in its own queues.
 
-All is done at the receiving end, after the sender's machine has let go of the packet: held up or
-lost further back, the sender's TCP would know of it (Linux does not send again what has not left
-its own queues). A host is known by its namespace, so processes and containers are alike.
+A host is identified by its network namespace, so this works for both processes and containers.
 """
 
 from __future__ import annotations

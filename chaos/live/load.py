@@ -1,7 +1,7 @@
-"""Clients of every kind at work on a broker or cluster, through all that happens.
+"""The main workload of the live experiments, which keeps running through all faults.
 
-Producers, workers (good, failing, stalling past their lease, vanishing), cancellers and watchers.
-All randomness is from one seed; what the clock does to it is not.
+Its clients submit, cancel and watch tasks. Its workers complete tasks, fail them, stall beyond
+their leases, or disappear. One seed determines all random choices, but timing still varies.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Nobody reads what a node logs: its pipe is full, as with a log driver that hangs.
+"""A fault that lets a node's log pipe fill up, as if its log driver hung.
 
-The node must start, serve and vote all the same.
+The node must still start, serve requests and vote.
 """
 
 from __future__ import annotations

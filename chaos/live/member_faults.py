@@ -1,4 +1,4 @@
-"""Members that leave and come back while all others go on: with what they had, or wiped."""
+"""Faults that remove a member and add it again, either with its data or with an empty disk."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Changing the members of a live cluster, as `taskq cluster add` and `remove` do it."""
+"""Changes the members of a live cluster, as `taskq cluster add` and `remove` do."""
 
 from __future__ import annotations
 

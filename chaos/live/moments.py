@@ -1,4 +1,4 @@
-"""When to kill: moments of a node's life at which a crash could hurt, and how to hit them."""
+"""Detects the moments at which a crash is most dangerous, so that a node can be killed then."""
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
-r"""A ground on which each member is a host: a network namespace with an address of its own.
+r"""Runs each member of a cluster in its own network namespace, with its own address.
 
     clients here -- tq0 --- [tq0-hub: a bridge] --- eth0 [tq0-n1: a node]
                                               \--- eth0 [tq0-n2: a node] ...
 
-Needs root on Linux, and `iproute2`, `iptables`, `util-linux`. Each run takes a slot, which stands
-for its names and addresses; the lock of the slot ends with the process that took it, however that
-ends, and whoever comes next removes what was left there.
+This needs root on Linux, and the packages `iproute2`, `iptables` and `util-linux`. Each run locks a
+slot, which determines its names and addresses. The lock is released when the process ends, even by
+a crash. The next run removes any leftovers.
 """
 
 from __future__ import annotations

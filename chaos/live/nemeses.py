@@ -1,4 +1,4 @@
-"""All nemeses, by name, and what of them is to strike: drawn from a seed, or told."""
+"""Lists all kinds of fault (nemeses), and chooses faults and targets by seed or by name."""
 
 from __future__ import annotations
 

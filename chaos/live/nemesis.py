@@ -1,8 +1,7 @@
-"""What a nemesis is: harm to members of a cluster for a while, and its mending.
+"""Defines a *nemesis*: a kind of fault that affects some members for a while, and is then undone.
 
-    campaign --picks--> Nemesis, target --names--> harm(scene, names): in its block the harm lasts
-
-Nemeses that last can be put one in the other: that is a combination.
+A campaign picks a nemesis and its target members, and enters the context manager `harm(scene,
+names)`. The fault lasts until the block ends. Nesting two blocks combines two faults.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Harm to the ways between members: cut in all the shapes that a network finds, late, lossy, slow.
+"""Network faults between members: partitions, latency, packet loss and low bandwidth.
 
-Clients reach every member all the time, but for `isolated`.
+Clients can still reach every member, except in the fault that isolates a member completely.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A real node as a process of its own: started, killed, stopped, on one folder and port."""
+"""Starts, stops and kills a real node process, which keeps its folder and port across restarts."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""A power cut: what a killed process had not synced vanishes from its folder, or part of it does.
+"""Simulates a power cut by discarding writes that a killed process had not synced.
 
-The process ran on a shimmed disk (`chaos/live/shim`), whose journal tells what was not durable when
-it died. A cut leaves a state that a disk may really have after one: all that was synced; of the
-rest nothing, everything, or any sectors, as the seed will; names as far as they had come.
+The process must have run with the library in `chaos/live/shim`, whose journal records the unsynced
+changes. The result is a state that a real disk could have. All synced data survives. The seed
+decides which unsynced sectors survive, and how many of the changes to file names.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Reads the journal of a shimmed disk: what no sync has covered when the power fails. Pure.
+"""Reads the journal of `chaos/live/shim`, and finds the changes that were never synced.
 
-A sync of a file covers the bytes written to it before, and its names; one of a folder, the names
-in it. Names reach a disk in the order in which they were changed, as in the journals of ext4 and
-xfs: those that survive a cut are a prefix, which holds at least what a sync covered. After a sync
-that failed, the system takes the pages for clean: no later sync covers them.
+Syncing a file makes its earlier writes and its names durable. Syncing a folder makes the names in
+it durable. Changes to names reach the disk in order, as in ext4 and XFS, so a prefix of them
+survives a power cut. After a failed sync, the kernel treats the pages as clean, so later syncs do
+not write them.
 """
 
 from __future__ import annotations

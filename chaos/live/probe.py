@@ -1,6 +1,6 @@
-"""A client that submits one task every 10 ms, whatever happens: it tells when there is service.
+"""A client that measures availability by submitting one task every 10 ms.
 
-An open loop: each submit is a task of its own and waits for none before it.
+The load is open-loop: a submit never waits for earlier submits to finish.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Harm to the processes themselves: killed, stopped, hung, moved about, on a new empty disk."""
+"""Faults that kill, stop or pause nodes, wipe their disks, or transfer leadership."""
 
 from __future__ import annotations
 

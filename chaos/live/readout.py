@@ -1,4 +1,4 @@
-"""What a node says of every task, through the public interfaces: listing, status, counts."""
+"""Reads the final state of all tasks, using the public listing, status and statistics requests."""
 
 from __future__ import annotations
 

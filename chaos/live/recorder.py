@@ -1,4 +1,4 @@
-"""Carries out calls of a client and writes down what was asked and what was heard."""
+"""Performs a client's calls, and records each request and reply in the history."""
 
 from __future__ import annotations
 

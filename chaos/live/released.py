@@ -1,4 +1,4 @@
-"""The released versions, taken from git's history as folders of packages."""
+"""Extracts released versions from git's history into folders that Python can import from."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A campaign as a page to look at: one file of HTML that needs nothing else."""
+"""Renders the report of a campaign as a self-contained HTML file."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Damage at rest: bits flipped and files cut in a node's folder, where it hurts and elsewhere.
+"""Corrupts the files in a node's data folder, by flipping bits or truncating them.
 
-A place is a kind of file, and where in it: lengths and values of records, the end and the middle.
-Works on the files as they lie there, of a node that runs or does not; all chance is the caller's.
+A `Place` selects a kind of file and a location in it, such as a record's length or the file's end.
+The node may be running or stopped. The caller supplies the randomness.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Harm by data at rest: bits flip and files are cut, in the folders of a minority.
+"""Faults that corrupt stored files on a minority of the nodes.
 
-A node that finds it says so, sets aside what it cannot trust, counts for nothing until it has
-caught up, and gets it from the others.
+A node that detects corruption must report it, and set the damaged data aside. It then fetches the
+data from the other nodes, and does not count towards a majority until it has caught up.
 """
 
 from __future__ import annotations

@@ -1,10 +1,11 @@
-"""`python -m chaos.live.soak`: half of the peak for half an hour, with faults all the time.
+"""Runs a cluster at half its peak load for half an hour, under continuous random faults.
 
-Tasks are submitted at a rate and done at once, retention removes what is finished, random faults
-strike one after the other. Random workflows and streams (`chaos.live.soak_workflows`) and
-schedules, limits and maps (`chaos.live.feature_load`) run beside them. At the end everything is
-accounted for, all nodes hold the same, and memory, open files, log and disk of each node have
-stayed bounded (`chaos.live.bounded`).
+Tasks are submitted at a fixed rate, completed at once, and later removed by retention. The
+workloads in `soak_workflows` and `feature_load` run alongside them.
+
+At the end, every task must be accounted for, and all nodes must have the same state. Each node's
+memory, open files, log and disk use must have stayed bounded (see `bounded`). Run it with `python
+-m chaos.live.soak`.
 """
 
 from __future__ import annotations

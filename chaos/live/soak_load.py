@@ -1,7 +1,7 @@
-"""A steady stream of tasks, submitted at a rate whatever happens, and done by workers at once.
+"""The soak test's main workload, which submits tasks at a fixed rate and completes them at once.
 
-An account of one byte per task and side says at the end whether any was lost or done twice: a
-history of each call would not fit into memory.
+A full history of calls would not fit into memory. Producers and workers therefore each record one
+byte per task, which is enough to detect lost and duplicated tasks.
 """
 
 from __future__ import annotations

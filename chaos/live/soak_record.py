@@ -1,4 +1,4 @@
-"""What is kept of a soak: one line."""
+"""Summarizes a soak test as one row of results."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A soak as a page to look at: one file of HTML that needs nothing else."""
+"""Renders the report of a soak test as a self-contained HTML file."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
-"""Random workflows and streams beside the soak's tasks. Retention soon removes those that have
-ended, so they run in short rounds, and each round is judged as it ends."""
+"""Runs random workflows and output streams during a soak test.
+
+Retention soon removes ended workflows, so they run in short rounds that are checked immediately.
+"""
 
 from __future__ import annotations
 

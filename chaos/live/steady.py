@@ -1,7 +1,7 @@
-"""`python -m chaos.live.steady`: a healthy cluster under full load stays as it is.
+"""Checks that a healthy cluster is stable under full load: `python -m chaos.live.steady`.
 
-Three processes, batches of 100 as fast as they are taken. No leader changes, nothing that was
-applied is truncated, and each entry goes to each follower once.
+Three nodes receive batches of 100 tasks as fast as they accept them. The leader must not change, no
+applied entry may be truncated, and each entry must be sent to each follower only once.
 """
 
 from __future__ import annotations

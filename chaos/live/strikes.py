@@ -1,4 +1,7 @@
-"""One fault from a whole cluster to a whole cluster, under load and watched by a probe."""
+"""Injects one fault (a *strike*) into a healthy cluster under load, and waits for recovery.
+
+A probe measures the cluster's availability meanwhile.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A round second by second: what was done, and how long it took. Pure."""
+"""Computes the throughput and latency for each second of a campaign's round."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which calls found no service though they were to wait for it. Pure."""
+"""Finds the calls that failed during an outage, although they should have waited for its end."""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
-"""Two versions in one cluster under load: rolled forth and back, node by node, and then raised.
+"""Tests rolling upgrades and downgrades under load, and finally raises the feature level.
 
     old old old -> new old old -> ... -> new new new -> ... -> old old old -> ... -> level raised
 
-One version is this tree. The other is a folder of packages: a released one, or a later one.
-If the cluster starts at feature level 2 or above, its features are in use all the time.
-What clients heard is judged as in a campaign; the states on the disks must be the same.
+One version is this source tree. The other is a folder with a released or a future version. If the
+cluster starts at feature level 2 or above, the workload also uses that level's features. At the
+end, the history is checked, and the states on all disks must be equal.
 """
 
 from __future__ import annotations

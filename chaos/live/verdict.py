@@ -1,4 +1,4 @@
-"""What the rules say of a history, and what they leave open."""
+"""Runs the checkers on a history, and collects the violations and the undecided tasks."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Two clients that only wait, one for tasks and one for results: they tell when such calls resume.
+"""Measures how soon waiting calls resume after a change of leader.
 
-They send nothing else, so no failed submit shows them that their node has lost its leadership. A
-third client does all the rest. Each of the two has its own queue, so neither waits for the other.
+One client only waits for tasks, and another only waits for results. They send nothing else, so no
+failed submit can tell them that the leader has changed. A third client makes all other calls. The
+two waiting clients use separate queues, so they do not delay each other.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
-"""The loads of `chaos.workflows`, `chaos.output_load` and `chaos.cart_load` on a live cluster,
-through the client library."""
+"""Runs the workloads for workflows, output and carts on a live cluster, with the real client.
+
+They are defined in `chaos.workflows`, `chaos.output_load` and `chaos.cart_load`.
+"""
 
 from __future__ import annotations
 

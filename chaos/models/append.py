@@ -1,20 +1,19 @@
-"""Appends, their answers, and what may be committed on them (A3, A4).
+"""Models log replication and commits (rules A3 and A4 in `cluster/DESIGN.md`).
 
-The rule: a follower checks (prev index, prev term), drops what it holds with the same term, cuts
-its log only at an entry that differs, answers for what was verified and commits no further; the
-leader never moves its next index back on a success nor to what is acknowledged; an older term is
-not obeyed.
+The rule: a follower checks the previous index and term of an append. It skips entries that it
+already has with the same term, and truncates its log only at an entry that differs. It acknowledges
+and commits only as far as it has verified. The leader never lowers its next index after a success,
+or to an acknowledged entry. Appends from an older term are not obeyed.
 
-State: the leader of term 3 (node 0) with its view of two followers, their logs as tuples of terms
-(entry k of a term is one entry: one leader per term), and messages on the wire, which may be late
-for ever, overtake each other and arrive twice. Node 1 was the leader of term 2 and still has a tail
-of its own; an append that it sent to node 2 is still on its way.
+State: node 0 leads term 3, and tracks two followers. A log is a tuple of terms, because index and
+term identify an entry. Messages can be delayed forever, reordered and duplicated. Node 1 led term
+2, and still has entries of its own. One of its appends to node 2 is still in transit.
 
 Bound: logs of three entries, two messages on the wire, one of them delivered twice.
 
-Whatever is committed must lie in the logs of two of the three nodes, for those two are what the
-next election relies on; no node may commit what the leader did not; no entry is sent twice to a
-follower that refused nothing.
+Every committed entry must be in two of the three logs, because the next election relies on that. No
+node may commit an entry that the leader has not committed. No entry is sent twice to a follower
+that has refused nothing.
 """
 
 from __future__ import annotations

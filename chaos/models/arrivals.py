@@ -1,9 +1,9 @@
-"""What the bytes of an incomplete message prove (A5, A6).
+"""Models partly received messages as signs of life (rules A5 and A6 in `cluster/DESIGN.md`).
 
-The rule: while a part of a message arrives from its leader, a follower resets its election timer
-and sends a sign of life. The leader takes that sign, or a part of a message, for hearing the
-follower. Neither confirms an entry or a read. Parts count only for a limited time after the last
-whole Raft message, and not after the leader has resigned.
+The rule: while parts of a message arrive from its leader, a follower resets its election timer, and
+sends a sign of life. The leader counts that sign, or a partial message, as contact with the
+follower. Neither confirms an entry or a read. Partial messages count only for a limited time after
+the last complete Raft message, and not after the leader has resigned.
 
 State: a leader and the one follower that it needs for a majority. Each direction between them may
 carry one large message, and small messages wait behind it. Time passes in ticks. In each tick the

@@ -1,17 +1,18 @@
-"""Cluster time over changes of leader (the stamp `elapsed_ms`).
+"""Models cluster time, the `elapsed_ms` of log entries, across changes of leader.
 
-The rule: elapsed time is advanced by the leader's monotonic clock only, at most one round's cap at
-a time; a new leader goes on from the later of the stamp of its log's last entry and the last value
-heard in the newest term it has heard from; what it counted itself as a deposed leader is discarded.
+The rule: only the leader's monotonic clock advances cluster time, by a capped amount per round. A
+new leader continues from the later of two values: the timestamp of its last log entry, and the last
+value that it received in the newest term. It discards any time that it counted as a deposed leader.
 
-State: three nodes (term, own count, last value heard, term and stamp of the last log entry), the
-ticks in which some leader was awake, and one lease with its stamp. A tick is one cap; any leader
-may sleep through it. A node that restarts has forgotten what it heard.
+State: each of three nodes has a term, its own count, the last value received, and the term and
+timestamp of its last entry. The model also has one lease, and counts the ticks in which a leader
+was awake. A tick is as long as the cap, and any leader may sleep through it. A restart erases the
+value received.
 
 Bound: terms up to 3, four ticks, a lease of three, one restart.
 
-No lease ends before as many ticks as it was granted for, counting only those in which a leader was
-awake to be reached; and the stamps in the log never go back.
+A lease must last for its full number of ticks, counting only ticks in which a leader was awake.
+Timestamps in the log must never decrease.
 """
 
 from __future__ import annotations

@@ -1,14 +1,15 @@
-"""Who may lead, with pre-vote and a term in every reply (A5, A4).
+"""Models leader election with pre-votes (rules A4 and A5 in `cluster/DESIGN.md`).
 
-The rule: a node stands only after a majority would vote for it; a peer says no while it hears a
-live leader. A higher term in any message or reply is adopted, but for the term that a pre-vote
-proposes; a vote of a lower term is dropped; each peer's vote counts once; a request of a lower term
-is answered with the higher one. Of two that ask at once, the one with the lower name denies the
-other for a moment, and whoever says yes stops asking.
+The rule: a node becomes a candidate only after a majority has granted its pre-vote. A peer denies
+pre-votes while it is in contact with a leader. A node adopts any higher term that it receives,
+except the term that a pre-vote proposes. Votes from lower terms are dropped, and each peer's vote
+counts once. A request from a lower term is answered with the higher term. If two nodes ask at once,
+the one with the lower name briefly denies the other. A node that grants a pre-vote stops asking for
+its own.
 
-State: the nodes (term, vote, role, who said yes to it; their logs are alike, for the other models
-have those), the messages on the wire, which may be late for ever and arrive twice, and which links
-are cut, each direction by itself. A node *hears* the leader until it is cut off.
+State: each node has a term, a vote, a role and a set of supporters. All logs are equal, because
+other models cover them. Messages can be delayed forever and duplicated. Each direction of a link
+can be cut separately. A node *hears* the leader until it is cut off.
 
 Bound: terms up to 3, two messages on the wire, one delivered twice. It begins with three idle nodes
 in term 2; with two of them, the third being down; with three of which 0 does not hear 1, or 1 does
@@ -16,8 +17,8 @@ not hear 0; with three of five, of which 0 and 2 have no link; with leader 0, wh
 while node 2 was cut off and comes back; with two candidates for term 3 and a vote of term 2 still
 on its way; and with two candidates for term 3 among five nodes.
 
-No term has two leaders; a leader that a majority hears all the time goes on leading; and where
-nobody leads, somebody can come to lead.
+No term may have two leaders. A leader that stays in contact with a majority must remain leader. If
+there is no leader, electing one must be possible.
 """
 
 from __future__ import annotations

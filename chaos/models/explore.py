@@ -1,17 +1,14 @@
-"""Breadth-first search through every state of a small model, within a bound.
+"""A small model checker, which visits all states of a bounded model breadth-first.
 
-Owns the search, what is checked in every state, and the trace of a breach. Knows no rule: each
-file beside it describes one as a `Model`. Called by `chaos.models.verdict`.
+A `Model` defines hashable states, the steps between them, and invariants. The nearest states are
+visited first, so the trace of a violation is as short as possible. `chaos.models.verdict` uses the
+search to check three properties:
 
-A model is data and steps: hashable states, the steps that lead from one to the next, and what may
-never be so. The search visits each state once, nearest first, so the trace of a breach is a
-shortest one. Three things are judged:
-
-- safety: no step is `Broken`, and `broken` has nothing to say of any state;
-- liveness (`Lively` models): from every state some settled state can be reached by steps that are
-  not faults. This needs the whole space, so it is judged only when the space was exhausted;
-- that the space is worth searching: the deeds that were seen, which the caller compares with the
-  model's `milestones`. A rule that passes because nothing ever happens has not been tried.
+- Safety: no step is `Broken`, and `broken` reports nothing for any state.
+- Liveness, for `Lively` models: every state can reach a settled state without further faults. This
+  is only checked if the search has visited all states.
+- Coverage: the events that occurred include the model's `milestones`. Otherwise, a rule could pass
+  merely because nothing happened.
 """
 
 from __future__ import annotations

@@ -1,16 +1,16 @@
-"""What a node says only after its disk has it (A2).
+"""Models which actions must wait for a disk flush (rule A2 in `cluster/DESIGN.md`).
 
-The rule: votes, requests for votes, acknowledgements, the leader's own count and what is applied
-wait for the flush of what they depend on.
+The rule: a node flushes the relevant data before it votes, requests votes, acknowledges an entry,
+counts itself towards a commit, or applies an entry.
 
-State: three nodes, each with term, vote and log in memory and the same three on disk, the commit
-index, and the index at which the state was last written to disk. A message is one step that sees
-what its sender has released by then: under the rule, what the sender's disk has.
+State: each of three nodes has a term, a vote and a log, both in memory and on disk. It also has a
+commit index, and the index of its state on disk. A message is a single step, which sees the data
+that its sender has released. Under the rule, that is the data on the sender's disk.
 
 Bound: terms up to 2, logs of two entries, two crashes; a crash leaves a node with what is on disk.
 
-No term has two leaders; what was committed, so answered to a client, is never replaced by another
-entry; the state on disk is never ahead of the log on disk, for then the log could not go on.
+No term may have two leaders. A committed entry must never be replaced. The state on disk must never
+be ahead of the log on disk, because the log could then not be continued.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""How three empty nodes become one cluster, whatever crashes or is wiped meanwhile (A9).
+"""Models how three empty nodes form a cluster despite faults (rule A9 in `cluster/DESIGN.md`).
 
-The rule: the lowest node mints a cluster id and sends *prepare*; an answer carries the disk id;
-when all have answered, the minter syncs its own *formed* record, which lists the disk ids, before
-it sends *formed*. Only formed nodes vote. A prepared node takes a newer prepare; meeting a formed
-node it takes over that id and votes if its own disk id is listed, else it is non-voting. A folder
-with data but without its founding file is refused.
+The rule: the lowest node mints a cluster id, and sends *prepare*. Each node answers with its disk
+id. When all have answered, the lowest node syncs a *formed* record with these disk ids, and then
+sends *formed*. Only formed nodes vote. A prepared node accepts a newer *prepare*. If it meets a
+formed node, it adopts that cluster id, and votes only if its own disk id is listed. A folder that
+has data but no founding file is refused.
 
 State: three nodes (cluster id, stage, vote, disk id, disk ids known, whether it holds what was
 acknowledged), messages on the wire, which outlive a crash or a wipe of either end, and whether
@@ -14,8 +14,8 @@ commit it, and both have it then.
 Bound: two cluster ids, two messages on the wire, two crashes, one wiped disk, the founding files of
 all nodes lost once. Node 0 mints.
 
-Two voters may never commit without knowing of what was acknowledged before; and all three become
-voters of one cluster, unless the ids of this bound are used up.
+Two voters must never commit without knowing the previously acknowledged data. All three nodes must
+become voters of one cluster, unless the model runs out of cluster ids.
 """
 
 from __future__ import annotations

@@ -1,20 +1,20 @@
-"""A node joins with an empty disk and a non-voting flag, which its adding names (A10, and A8).
+"""Models how a node with an empty disk joins (rules A8 and A10 in `cluster/DESIGN.md`).
 
-The rule: the entry that adds a node names the flag that it bore when the leader last heard of it;
-wherever the entry is in the log, at the node and at whoever counts it, who bears that flag counts.
-Who bears another one has lost its disk, and who bears none has an older disk of the node's name.
-The node keeps the flag for good.
+The rule: a new node has a non-voting flag, which it keeps permanently. The entry that adds the node
+records the flag that the leader last saw. Every node with that entry in its log counts the new node
+only if the flags match. A different flag means that the node has lost its disk. A missing flag
+means that it has an older disk.
 
-State: three nodes (term, log, who leads, commit index, flag) and what was committed. An entry is
-its term and, where it adds the newcomer, the flag that it names. An election is one step in which a
-smallest majority votes. Once, the newcomer may lose its disk, and bears another flag from then on;
-or an older disk may be put back, from before the node was last removed: empty here, without a flag.
+State: three nodes (term, log, leader, commit index, flag), and the committed entries. An entry has
+a term, and a flag if it adds the new node. An election is one step, in which a minimal majority
+votes. The new node may lose its disk once, and then gets another flag. Alternatively, a disk from
+before its last removal may be put back. The model treats that disk as empty and without a flag.
 
 Bound: terms up to 4, logs of four entries. One member, and 2 to be added; two members, 0 and 1, of
 which 0 may be behind, and 2 to be added.
 
-What was committed is never replaced; and as long as no disk was lost, some node can be elected and
-commit in its own term, with the newcomer's adding or without it.
+A committed entry must never be replaced. Unless a disk was lost, some node must be able to win an
+election and commit in its own term, whether or not the addition survives.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""A mailbox that closes when it is idle, and senders that start a workflow if there is none.
+"""Models a workflow that stops receiving signals when idle, and senders that start a new one.
 
-The rule: a run closes its signal only in an entry that finds no signal newer than the run's last
-read. A send goes to the holder of the unique key unless that has closed, and otherwise to a
-successor, which the same entry makes. It leaves a receipt under the unique key, and an answer
-leaves one, too. A restart opens the signal again, and takes the successor's signals back. A
-workflow that leaves its loop and completes hands its unread signals on to the next one. While one
-that has died in its loop is a dead letter, sends are refused.
+The rule: a run can close its signal only if no signal has arrived since its last read. A signal
+goes to the workflow that holds the unique key. If that holder has closed, the signal goes to a
+successor, which the same log entry creates. Signals and answers both leave receipts under the
+unique key. A restart reopens the signal, and takes back the successor's signals. A workflow that
+leaves its loop and completes passes its unread signals to the next workflow. If it dies in its
+loop, signals are refused while it is a dead letter.
 
 State: the holder (its unread and read signals, those that its run has seen, whether it has closed),
 the successor's signals, the receipts, and how often each signal was booked. A run may be lost at

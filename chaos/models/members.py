@@ -1,11 +1,11 @@
-"""Nodes join and leave while the cluster runs (A10, and A4 on who is answered).
+"""Models adding and removing members (rules A4 and A10 in `cluster/DESIGN.md`).
 
-The rule: the members are the set in the newest membership entry of the own log, recomputed at
-append, truncation and start; the next change waits until the last is committed, and for an entry of
-the leader's own term; a leader outside its newest set does not count itself, and steps down when
-its removal is committed. A node may campaign until it knows that its removal is committed, but its
-own vote does not count. Membership decides whose votes and acknowledgements count, not who is
-answered.
+The rule: each node takes the members from the newest membership entry in its log. It recomputes
+them after an append, a truncation and a start. A change waits until the previous change and an
+entry of the leader's own term are committed. A leader that is being removed does not count itself,
+and steps down when its removal is committed. A node may campaign until it knows that its removal is
+committed, but its own vote does not count. Membership decides whose votes and acknowledgements
+count, but every node gets replies.
 
 State: four nodes (term, log, members as it believes, commit index) and what was committed. An entry
 is its term and, for a change, the new set. An election is one step in which a smallest majority
@@ -16,7 +16,8 @@ beginning: three members, 3 to be added and 0 removed; four members, 3 and 0 to 
 two members, the leader to be removed; 3 was added and 1 removed, node 0 is down and node 2 behind;
 3 was added and 0 removed.
 
-What was committed is never replaced; and with a majority up, some node can be elected and commit.
+A committed entry must never be replaced. While a majority is running, some node must be able to win
+an election and commit.
 """
 
 from __future__ import annotations

@@ -1,23 +1,22 @@
-"""A node that lost its log counts for nothing until it has caught up (A8).
+"""Models how a node that has lost its log regains its vote (rule A8 in `cluster/DESIGN.md`).
 
-The rule: the non-voting flag is synced in the node's first batch, kept over restarts, and bears a
-number of its own for each loss; while it is set, votes and acknowledgements of the node count for
-nothing and its match index is 0. On hearing the flag the leader proposes a no-op, and the flag is
-cleared only when the leader named an entry that it proposed in its own term after hearing this very
-flag, that a majority of the full set without this node committed, and that this node holds.
+The rule: the node syncs a non-voting flag in its first write, and keeps it across restarts. The
+flag has a new number for each loss. While it is set, the node's votes and acknowledgements do not
+count, and its match index is 0. When the leader sees the flag, it proposes a no-op in its own term,
+and tells the node which entry that is. The node clears that same flag once it holds the entry, and
+a majority of all members has committed the entry without the node's help.
 
-State: three nodes (term, log as the terms of its entries, flag; of a leader also what each peer
-acknowledged, the entry after which each peer may clear its flag, and its commit index), who led
-each term and what was committed. An election is one step: a node that has no vote to give in a
-term has reached that term. Disks are in step with memory (`flush.py` has the rest), but a restart
-of a non-voting node may leave any shorter log, also while it clears its flag: that is synced with
-what the node holds, or not at all. A link may be silent for ever, which is a step that is not
-taken, so a leader that was cut off goes on believing.
+State: three nodes (term, log, flag), the leader of each term, and the committed entries. A leader
+also has a commit index, each peer's acknowledgements, and the entry that lets each peer clear its
+flag. An election is one step, in which nodes that have already reached the term cannot vote. Disks
+match memory, because `flush.py` covers the difference. However, restarting a non-voting node may
+shorten its log. Clearing the flag is synced atomically with the log. A link may stay silent
+forever, so an isolated leader may still believe that it leads.
 
 Bound: terms up to 2, logs of three entries, two lost logs. It begins with one leader, or with node
 1 elected in term 2 by node 2, unknown to node 0, which leads term 1.
 
-No term has two leaders; what was committed is never replaced by another entry.
+No term may have two leaders, and a committed entry must never be replaced.
 """
 
 from __future__ import annotations

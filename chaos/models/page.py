@@ -1,4 +1,4 @@
-"""The page `README.md`, made from the table of models: `python -m chaos.models.page`."""
+"""Generates this package's `README.md` from the models: `python -m chaos.models.page`."""
 
 from __future__ import annotations
 

@@ -1,17 +1,17 @@
-"""What a leader must know before it answers a read (A6).
+"""Models linearizable reads on the leader (rule A6 in `cluster/DESIGN.md`).
 
-The rule: a leader answers reads only after its own no-op is applied; it takes the commit index,
-waits until a majority has answered, in this term, a heartbeat sent after the read arrived, and then
-until that index is applied.
+The rule: a leader answers reads only after it has applied its own no-op. For each read, it notes
+the commit index. It then waits until a majority has answered, in this term, a heartbeat that was
+sent after the read arrived. Finally, it waits until the noted index is applied.
 
-State: three nodes (term, length of log, commit and applied index, whether it leads), how many
-entries were acknowledged to clients, and one read: where, in which term, the index taken, what was
-acknowledged when it arrived, and who has answered a heartbeat since. Entries are counted, not told
-apart: a leader is elected only with the longest log among its voters.
+State: three nodes (term, log length, commit index, applied index, role), the number of entries
+acknowledged to clients, and one read. The read has a node, a term, its noted index, the number of
+entries acknowledged at its arrival, and the peers that have answered since. Entries are only
+counted, so a candidate needs the longest log among its voters.
 
 Bound: terms up to 3, logs of four entries, one read.
 
-The answer holds everything that was acknowledged before the read arrived.
+The reply must include everything that was acknowledged before the read arrived.
 """
 
 from __future__ import annotations

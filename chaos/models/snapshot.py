@@ -1,28 +1,28 @@
-"""How a follower takes over a snapshot, and what it keeps of its log (A11, A12).
+"""Models how a follower installs a snapshot (rules A11 and A12 in `cluster/DESIGN.md`).
 
-The rule: chunks belong to one numbered stream; a snapshot at or below the applied index is ignored;
-a whole one is synced beside the state, and the next opening of the folder, whatever led to it, puts
-it in the state's place before the log is touched. Until then, or until it is discarded, the node
-cuts no log of its own above it. Then, and at every opening: a log that holds the state's last entry
-with the same term keeps what lies above it; one that does not is dropped and rebased on the state,
-in one batch that keeps term and vote. But a log that ends below a state that the node wrote itself
-has lost its end: that node counts for nothing (A8). A failed install is not answered. The leader
-cuts no log above the snapshot's index while the stream runs.
+The rule: the chunks of a snapshot belong to one numbered stream. A snapshot at or below the applied
+index is ignored. A complete snapshot is synced next to the state. It replaces the state whenever
+the folder is next opened, before the log is changed. Until it is installed or discarded, the node
+does not compact its log beyond the snapshot. Every opening then compares the log with the state. If
+the log has the state's last entry with the same term, the later entries are kept. Otherwise, the
+log is reset to the state, in one write that keeps the term and vote. However, a log that ends
+before a state that the node wrote itself has lost its end, so the node becomes non-voting (rule
+A8). A failed installation is not answered. During the stream, the leader does not compact its log
+beyond the snapshot.
 
-State: a leader with committed entries (their terms are given), where its log begins, its newest
-checkpoint, the stream to one follower and what that follower has acknowledged; the follower with
-the index that it applied, the index of its state on disk and whether that is as received, where its
-log begins, its terms, whether its vote is there, whether it counts, the chunks that came, and a
-whole state that waits. A snapshot has two chunks.
+State: the leader has committed entries, the start of its log, its newest checkpoint, one stream,
+and the follower's acknowledgements. The follower has an applied index, a state on disk that it
+either wrote or received, a log, a vote and a non-voting flag. It may also have received chunks, and
+a complete snapshot that awaits installation. A snapshot has two chunks.
 
 Bound: four entries of terms 1 and 2, one stream broken off, one crash of the follower, in which its
 log may lose its end. It begins with an empty log, a stale tail of term 1, or a good log that is
 longer than the first snapshot.
 
-What the follower acknowledged stays, unless it counts for nothing, and then it has lost something;
-its state never goes back while it runs, is whole, and is never below where its log begins; its log
-never differs from its state; its vote is never lost; and an installed snapshot is of use: the log
-above it is still there.
+The follower must keep all acknowledged entries unless it is non-voting, and may only become
+non-voting after a real loss. Its state must be complete, must not go back while it runs, and must
+reach the start of its log. Its log must agree with its state, and its vote must never be lost.
+After an installation, the entries that follow the snapshot must still be available.
 """
 
 from __future__ import annotations

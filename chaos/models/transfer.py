@@ -1,19 +1,21 @@
-"""Leadership is handed over under load, and every proposal is carried out once (A7).
+"""Models the transfer of leadership under load (rule A7 in `cluster/DESIGN.md`).
 
-The rule: the leader holds all proposals, the monitors' too, waits until the target has everything,
-says *time out now* with its term and last index, which the target ignores if its log ends
-elsewhere, and goes on holding until a new leader is heard; then it forwards what was held. One
-time-out covers all of it; then this node, if it still leads, proposes it itself.
+The rule: the leader holds back all proposals, including its own, and waits until the target has the
+whole log. It then sends *time out now* with its term and last index. The target ignores that
+message if its log ends elsewhere. Once a new leader is known, the old leader forwards the held
+proposals. One timeout covers the whole transfer. If it expires and the old leader still leads, that
+node proposes them itself.
 
-State: the leader and its target (lengths of log, who leads), proposals made, held, on their way as
-forwarded, and in the log of whoever leads; and a *time out now* on the wire, which may be late.
-Under load every round of the leader brings a proposal, if proposals are not held.
+State: the log lengths and roles of the leader and the target, and a *time out now* that may be
+delayed. Each proposal is held, being forwarded, or in the current leader's log. Under load, every
+round of the leader adds a proposal, unless proposals are held.
 
 Bound: two held proposals; the leader's log grows by at most three; two time-outs, and after the
 first the transfer is tried once more.
 
-Every proposal is in the log once; a transfer that was given up, with entries added since, deposes
-nobody; and a transfer whose message is not lost can be completed without a time-out.
+Every proposal must be in the log exactly once. An abandoned transfer must not depose a leader that
+has since added entries. If no message is lost, a transfer must be able to complete without a
+timeout.
 """
 
 from __future__ import annotations

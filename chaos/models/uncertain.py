@@ -1,29 +1,29 @@
-"""Nodes that may have lost the end of their logs, for their witness cannot be read (L4, A8, A10).
+"""Models nodes that may have lost their latest entries (rules L4, A8, A10 in `cluster/DESIGN.md`).
 
-The rule: such a node is uncertain, with a flag numbered for each opening. Its vote counts only
-where all members vote for the same candidate; in that leader's term the acknowledgements of those
-that were uncertain when they voted count, as long as they bear the flag that they voted with. The
-flag is cleared as in A8: when the node holds an entry that the leader proposed after hearing this
-very flag, and that is committed; the leader's own, when its no-op is committed. Who all are is told
-by the log (A10): so a node notes outside of it, before its log has it, that there is a newer set;
-its vote counts for nothing while it is uncertain and its log lacks that set; and a leader commits
-nothing by a set, and tells nobody of it, before it has noted it.
+The rule: a node that cannot read its witness file is *uncertain*, and gets a newly numbered flag at
+each opening. Its vote counts only if all members vote for the same candidate. In that leader's
+term, its acknowledgements count as long as it has the flag with which it voted. As in rule A8, it
+clears the flag once it holds a committed entry that the leader proposed after seeing that flag. A
+leader clears its own flag when its no-op is committed. The set of members comes from the log, whose
+end may be lost. A node therefore notes each new set outside the log before appending it. An
+uncertain node's vote does not count while its log lacks the noted set. A leader neither uses nor
+sends a set before noting it.
 
-State: three nodes (term, log, flag, whether the end is really lost; of a leader who voted and under
-which flag, the flags heard with the entry named for each, and its commit index), who led each term
-and what was committed. An election is one step, as in `nonvoting.py`, and an acknowledgement counts
-in the step in which it is heard: with the leader it is a majority. An entry is its term and the
-number of ends not lost yet, for a leader that lost its end may make another one in the same term,
-and whether it adds node 2. A lost end is any number of entries, with later terms and votes, but not
-what was noted. A link may be silent for ever: a step not taken.
+State: three nodes (term, log, flag, whether entries were really lost), the leader of each term, and
+the committed entries. A leader also has its voters and their flags, the entry that clears each
+flag, and a commit index. An election is one step, as in `nonvoting.py`. An acknowledgement counts
+immediately, because it forms a majority with the leader. An entry has a term, and may add node 2.
+It also records how many losses remain, because a leader that has lost entries may create different
+ones in the same term. A loss removes any number of entries, with later terms and votes, but never a
+noted set. A link may stay silent forever.
 
 Bound: terms up to 3, one opening without a witness, in which an end may be lost. It begins with one
 leader and an entry that only two nodes hold; with three uncertain nodes after a power cut, of which
 one has lost that entry; with a leader of term 2 that all voted for, node 1 as uncertain; and with a
 leader of two nodes, whose last entry only node 2 has as well, which is to be added (terms up to 2).
 
-No term has two leaders; what was committed is never replaced by another entry; and with all nodes
-up a leader can commit, unless one of them lost the newest set that it noted.
+No term may have two leaders, and a committed entry must never be replaced. While all nodes are
+running, a leader must be able to commit, unless a node has lost the newest set that it noted.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
-"""Tasks that keep their slots until they end (`taskq/machine/flow/lines/slots.py`).
+"""Models tasks that keep a concurrency slot until they end (`taskq/machine/flow/lines/slots.py`).
 
-The rule: a task takes a slot at its first start, which the rate counts. It keeps the slot when a
-run stops, and needs neither room nor rate to go on. Every end frees the slot. A first run that is
-returned unstarted gives back slot and start. If there is one slot, only the task that became ready
-first may take it. A redriven task queues again. A child that needs a slot of its parent is refused.
+The rule: a task takes a slot at its first start, which counts against the rate limit. It keeps the
+slot between runs, so later runs need no free capacity and no rate. The slot is freed however the
+task ends. If a worker returns the first run unstarted, both the slot and the start are given back.
+If there is one slot, only the task that became ready first may take it. A redriven task queues
+again. A child that needs its parent's slot is refused.
 
 State: the phase of each task, whether it has a slot, whether its code has run, and how often the
 rate has counted it; the order of the open tasks; and whether the name of the first task is blocked.

@@ -1,7 +1,8 @@
-"""Every model with its wordings, and what a search must find for each.
+"""Lists all models, and decides whether a search has found the expected result.
 
-A rule must pass: no breach, and every milestone seen. An unsafe wording must be caught: a breach
-with its trace. Called by the tests, by `python -m chaos.models` and by the page.
+Each model has a correct rule and several unsafe variants, called *wordings*. The correct rule must
+have no violation, and must reach all the model's milestones. Each unsafe variant must produce a
+violation with a trace.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Wall time when the clocks of all members are wrong at once (`cluster/replication/raft/clock.py`).
+"""Models wall time when all members' clocks are wrong (`cluster/replication/raft/clock.py`).
 
-The rule: the log's wall time goes on by the leader's monotonic clock. If the clocks of a majority
-show much less, it goes back to them at once. If they show much more, it stays as it is until they
-have run evenly for as long as `HOLD`, counted while a leader was awake; then it follows. Retention
-counts cluster time, never the calendar.
+The rule: the log's wall time advances with the leader's monotonic clock. If a majority's clocks are
+far behind it, it goes back to them at once. If they are far ahead, it follows only after they have
+run steadily for the period `HOLD`, counted while a leader was awake. Retention uses cluster time,
+and never the calendar.
 
 State: how far the clocks and the log's wall time are from the true calendar, how long the clocks
 have run evenly, a task that waits for a date, and the age of a finished record. All clocks are set
@@ -12,9 +12,9 @@ may be down for a tick, the leader may sleep, or another may take over.
 
 Bound: eight ticks, clocks set three times, a hold of two ticks, a record kept for four.
 
-No task starts before its date unless the clocks have been wrong, and even, for the whole hold. When
-the clocks are right, none starts early; and once they have been right for the hold, the log's wall
-time is right. No record is dropped before its time.
+A task may only start before its date if the clocks have been steadily wrong for the whole hold.
+While the clocks are right, no task starts early. Once they have been right for the hold, the log's
+wall time must be right. No record may be deleted early.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""`python -m chaos.orders`: orders with declared undos, through faults on three real nodes."""
+"""Runs order workflows with undos on three real nodes, under faults: `python -m chaos.orders`."""
 
 from __future__ import annotations
 

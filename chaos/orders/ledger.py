@@ -1,4 +1,4 @@
-"""The file in which workers record their effects, and the verdict on it."""
+"""Records the side effects of the workers in a file, and checks them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The app of the campaign's workers."""
+"""Defines the order workflows that the campaign's workers run."""
 
 from __future__ import annotations
 

@@ -1,9 +1,11 @@
-"""The oracle of replays: does every run of an async workflow take the path of the run before it?
+"""Checks that async workflows replay deterministically, so that each run follows the previous one.
 
-programs  generates asyncio programs that are full of races
-play      runs one of them on the test broker, with a crash or a cancellation
-evidence  compares the traces of its runs
-campaign  chooses the plays of a program
+A *play* is one execution of a generated workflow, with at most one crash or cancellation.
 
-These modules use only what version 0.3.0 has, so that a release can begin a play.
+- `programs` generates asyncio programs that are full of races.
+- `play` runs a program on the test broker.
+- `evidence` compares the traces of its runs.
+- `campaign` chooses the plays for a program.
+
+These modules use only the interface of version 0.3.0, so that a release can begin a play.
 """

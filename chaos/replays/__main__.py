@@ -1,4 +1,4 @@
-"""`python -m chaos.replays`: runs the oracle of replays."""
+"""Checks that async workflows replay deterministically: `python -m chaos.replays`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from chaos.replays.programs import TIERS
 @click.command()
 @click.option("--tier", type=click.Choice(list(TIERS)), default="cleanups", show_default=True)
 @click.option("--seeds", default="0:20", metavar="FIRST:END", show_default=True)
-@click.option("--kills", default=3, show_default=True, help="Crashes for each program, at most.")
+@click.option("--kills", default=3, show_default=True, help="Maximum crashes for each program.")
 @click.option("--uvloop", is_flag=True, help="Run the workflows on uvloop.")
 @click.option("--show", is_flag=True, help="Print the program and the traces of each failed play.")
 @click.option("--save", type=Path, help="Only begin the plays, and write them to this file.")
@@ -35,25 +35,27 @@ def main(
     save: Path | None,
     resume: Path | None,
 ) -> None:
-    """Compare the runs of generated async workflows. Exit code 1: a replay has differed.
+    """Compare the runs of generated async workflows. The exit code is 1 if a replay differs.
 
-    Timers are real, so a seed does not always give the same plays.
+    A play is one execution of a workflow, with at most one fault. Timers are real, so a seed does
+    not always give the same plays.
     """
     logging.disable(logging.CRITICAL)
     warnings.simplefilter("ignore")
     if uvloop:
         asyncio.new_event_loop = importlib.import_module("uvloop").new_event_loop
-    numbers = range(*map(int, seeds.split(":")))
+    seed_range = range(*map(int, seeds.split(":")))
     if save:
-        saved = {seed: [one.to_json() for one in begin_all(seed, tier)] for seed in numbers}
+        saved = {seed: [play.to_json() for play in begin_all(seed, tier)] for seed in seed_range}
         save.write_text(json.dumps(saved))
         return
-    begun = json.loads(resume.read_text()) if resume else {}
-    play_count = failed_count = 0
-    for seed in numbers:
+    saved_plays = json.loads(resume.read_text()) if resume else {}
+    play_count = 0
+    failed_count = 0
+    for seed in seed_range:
         plays = play_all(seed, tier, kills)
         if resume:
-            plays = finish_all(seed, tier, map(Saved.from_json, begun[str(seed)]))
+            plays = finish_all(seed, tier, map(Saved.from_json, saved_plays[str(seed)]))
         for play, faults in plays:
             play_count += 1
             if faults:
@@ -62,7 +64,8 @@ def main(
                 if show:
                     _show(play)
     click.echo(f"{tier}: {failed_count} of {play_count} plays differ")
-    os._exit(failed_count > 0)  # A play that hangs has left threads.
+    # A hung play leaves threads behind, which would block a normal exit.
+    os._exit(1 if failed_count else 0)
 
 
 def _show(play: Play) -> None:

@@ -1,4 +1,4 @@
-"""Chooses the plays of a program, and yields each with its faults."""
+"""Chooses where to crash or cancel a program, and yields each execution with its violations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the runs of one play have seen and done, and whether they agree."""
+"""Records what each run of a workflow has observed and done, and checks that the runs agree."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One play: a program runs as a workflow on the test broker, with at most one fault."""
+"""Runs a generated program as a workflow on the test broker, with at most one fault."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Generates the programs. A program is a tree, which `play.py` interprets."""
+"""Generates random asyncio programs, as trees that `interpreter.py` executes."""
 
 from __future__ import annotations
 

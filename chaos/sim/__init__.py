@@ -1,15 +1,17 @@
-"""A whole cluster in one process from one seed: virtual time, network and disks, real nodes.
+"""A deterministic simulator, which runs a whole cluster in one process from one seed.
 
-world, clocks, node_loop, executors    time, and who runs when
-leveldb, disk, directory               what a disk keeps of what was written
-fabric, network                        connections between nodes
-machine                                a computer: clock, disk, at most one process
-lines, server                          connections of clients, and the real server behind them
-clients, caller, tasks                 who uses the cluster, and what for
-flow/, workflows/                      two more workloads, each with its checks
-oracle, order, checks, promises        what must hold
-plan, faults, hunts, rivals            what goes wrong
-operator, member_hunts                 changes of the members meanwhile
-seed, shorten, run, page               one run, all runs, what is told of them
-broken, broken_members                 builds with a fault of their own, which must be caught
+The nodes run their real code. Time, the network and the disks are simulated.
+
+- Time and scheduling: `world`, `clocks`, `node_loop`, `executors`.
+- Storage: `leveldb`, `disk`, `directory`.
+- Connections between nodes: `fabric`, `network`.
+- A computer with a clock, a disk and a node: `machine`.
+- Client connections and the server: `lines`, `server`.
+- The main workload: `clients`, `caller`, `tasks`.
+- Further workloads with their own checks: `flow/`, `workflows/`.
+- Invariants: `oracle`, `order`, `checks`, `promises`.
+- Faults: `plan`, `faults`, `hunts`, `rivals`.
+- Membership changes: `operator`, `member_hunts`.
+- Running seeds and shrinking failures: `seed`, `run`, `shorten`.
+- Deliberate bugs that the simulator must detect: `broken`, `broken_members`.
 """

@@ -1,4 +1,4 @@
-"""`python -m chaos.sim`."""
+"""The entry point of `python -m chaos.sim`. The command is defined in `run.py`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Builds that are broken on purpose: each leaves out one rule, and the simulation must notice.
+"""Deliberately broken builds, which prove that the simulator can detect bugs.
 
-A build is a patch of the real objects, undone at the end, with the weights of the faults that its
-rule is about; the unbroken build keeps every promise under the same faults.
+Each build temporarily patches the real code to omit one rule, and favours the faults that the rule
+protects against. The unpatched code must keep every promise under the same faults.
 """
 
 from __future__ import annotations

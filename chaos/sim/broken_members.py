@@ -1,6 +1,7 @@
-"""Builds that are broken where members change (A10): each leaves out one wording of the model.
+"""Deliberately broken builds that each omit part of the rule for membership changes.
 
-`chaos/models/members.py` finds the shortest trace to each; here the real nodes are to stumble.
+That rule is A10 in `cluster/DESIGN.md`. `chaos/models/members.py` finds each of these bugs in a
+model. The simulator must also find them in the real nodes.
 """
 
 from __future__ import annotations

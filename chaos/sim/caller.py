@@ -1,5 +1,4 @@
-"""A client as the library is one: finds the leader, repeats within its deadline, writes down what
-it asked and heard."""
+"""A simulated client that finds the leader, retries until its deadline, and records its calls."""
 
 from __future__ import annotations
 

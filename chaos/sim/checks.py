@@ -1,7 +1,8 @@
-"""What must hold after every step, asked of the real objects of each node.
+"""Checks the invariants of each node after every step of the simulation.
 
-At most one leader in a term; terms and commit indices only grow; nothing is applied that is not
-committed, and nothing is in the state on disk that nobody applied; log time is bounded by clocks.
+A term has at most one leader. Terms and commit indexes only grow. Only committed entries are
+applied, and only applied entries reach the state on disk. The log's time stays within the bounds
+that the clocks allow.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
-"""Clients of every kind: producers, workers (good, failing, stalling, vanishing), others who cancel
-and ask. They repeat what they are not sure of, and sometimes what they are sure of."""
+"""The simulator's main workload, whose clients submit, run, cancel and query tasks.
+
+Workers may fail, stall or disappear. Clients retry requests with unknown outcomes, and sometimes
+also repeat requests that have succeeded.
+"""
 
 from __future__ import annotations
 

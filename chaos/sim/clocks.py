@@ -1,5 +1,7 @@
-"""What a machine's clocks show: each with its own offset and rate, and both may jump. And what the
-log's wall time may be while they do."""
+"""Simulates a machine's clocks, which have their own offsets and speeds, and can jump.
+
+It also computes which wall times are acceptable in the log, given those clocks.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The data folder of a simulated node: the face of `DataDirectory`, over a simulated disk.
+"""Implements the interface of `DataDirectory` on a simulated disk.
 
-Checks, plans, numbering, flags and witness are the real ones; what is simulated is files. Each
-durable step of an opening may be its last (`Disk.step`).
+Only the files are simulated. The checks and the recovery logic are the real ones. The node can
+crash after any durable step of opening the folder (see `Disk.step`).
 """
 
 from __future__ import annotations

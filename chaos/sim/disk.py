@@ -1,7 +1,7 @@
-"""One machine's disk: what is on it, and what crashes, full space and bad bits do to it.
+"""Simulates a machine's disk, including crashes, lack of space and corruption.
 
-Outlives every process. A process reaches it through handles of its own (`directory`), which are
-worth nothing once the process is gone: `Fence`.
+The disk outlives the processes that use it. A `Fence` invalidates a process's handles when that
+process ends.
 """
 
 from __future__ import annotations

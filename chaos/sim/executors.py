@@ -1,7 +1,7 @@
-"""Executors in virtual time: one task after the other, each with the disk's latency.
+"""Simulates thread executors, which run one job at a time with the disk's latency.
 
-The work is done when its time is over: then its effect is there and its caller hears of it. A
-process that is killed in between leaves what `Executor.interrupt` makes of the task under way.
+A job takes effect, and notifies its caller, when its latency has passed. If the process is killed
+earlier, `Executor.interrupt` decides what remains of the job.
 """
 
 from __future__ import annotations

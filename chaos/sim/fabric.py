@@ -1,8 +1,8 @@
-"""The wires between machines: who reaches whom, how fast, and what breaks.
+"""Simulates the physical network between machines, with its latency and partitions.
 
-Each direction between two machines is a `Wire` of its own, so that partitions may be one-way. A
-connection needs both directions; bytes that a partition holds up are late, as TCP makes them, or
-lost with their connection.
+Each direction between two machines is a separate `Wire`, so a partition can be one-way. A
+connection needs both directions. As with TCP, bytes that a partition blocks either arrive late, or
+are lost together with their connection.
 """
 
 from __future__ import annotations

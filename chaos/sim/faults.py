@@ -1,8 +1,8 @@
-"""What goes wrong in a run, carried out.
+"""Injects the planned faults into a simulation.
 
-A fault names machines by role at its moment ("leader", "follower", a number); one that is not
-allowed then (a disk may be lost only while all others are whole: the promise is about minorities)
-does nothing. `end` mends everything.
+A fault selects machines by number, or by their current role, such as "leader". It is skipped if it
+would exceed what taskq promises to tolerate. For example, a disk may only be lost while all other
+disks are intact. `end` repairs everything.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Faults that wait for the dangerous moment: each makes the situation that one rule is about.
+"""Targeted faults, called *hunts*, that wait for the moment at which one rule matters.
 
-Chance alone seldom crashes a voter between its vote and the next candidate's request. A hunt
-watches the nodes, strikes when it is time, and mends what it cut after a few seconds. The rules
-must keep every promise under all of them.
+For example, random faults rarely crash a voter between its vote and the next candidate's request. A
+hunt watches the nodes, injects its fault at such a moment, and repairs it a few seconds later. All
+promises must still hold.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""LevelDB's files as they behave (`docs/internals/storage.md`), and a handle like plyvel's.
+"""Simulates the durability of LevelDB (`docs/internals/storage.md`), with plyvel's interface.
 
-    write --> newest write-ahead file --full--> a new one, the old one is closed, not synced
-                                                --a few writes later--> tables, old one gone
+Writes go to the newest write-ahead file. When that file is full, it is closed without a sync, and a
+new one begins. A few writes later, the old file's data moves into tables, and the file is deleted.
 
-A synced write syncs the newest write-ahead file and no other. At a power cut the unsynced end of
-each file vanishes or tears, independently of the others. After a failed write the file goes on
-behind garbage: whatever is written then, synced or not, cannot be read at the next opening.
+A synced write syncs only the newest file. A power cut drops or tears the unsynced end of each file
+independently. A failed write leaves garbage in the file. Anything written after that garbage is
+unreadable at the next opening, even if it was synced.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Connections between clients and nodes: real frames over simulated wires, in order, until one of
-the two ends, or the machine of one, is gone.
+"""Simulates connections between clients and nodes, which carry real frames in order.
 
     Line (client, real ClientConnection) <--fabric--> NodeEnd (a transport) <--> real Session
+
+A connection lasts until either end closes it, or loses its machine.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""A computer of the simulation: clocks, a disk, power, and at most one process, which is a node.
+"""Simulates a computer, with clocks, a disk, a power supply and at most one node process.
 
-off/down --boot--> Process --(kill | power cut | the node ends by itself)--> down
+Booting starts the process. It runs until it is killed, loses power, or exits by itself.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Dangerous moments of changes of members (A10): a leader that does not know yet that it is alone.
+"""Targeted faults for membership changes, in which the leader is isolated without knowing it.
 
-In each of them a change may not be committed, and what the leader is told meanwhile may not be
-acknowledged, for the others elect a leader of their own.
+The other members elect a new leader. The old leader must therefore neither commit the change, nor
+acknowledge any request (rule A10 in `cluster/DESIGN.md`).
 """
 
 from __future__ import annotations

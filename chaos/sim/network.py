@@ -1,9 +1,10 @@
-"""Stands in for `PeerNetwork`: the same constructor, methods, callbacks and guarantees.
+"""Simulates `PeerNetwork`, with the same interface and guarantees.
 
-One connection per direction. Within a connection messages arrive once and in order; a connection
-that breaks takes with it what is under way; a newer one of the same peer discards what is unread
-of the older. A crashed process closes its connections at once; of a machine that vanished nothing
-is heard until a stalled connection is given up, or the machine is back and knows nothing of it.
+There is one connection per direction, on which messages arrive once and in order. Messages in
+transit are lost if the connection breaks, or if the same peer opens a newer one.
+
+A crashed process closes its connections immediately. If a whole machine disappears, its peers only
+notice when the connection times out, or when the machine returns and resets it.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""The event loop of one process: asyncio as far as a node uses it, in virtual time.
+"""Simulates the parts of asyncio's event loop that a node uses, in virtual time.
 
-    ready callbacks --turn--> run, one turn of the loop, a few microseconds of virtual time
-    timers, by the machine's own monotonic clock; work in executors takes the disk's time
+Each iteration runs the ready callbacks, and takes a few virtual microseconds. Timers follow the
+machine's monotonic clock, and jobs in executors take the disk's latency.
 
-A loop can be paused (nothing runs; then everything is late) and killed (nothing of it ever runs
-again). An exception that nobody handles is told to `on_surprise`.
+A loop can be paused, which delays all its callbacks, or killed, which drops them. Unhandled
+exceptions are passed to `on_surprise`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Whoever changes the members while everything goes wrong: asks again until done, or gives up.
+"""Simulates an operator who adds and removes members during faults.
 
-A change may be left half done (a learner that nobody asks for, an entry that is not committed): the
-next one begins there. When everything was mended, all machines become members.
+The operator retries a change until it is done, or gives up. The next change may therefore find an
+abandoned learner or an uncommitted entry. After all faults are repaired, all machines become
+members.
 """
 
 from __future__ import annotations

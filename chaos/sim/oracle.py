@@ -1,7 +1,7 @@
-"""What the cluster agreed upon: every entry at its first application, and the state it leads to.
+"""Checks that all nodes apply the same log entries, with the same results.
 
-The first node that applies an entry tells the oracle, which applies it to a machine of its own;
-every later application, by any node, in any life, must be of the same entry with the same results.
+When the first node applies an entry, the oracle applies it to a reference state machine. Every
+later application of that index must match, on any node and after any restart.
 """
 
 from __future__ import annotations

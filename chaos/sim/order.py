@@ -1,9 +1,8 @@
-"""Who may start when (P5), seen at each entry's first application.
+"""Checks the order in which tasks start (promise P5 in `docs/promises.md`), at each log entry.
 
-A scheduled task is not given out before its moment in the log's time. Of tasks that waited without
-a break since their submit, the one that a claim leaves behind may not be before one that it took:
-by priority, then by order; in a queue that ages, by the moment of the submit plus what its priority
-is worth.
+A scheduled task must not be claimed before it is due. Among tasks that have waited continuously
+since their submit, a claim must not skip one that ranks higher. Tasks rank by priority, and then by
+submit order. In a queue with ageing, they rank by their submit time, adjusted for priority.
 """
 
 from __future__ import annotations

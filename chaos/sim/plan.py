@@ -1,5 +1,7 @@
-"""What is to go wrong in a run: drawn up front as plain data, so that it can be shortened and
-replayed. `faults` carries it out."""
+"""Generates the faults of a simulation in advance, for `faults.py` to inject.
+
+The plan is plain data, so it can be shortened and replayed.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""One life of a node on a machine: its loop, its executors, its connections, and how it ends.
+"""Runs one node process on a simulated machine, from its start to its end.
 
-Everything in it is the real thing: replica, driver, Raft, journal, founding, snapshots, monitors;
-only what `Environment` hands in is simulated.
+The replica, Raft, journal, snapshots and monitors are the real code. Only the services that
+`Environment` provides are simulated, such as the event loop, executors and connections.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Programs as users run them, on virtual time: the real client library and the real worker.
+"""Runs the real client library and the real worker in virtual time.
 
-A person submits tasks and waits for them with calls that may last for weeks; workers are started
-again when they have given up. Only the functions that a worker runs are pretended: they take time.
+A simulated user submits tasks, and waits for them with calls that may last for weeks. Workers that
+give up are restarted. Only the task functions are fake: they merely take time.
 """
 
 from __future__ import annotations

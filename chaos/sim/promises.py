@@ -1,4 +1,4 @@
-"""What a history of the simulation must show beyond `chaos.checkers`: stale reads and TTLs."""
+"""Checks stale reads and TTLs in a simulated history, which `chaos.checkers` does not cover."""
 
 from __future__ import annotations
 

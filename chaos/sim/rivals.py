@@ -1,4 +1,4 @@
-"""The hunt for a vote that is forgotten: see `Rivals`."""
+"""A targeted fault that detects whether a node can forget its vote. See `Rivals`."""
 
 from __future__ import annotations
 

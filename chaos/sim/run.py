@@ -1,4 +1,4 @@
-"""Runs seeds, several at a time, and says what happened in them.
+"""Runs the simulator for many seeds in parallel, and reports the results.
 
 python -m chaos.sim --seeds 0:1000 --jobs 2      run them, append to chaos/results/sim.jsonl
 python -m chaos.sim --replay 17 --trace          one seed, with all that happened

@@ -1,4 +1,4 @@
-"""One run: a cluster, its clients, a minute of faults, then peace, and the account of it all."""
+"""Simulates one seed: a cluster under load, a minute of faults, recovery, and final checks."""
 
 from __future__ import annotations
 

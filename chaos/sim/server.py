@@ -1,4 +1,4 @@
-"""The server of a simulated node: the real one, but for its port, which `lines` stands in for."""
+"""Starts the real server of a simulated node, with `lines.py` in place of its TCP port."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Makes the list of faults of a failing run as short as it goes (delta debugging, Zeller 1999)."""
+"""Minimizes the list of faults of a failing run, by delta debugging (Zeller, 1999)."""
 
 from __future__ import annotations
 

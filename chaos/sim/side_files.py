@@ -1,4 +1,4 @@
-"""The append-only files next to a simulated LevelDB."""
+"""Simulates the append-only files that a node stores next to LevelDB."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Connections of real programs: the client library's own transports, over simulated wires.
+"""Connects the real client library to simulated nodes.
 
     program (real AsyncClient) <--Socket--> fabric <--NodeEnd--> real Session
 
-`lines.Line` is a client of the simulation itself; here the library dials, waits and repeats.
+Unlike with `lines.Line`, the library's own code connects, waits and retries.
 """
 
 from __future__ import annotations

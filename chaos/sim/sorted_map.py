@@ -1,4 +1,4 @@
-"""An ordered map of bytes in memory, as cheap as a dictionary where nothing is inserted."""
+"""An ordered in-memory map of bytes. It is as fast as a dictionary unless keys are inserted."""
 
 from __future__ import annotations
 

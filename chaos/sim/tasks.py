@@ -1,4 +1,4 @@
-"""What producers submit: tasks of every kind, and how they are written into the history."""
+"""Generates tasks with random options, and converts their submits to history records."""
 
 from __future__ import annotations
 

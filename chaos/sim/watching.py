@@ -1,7 +1,7 @@
-"""Looks over the shoulder of the real objects: every application of an entry, every log line.
+"""Temporarily patches the real node classes, to observe each applied entry and log line.
 
-The only place where the simulation reaches into classes of the node, also where they draw at random
-or depend on the order of a set of objects; undone at the end.
+The patches also make random choices and the iteration order of sets deterministic. The simulator's
+other modules do not instrument the node's classes.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Virtual time: one heap of events, one seed. Everything that happens in a run happens here.
+"""Provides virtual time, as one heap of events that drives the whole simulation.
 
-Two runs of one seed are alike, event by event: order comes from (time, number of the event), and
-each part of the run draws from a generator of its own (`World.generator`), so that what one part
-draws does not depend on the order in which another one asks.
+Two runs with the same seed are identical. Events are ordered by time, and then by sequence number.
+Each component has its own random generator (`World.generator`), so its choices do not depend on
+those of other components.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""A slow year: a cluster with little to do, its clients and workers, over hundreds of days.
+"""Simulates a lightly loaded cluster, with its clients and workers, over hundreds of days.
 
-    gap (all nodes away, for minutes to weeks) --> minutes of service --> checks --> the next gap
+Outages of all nodes, lasting from minutes to weeks, alternate with a few minutes of service. Work
+that became due during an outage must be done in those minutes. Idle virtual time costs nothing.
 
-It shows what a minute of faults never does: numbers that grow for as long as nobody answers, dates
-that come while nobody is there, clocks that are wrong at a boot and corrected later. Virtual time
-costs nothing while nothing happens, so nodes serve for a few minutes between the gaps, and what
-became due meanwhile has to be done then. `python -m chaos.sim.year` runs years from seeds.
+This finds bugs that a minute of faults cannot. Examples are numbers that grow throughout an outage,
+dates that pass during one, and clocks that are wrong at boot. Run it with `python -m
+chaos.sim.year`.
 """
 
 from __future__ import annotations

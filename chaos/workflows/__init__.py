@@ -1,6 +1,8 @@
-"""Random workflows, for the simulation and for campaigns.
+"""A workload of random workflows, for the simulator and for live campaigns.
 
-`programs` draws them. `app` plays them as a user's code would, in the runs of `worker`, which
-crashes, stalls and repeats itself. `load` submits, signals, cancels and redrives them. `account`
-compares the runs with each other, and `interpreter` says how each workflow must have ended.
+- `programs` generates the workflows, and `app` executes them through the public API.
+- `worker` runs them, and deliberately crashes, stalls and repeats requests.
+- `load` submits, signals, cancels and redrives them.
+- `account` compares the runs of each workflow with each other.
+- `interpreter` computes how each workflow should have ended.
 """

@@ -1,4 +1,4 @@
-"""What the runs of workflows have seen and done, and what may not differ between them."""
+"""Records what the runs of each workflow have observed and done, and checks that they agree."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The app that plays programs, with the calls that users have."""
+"""Defines the app that executes generated programs through the public workflow API."""
 
 from __future__ import annotations
 

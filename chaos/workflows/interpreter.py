@@ -1,7 +1,8 @@
-"""Says how a workflow must have ended, from its stored steps. It shares no code with the run.
+"""Computes the expected outcome of a workflow from its stored steps.
 
-It goes through the program once, never waits, and takes branches one after the other. Only the
-place of a cancel comes from the run, because that depends on when the run heard of it.
+It shares no code with the workflow engine. It walks the program once, never waits, and executes
+branches sequentially. Only the point of a cancellation is taken from the real run, because it
+depends on timing.
 """
 
 from __future__ import annotations

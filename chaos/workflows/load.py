@@ -1,4 +1,4 @@
-"""Submits random workflows, disturbs them, lets them end, and judges how they have ended."""
+"""Submits random workflows, signals, cancels and redrives them, and checks their outcomes."""
 
 from __future__ import annotations
 

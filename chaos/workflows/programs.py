@@ -1,4 +1,4 @@
-"""Workflows as data. A block is a list of operations, each `[kind, name, ...]`."""
+"""Generates random workflows as data. A block is a list of operations `[kind, name, ...]`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A worker around the real run of workflows. It crashes, stalls, and sends old requests again."""
+"""A worker that runs the real workflow engine, but crashes, stalls and resends old requests."""
 
 from __future__ import annotations
 

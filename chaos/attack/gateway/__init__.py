@@ -1,9 +1,9 @@
-"""Rows about the gateway: REST, gRPC and the page.
+"""Attacks on the gateway, which serves REST, gRPC and the web UI.
 
-callers      a client for each of the three, which says how it was answered
-keys         no, wrong and revoked keys, and roles
-tenants      queues, ids, limits and cursors of another tenant
-bodies       oversized, deep and compressed messages
-connections  slow and many connections
-sites        requests of other web sites
+- `callers` has a client for each of the three interfaces.
+- `keys` uses missing, wrong and revoked keys, and insufficient roles.
+- `tenants` uses the queues, ids, limits and cursors of another tenant.
+- `bodies` sends oversized, deeply nested and compressed messages.
+- `connections` opens slow connections, and too many connections.
+- `sites` sends cross-site requests.
 """

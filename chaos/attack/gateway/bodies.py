@@ -1,6 +1,6 @@
-"""Rows about messages that are oversized, deep, wide or compressed, without a key and with one.
+"""Attacks with oversized, deeply nested, wide or compressed messages, with and without a key.
 
-All go to one node, whose gateway must refuse them within the row's cap on memory.
+All messages go to one node. Its gateway must refuse them within the attack's memory limit.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Clients of REST, gRPC and the page. Each sends to the nodes in turn, with any key or none."""
+"""Clients for REST, gRPC and the web UI. They rotate over the nodes, and can use any key."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rows about connections to the gateway that are slow, or many."""
+"""Attacks the gateway with slow connections, and with too many connections."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rows about keys at the gateway: none, wrong ones, a revoked one, and too small a role."""
+"""Attacks the gateway with missing, wrong and revoked API keys, and with insufficient roles."""
 
 from __future__ import annotations
 

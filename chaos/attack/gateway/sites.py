@@ -1,4 +1,4 @@
-"""The row about other web sites, which send requests through the browser of a logged-in admin."""
+"""Tests cross-site requests, which another site sends through a logged-in admin's browser."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The row about tenants at the gateway: keys for `ours.*` reach for what `theirs.*` has.
+"""Tests tenant isolation at the gateway: keys for `ours.*` try to access `theirs.*`.
 
-The tasks and the requests are those of the row "another queue". Here they go through REST, gRPC and
-the page, together with what only those have: `Idempotency-Key`, events and streams.
+It sends the requests of `chaos.attack.queues` through REST, gRPC and the web UI. It also covers
+features that only the gateway has: `Idempotency-Key`, events and streams.
 """
 
 from __future__ import annotations

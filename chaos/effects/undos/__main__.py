@@ -1,4 +1,4 @@
-"""python -m chaos.effects.undos --seeds 0:2000, or --seed 7 for one program and its trace."""
+"""Runs random workflows with declared undos under faults, and checks their side effects."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from chaos.stamp import stamp
 def main() -> int:
     """Runs the command. Returns 1 if a promise was broken."""
     parser = argparse.ArgumentParser(prog="python -m chaos.effects.undos", description=__doc__)
-    parser.add_argument("--seeds", default="0:200", metavar="A:B", help="from A to before B")
-    parser.add_argument("--seed", type=int, help="show this seed")
+    parser.add_argument("--seeds", default="0:200", metavar="A:B", help="run the seeds A to B-1")
+    parser.add_argument("--seed", type=int, help="run one seed, and print its program and trace")
     parser.add_argument(
         "--everywhere", choices=["kill", "cancel"], help="add this fault at each place in turn"
     )
@@ -33,7 +33,11 @@ def main() -> int:
 
 
 def variants(seed: int, fault: str | None) -> list[Program]:
-    """Returns a seed's program, or a copy with `fault` for each place that it reaches."""
+    """Returns the programs to run for a seed.
+
+    Without `fault`, there is one program. Otherwise, there is a copy for each point that the
+    program reaches, with the fault injected at that point.
+    """
     program = draw(seed)
     if fault is None:
         return [program]
@@ -47,8 +51,8 @@ def show(seed: int, fault: str | None) -> int:
     while True:
         program = programs.pop(0)
         outcome = play(program)
-        found = problems(program, outcome)
-        if found or not programs:
+        violations = problems(program, outcome)
+        if violations or not programs:
             break
     print(program.source)
     print(f"replay={program.replays}")
@@ -56,8 +60,8 @@ def show(seed: int, fault: str | None) -> int:
         print(f"{line.kind:9}{line.owner} {line.item} {line.detail:.160}")
     for owner, ending in outcome.endings.items():
         print(f"{owner}: {ending.state}")
-    print("\n".join(found) or "All promises were kept.")
-    return 1 if found else 0
+    print("\n".join(violations) or "All promises were kept.")
+    return 1 if violations else 0
 
 
 def sweep(seeds: range, fault: str | None, *, keep: bool) -> int:
@@ -69,10 +73,10 @@ def sweep(seeds: range, fault: str | None, *, keep: bool) -> int:
             outcome = play(program)
             counts["play"] += 1
             counts.update(line.kind for line in outcome.trace)
-            found = problems(program, outcome)
-            if found:
-                broken[seed] = found[0]
-                print(f"seed {seed}: {found[0]}", flush=True)
+            violations = problems(program, outcome)
+            if violations:
+                broken[seed] = violations[0]
+                print(f"seed {seed}: {violations[0]}", flush=True)
                 break
     print(", ".join(f"{kind}: {count}" for kind, count in sorted(counts.items())))
     print(f"{len(broken)} of {len(seeds)} seeds broke a promise.")

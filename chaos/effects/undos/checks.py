@@ -1,4 +1,4 @@
-"""Judges a trace by the promise of declared undos.
+"""Checks a trace against the promises of declared undos, which are compensating tasks.
 
 Like a payment provider, the checks ignore an effect whose idempotency key they have seen before.
 """

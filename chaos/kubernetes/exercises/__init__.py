@@ -1,1 +1,1 @@
-"""What operators do to a cluster and what happens to it, under load, for kustomize and Helm."""
+"""Exercises that apply operations and faults to a Kustomize or Helm installation under load."""

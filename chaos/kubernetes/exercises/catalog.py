@@ -1,4 +1,4 @@
-"""The exercises. Each begins and ends with a whole cluster, or raises Failed."""
+"""Defines the exercises. Each starts and ends with a healthy cluster, or raises `Failed`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The pod in which traffic.py runs, in a namespace of its own, as a user's program would."""
+"""Runs `traffic.py` in a pod in a separate namespace, like a user's application."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The chart as Flux and Argo CD apply it. These tools themselves do not run here."""
+"""Applies the Helm chart in the ways that Flux and Argo CD do, without running those tools."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The chart, with TLS and keys."""
+"""Installs and changes a cluster with the Helm chart, using TLS and API keys."""
 
 from __future__ import annotations
 

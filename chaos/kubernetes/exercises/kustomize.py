@@ -1,4 +1,4 @@
-"""The production overlay, made to fit this Kubernetes by an overlay on top of it."""
+"""Installs the production overlay, with a further overlay that adapts it to the test cluster."""
 
 from __future__ import annotations
 

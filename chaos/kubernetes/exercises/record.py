@@ -1,4 +1,4 @@
-"""The results of the exercises, and their table in README.md, which `make docs` generates."""
+"""Stores the results of the exercises, and renders their table in README.md for `make docs`."""
 
 from __future__ import annotations
 

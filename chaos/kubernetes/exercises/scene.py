@@ -1,4 +1,4 @@
-"""What an exercise works with: an installation, its pods and its clients."""
+"""Gives an exercise access to the installation, its pods and its clients."""
 
 from __future__ import annotations
 

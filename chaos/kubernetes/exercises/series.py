@@ -1,4 +1,4 @@
-"""Exercises one after the other on one installation, under one load, and the verdict on them.
+"""Runs a series of exercises on one installation under continuous load, and checks the history.
 
     install -> load -> exercise, exercise ... -> load ends -> read all tasks -> check the history
 

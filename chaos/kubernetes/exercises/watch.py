@@ -1,4 +1,4 @@
-"""Follows the pods of the nodes: their state, when each container started and was ready, and logs.
+"""Records the states, start times, readiness and logs of the nodes' pods.
 
 A kubelet deletes a pod's logs with the pod, so each log file is opened as soon as it exists.
 """

@@ -1,4 +1,4 @@
-"""Plays the pages of deploy/k8s on the real Kubernetes, command by command."""
+"""Tests the guides in `deploy/k8s` by running their commands on a real Kubernetes cluster."""
 
 from __future__ import annotations
 

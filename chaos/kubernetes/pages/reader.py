@@ -1,4 +1,4 @@
-"""A reader of the pages: one shell in the box `control`, in a copy of deploy/k8s."""
+"""Simulates a user who follows the guides, with one shell in a copy of `deploy/k8s`."""
 
 from __future__ import annotations
 

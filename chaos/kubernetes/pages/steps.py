@@ -1,4 +1,4 @@
-"""The steps that a page asks of its reader. Pure.
+"""Parses a guide into the steps that its reader should perform.
 
 - In a `console` block, `$ ` begins a command, which continues after a backslash or a pipe. It must
   exit with 0, and the lines after it are its whole standard output.

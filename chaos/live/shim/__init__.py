@@ -1,5 +1,6 @@
-"""A disk that can lose power, be slow, full or broken, in front of a node's data folder.
+"""Simulates a disk that can lose power, or be slow, full or broken.
 
-The C sources are a library that is loaded before libc; here it is built, put in front of a node,
-and told what to do. See `disk.h` for what it sees, `chaos/live/power.py` for the power cut.
+A C library is preloaded into the node, and intercepts its file operations. This package builds and
+controls that library. See `disk.h` for the intercepted calls, and `chaos/live/power.py` for power
+cuts.
 """

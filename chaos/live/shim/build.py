@@ -1,4 +1,4 @@
-"""Builds the library from the C sources, once for each version of them."""
+"""Compiles the disk library, and caches the result for each version of its C sources."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""The disk of one node, as the library in front of it sees it: what it is to do, and its journal.
+"""Controls the simulated disk of one node, through files that the preloaded library shares.
 
-side/control   what the library does now; shared memory
-side/journal   what would undo each change that was not synced
-side/kept/     what was removed, and images of mapped files
+- `side/control` is shared memory that selects the library's current behaviour.
+- `side/journal` records how to undo each unsynced change.
+- `side/kept/` has deleted files, and copies of memory-mapped files.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""The model of workflows: `rule.py` says what it shows, and `model.py` has its steps."""
+"""The model of workflows. `rule.py` states the rule, and `model.py` defines the transitions."""

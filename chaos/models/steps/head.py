@@ -1,4 +1,4 @@
-"""What the state machine keeps of a task with steps, and what each entry does to it."""
+"""Models the state machine's records of a workflow, and how each log entry changes them."""
 
 from __future__ import annotations
 

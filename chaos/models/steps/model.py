@@ -1,4 +1,4 @@
-"""A task with steps, a run of it, and the world around them: all that may happen next."""
+"""Defines the states and transitions of a workflow, its current run and its environment."""
 
 from __future__ import annotations
 

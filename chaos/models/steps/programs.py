@@ -1,4 +1,4 @@
-"""The workflows of the model, and what a run does next if it knows some records."""
+"""Defines the model's workflows, and computes a run's next request from the records it knows."""
 
 from __future__ import annotations
 

@@ -1,13 +1,14 @@
-"""A task with steps, its runs, and all that can end its waits (`docs/internals/steps.md`).
+"""Models a workflow, its runs, and the events that resume it (`docs/internals/steps.md`).
 
-The rule: a name gets one result, under the valid token, and results are numbered. A run reads up to
-the number of its first page, and counts from that page when it waits; the wait compares the counts
-in its own entry, and always asks for one more `told`. A worker's cache holds for one head and one
-generation, and only a read moves its cursor. A cancel is a result that is raised once, at a place
-that is stored first; it reaches the children that were made before that, and no others. An error is
-dropped in the entry in which the task dies, unless steps followed it. A step takes only the end of
-its own child, also while the task is dead. A restart keeps unread signals, the keys of the read
-ones, and a cancel that was not raised.
+The rule: each step name gets one numbered result, which only the current lease can store. A run
+reads results up to the number in its first page. When it waits, it sends the event counts from that
+page. The state machine compares them in the same log entry, and any further signal, timer or
+cancellation (`told`) ends the wait. A worker's cache is valid for one head record and one
+generation, and only a read advances its cursor. A cancellation is a result that is raised once, at
+a point that is stored first. It reaches exactly the children created before that point. A step's
+error is dropped when the task dies, unless other steps followed it. A step accepts only the outcome
+of its own child, even while the task is dead. A restart keeps unread signals, the keys of read
+signals, and a cancellation that was not yet raised.
 
 State: the task's records, counts and generation; its children; the run with what it has read and
 the request that it is about to send; a worker's cache; the copy of a request that may arrive at any
@@ -17,10 +18,10 @@ two pages. A lost request is a step not taken. A run may read after a count has 
 Bound: seven small workflows (`programs.py`), each with up to two signals, a cancel, a redrive, a
 deploy or a second task of the same id; one run that is lost, or one repeated request or signal.
 
-No step runs while its result is stored, and no child is made twice without a redrive. No suspended
-task could go on, and every task ends. The lowest number wins a wait. Each signal is handled once.
-Nothing is shipped after a refund. A cancelled task has compensated, and has cancelled exactly the
-children that it made before.
+No step may run while its result is stored, and no child may be created twice without a redrive. No
+task stays suspended if it could continue, and every task ends. A wait returns the result with the
+lowest number. Each signal is handled once. Nothing is shipped after a refund. A cancelled task has
+compensated, and has cancelled exactly its earlier children.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Builds that leave out one rule of flow control, schedules or maps; see `chaos.sim.broken`.
+"""Deliberately broken builds that each omit one rule of flow control, schedules or maps.
 
-The oracle's machine is broken alike, so only the checker that `shows` names can catch them.
+See `chaos.sim.broken`. The oracle's reference machine has the same bug, so only the checker named
+in `shows` can detect it.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
-"""Producers with few keys, lanes and limits, so that they meet; workers; and an operator who
-changes the rules. In the end the operator lifts all blocks, and every task must end."""
+"""Simulates producers, workers, and an operator who changes the rules of flow control.
+
+The producers use only a few keys, lanes and limits, so that their tasks compete. Finally, the
+operator lifts all blocks, and every task must end.
+"""
 
 from __future__ import annotations
 

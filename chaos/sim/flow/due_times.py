@@ -1,6 +1,7 @@
-"""Schedules: each due time has one task, none is early, and none is missed without being counted.
+"""Checks that schedules fire once per due time, never fire early, and count all missed times.
 
-The schedules end after the faults do, so clocks that are a year ahead make no more due times.
+The schedules expire after the faults end. A clock that is a year ahead therefore creates no
+additional due times.
 """
 
 from __future__ import annotations

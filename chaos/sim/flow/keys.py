@@ -1,4 +1,4 @@
-"""Unique keys: no second task of a key, and no key without a task."""
+"""Checks that a unique key never has a duplicate task, and is never held without a task."""
 
 from __future__ import annotations
 

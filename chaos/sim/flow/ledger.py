@@ -1,4 +1,4 @@
-"""Follows tasks and leases through the committed entries, and tells the checkers."""
+"""Tracks tasks and leases through the committed entries, and notifies the checkers."""
 
 from __future__ import annotations
 

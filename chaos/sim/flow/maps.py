@@ -1,5 +1,8 @@
-"""Clients of a map, which check what they hear: an addition counts once, a version has one
-successor, and a read sees all that was acknowledged before it."""
+"""Simulates the clients of a map, and checks their replies.
+
+Each increment must count once, and each version must have only one successor. A read must see all
+writes that were acknowledged before it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""No start too many: in any window of a rate, beside other runs, in a pause, under a block."""
+"""Checks that no task starts in violation of a rate, a concurrency limit, a pause or a block."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the checkers remember of a task."""
+"""The state that the flow control checkers keep for each task."""
 
 from __future__ import annotations
 

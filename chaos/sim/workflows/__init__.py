@@ -1,1 +1,1 @@
-"""A third workload: the random workflows of `chaos.workflows`."""
+"""A simulator workload that runs the random workflows of `chaos.workflows`."""

@@ -1,7 +1,7 @@
-"""The same workload on a state machine alone. Without nodes and faults a seed takes far less time.
+"""Runs the random workflows directly on a state machine, which is much faster than a cluster.
 
-Commands that arrive together share an entry, and the machine is started again now and then.
-`python -m chaos.sim.workflows.bare FIRST:END` runs seeds.
+Commands that arrive together share a log entry, and the state machine is restarted occasionally.
+Run it with `python -m chaos.sim.workflows.bare FIRST:END`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Builds that leave out one rule of workflows, in the state machine or in the run."""
+"""Deliberately broken builds that each omit one workflow rule, in the node or in the worker."""
 
 from __future__ import annotations
 
