@@ -1,4 +1,4 @@
-"""`python -m bench`: every load, several runs, a table, and JSON in the last line."""
+"""Runs each basic load several times, and prints a table followed by one line of JSON."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 import json
 import sys
 import time
+from collections.abc import Callable
 from statistics import median, quantiles
 from typing import Any
 
@@ -20,7 +21,9 @@ from bench.report.alone import is_missed
 from bench.report.record import circumstances, save
 from taskq import AsyncClient
 
+# The pause between two runs.
 SETTLE_SECS = 0.5
+WARM_UP_SECS = 1.0
 
 
 @click.command()
@@ -29,7 +32,7 @@ SETTLE_SECS = 0.5
 @click.option("--only", default="", help="Only loads whose name contains this.")
 @click.option("--keep/--no-keep", default=True, help="Keep the figures in bench/results.")
 def main(runs: int, secs: float, only: str, keep: bool) -> None:
-    """Measure a broker on this machine: durability fsync, client and broker side by side."""
+    """Measure throughput and latency, with fsync, and with client and nodes on this machine."""
     chosen = [measured for measured in MEASURED if only in measured.name]
     console = Console(stderr=True)
     columns = (TextColumn("{task.description}"), BarColumn(), TimeRemainingColumn())
@@ -38,8 +41,8 @@ def main(runs: int, secs: float, only: str, keep: bool) -> None:
         bar = progress.add_task("measuring", total=runs * len(chosen))
         for measured in chosen:
             rows.append(_measure(measured, runs, secs, lambda: progress.advance(bar)))
-    wide = None if console.is_terminal else 140
-    Console(width=wide).print(_table(rows))
+    width = None if console.is_terminal else 140
+    Console(width=width).print(_table(rows))
     missed = [row["load"] for row in rows if is_missed(row)]
     if missed:
         console.print(f"Below the goal: {', '.join(missed)}.")
@@ -49,19 +52,25 @@ def main(runs: int, secs: float, only: str, keep: bool) -> None:
     sys.exit(1 if missed else 0)
 
 
-def _measure(measured: Measured, runs: int, secs: float, step: Any) -> dict[str, Any]:
-    rates, broker_us, client_us, latencies = [], [], [], []
+def _measure(
+    measured: Measured, runs: int, secs: float, on_run_done: Callable[[], None]
+) -> dict[str, Any]:
+    """Runs one load several times on a new cluster, and returns its row of results."""
+    rates = []
+    broker_us = []  # CPU microseconds per operation, for each run.
+    client_us = []
+    latencies = []
     with Cluster(measured.nodes, measured.settings) as cluster:
-        for number in range(runs + 1):  # the first one warms up and does not count
-            before, own = cluster.cpu_secs(), time.process_time()
-            outcome = _run(measured, cluster, f"bench-{number}", secs if number else 1.0)
-            if number == 0:
-                continue
+        _run(measured, cluster, "bench-0", WARM_UP_SECS)
+        for number in range(1, runs + 1):
+            broker_cpu_before = cluster.cpu_secs()
+            client_cpu_before = time.process_time()
+            outcome = _run(measured, cluster, f"bench-{number}", secs)
             rates.append(outcome.count / outcome.secs)
-            broker_us.append((cluster.cpu_secs() - before) / outcome.count * 1e6)
-            client_us.append((time.process_time() - own) / outcome.count * 1e6)
+            broker_us.append((cluster.cpu_secs() - broker_cpu_before) / outcome.count * 1e6)
+            client_us.append((time.process_time() - client_cpu_before) / outcome.count * 1e6)
             latencies += outcome.latencies_ms
-            step()
+            on_run_done()
             time.sleep(SETTLE_SECS)
     return {
         **circumstances(),
@@ -81,11 +90,13 @@ def _measure(measured: Measured, runs: int, secs: float, step: Any) -> dict[str,
 
 
 def _run(measured: Measured, cluster: Cluster, queue: str, secs: float) -> Outcome:
+    """Runs a load once. If `measured.at` is set, the load connects directly to that node."""
+
     async def run() -> Outcome:
         load: Any = measured.load
         if measured.at:
-            leads = cluster.brokers[cluster.leader]
-            node = leads if measured.at == "leader" else cluster.followers[0]
+            leader = cluster.brokers[cluster.leader]
+            node = leader if measured.at == "leader" else cluster.followers[0]
             direct: Outcome = await load(node.address, queue, secs)
             return direct
         async with AsyncClient(cluster.url, timeout=60) as client:
@@ -106,8 +117,12 @@ def _table(rows: list[dict[str, Any]]) -> Table:
         table.add_column(name, justify="left" if name == "load" else "right", no_wrap=True)
     table.add_column("changed settings", overflow="fold")
     for row in rows:
-        goal = f"{row['goal']:,}" if row["goal"] else ""
-        goal = f"{row['goal_ms']:g} ms" if row["goal_ms"] else goal
+        if row["goal_ms"]:
+            goal = f"{row['goal_ms']:g} ms"
+        elif row["goal"]:
+            goal = f"{row['goal']:,}"
+        else:
+            goal = ""
         p50 = "" if row["p50_ms"] is None else f"{row['p50_ms']:.2f}"
         p99 = "" if row["p99_ms"] is None else f"{row['p99_ms']:.2f}"
         changed = ", ".join(f"{key.partition('.')[2]}={v}" for key, v in row["settings"].items())

@@ -1,13 +1,14 @@
-"""`python -m bench.backlog`: what a long backlog costs: memory, restart, claims.
+"""Measures memory, claim rate and restart time with a long backlog: `python -m bench.backlog`.
 
-    fill --> rest --> claim from it, in turns with a short queue --> kill -9 all --> serving again
+The tasks have the client library's default ids, which increase with time.
 
-Ids are those that the client library makes, which grow with time. Memory is `RssAnon` of the node
-that has most; while filling, it is looked at every half second. The rate of claims is that of
-claims of 100 with their completions, without submits: the median of several turns, in which as many
-tasks come from the backlog as from a queue that holds no others, each turn after a rest. Restart:
-from the start of the processes to the first task claimed from the backlog. It depends on what
-the write-ahead files hold, so it is the median of several kills, with some work before each.
+- Memory is the highest `RssAnon` of any node. It is sampled every half second while filling.
+- The claim rate covers claiming and completing batches of 100, without submits. It is the median of
+  several turns, each after a pause. Turns take equally many tasks from the backlog and from an
+  otherwise empty queue.
+- The restart time lasts from starting the killed nodes until the first claim from the backlog. It
+  depends on the write-ahead files, so it is the median of several kills, with some work before
+  each.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""`python -m bench.backup`: what a backup of a long backlog costs, and how long a restore takes.
+"""Measures backing up and restoring a long backlog: `python -m bench.backup`.
 
-    fill --> rest --> nothing, backup of a follower, of the leader --> verify, restore --> serving
+The benchmark backs up a follower and the leader, and then verifies and restores a backup. Each
+command runs as a separate process, whose peak memory is reported. The nodes' memory is the highest
+`RssAnon` of any node.
 
-Commands run as people run them, as processes of their own. Memory of nodes is `RssAnon` of the one
-that has most, memory of a command the most that its process had. Service is that of a client which
-submits one task at a time: the longest time between two acknowledgements, meanwhile and in as many
-seconds before in which nothing else was done.
+Meanwhile, a client submits one task at a time. Its longest gap between two acknowledgements is
+compared with that of an equally long period without a backup.
 """
 
 from __future__ import annotations

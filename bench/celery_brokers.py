@@ -1,4 +1,4 @@
-"""One Celery program on three nodes of taskq and on one Redis, each as broker and result backend.
+"""Compares three taskq nodes with one Redis, as the broker and result backend of Celery.
 
 Needs the program `redis-server`. Rewrites the table of figures in docs/celery-reference.md.
 """

@@ -1,9 +1,14 @@
-"""What lanes and limits cost on three nodes: `python -m bench.flow [--held 100000]`.
+"""Measures the cost of lanes and limits on three nodes: `python -m bench.flow [--held 100000]`.
 
-Four queues take turns in one run. One has plain tasks. In the second each task has one of 20 lanes
-and a limit that is never reached. The third is as the second, behind tasks whose limit is closed.
-In the fourth, the lanes have a `lane_rate` that is never reached, in place of the limit.
-A turn submits tasks one by one, 200 under way, and then claims them in tens and completes them.
+Four queues are measured alternately:
+
+- The first has plain tasks.
+- In the second, each task has one of 20 lanes, and a limit that is never reached.
+- The third is like the second, but also has earlier tasks that a closed limit holds back.
+- The fourth replaces the limit with a `lane_rate` that is never reached.
+
+Each turn submits single tasks, with 200 requests in flight. It then claims the tasks in batches of
+ten, and completes them.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""`python -m bench.install`: how long `make run` and each way to install take.
+"""Measures the duration of `make run` and of each installation method.
 
-Each way starts with a fresh clone of the last commit, a new environment and empty caches. The ways
-with uv need it on PATH. A way that ends with "compile" takes minutes.
+Each method starts with a fresh clone of the last commit, a new environment and empty caches. The
+methods that use uv need it on PATH. Those whose names end with "compile" take minutes. Run it with
+`python -m bench.install`.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""`python -m bench.instructions`: the bytecode instructions that a life cycle executes, as JSON.
+"""Counts the bytecode instructions that submitting, claiming and completing a task executes.
 
-A count is the same on a busy machine as on an idle one, so a test can hold it to a bound
-(`tests/integration/compiled/test_builds.py`). Unlike a count of lines, it does not fall when the
-same work is written more densely. Compiled code executes no bytecode.
+The count does not depend on the machine's load, so a test can enforce a limit on it
+(`tests/integration/compiled/test_builds.py`). Unlike a count of lines, it does not reward dense
+code. Compiled code executes no bytecode. `python -m bench.instructions` prints the counts as JSON.
 """
 
 from __future__ import annotations

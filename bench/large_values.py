@@ -1,10 +1,10 @@
-"""Memory and elections under large values: `python -m bench.large_values [--size 16320KiB]`.
+"""Measures memory and elections under large values: `python -m bench.large_values`.
 
 Many clients, each with a connection of its own, load three nodes in three phases. They all submit
 the largest payload, then claim those tasks and complete them with the largest result, and then read
 such a result. The clients run in another process, so they delay neither the links nor the samples.
 
-The exit code is 1 if there was an election, or if a node took more memory than the chart allows.
+The exit code is 1 if there was an election, or if a node exceeded the Helm chart's memory limit.
 """
 
 from __future__ import annotations

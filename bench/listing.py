@@ -1,9 +1,10 @@
-"""What a listing costs among many kept tasks: `python -m bench.listing [--kept 1000000]`.
+"""Measures listings among many stored tasks: `python -m bench.listing [--kept 1000000]`.
 
-Completed tasks fill a state on disk through the machine and the overlay, as on a node. Ten tasks
-are of another queue, ten of another name, ten were cancelled. Then each question is asked after
-five starts, with store and machine opened anew each time: the median of the first answers, and that
-of all the next ones. The goal is 50 ms for both.
+The benchmark fills a state on disk with completed tasks, using the same code as a node. Ten tasks
+have another queue, ten have another name, and ten are cancelled.
+
+For each query, the store is reopened five times. The result is the median time of the first query
+after opening, and the median of the following queries. The goal is 50 ms for both.
 """
 
 from __future__ import annotations

@@ -1,19 +1,21 @@
-"""What applying costs a node: microseconds of CPU per life cycle and step, best of several passes.
+"""Measures the CPU time that the state machine needs for each step of a task's life cycle.
 
     python -m bench.machine_costs [--passes 15] [--cycles 10000] [--single] [--disk]
                                  [--profile STEP] [--levels 1 2]
 
-Entries are as the driver makes them under load: batches of 100 tasks of 100 bytes, or with --single
-submits and completions one by one and claims of 10; about 256 tasks to an entry, entries a few
-milliseconds apart; results of 20 bytes. They run through the machine over the real overlay, whose
-layers go to a dictionary or, with --disk, to LevelDB, once per pass. An entry holds commands of one
-kind, so that steps can be told apart, and 2,000 tasks wait or run at most. CPU is that of the
-thread: other processes disturb it little, and what they disturb is left out with all passes but
-the best. With `--levels` passes at several feature levels alternate, on a state each.
+The log entries resemble those of a loaded node. They have about 256 tasks each, and are a few
+milliseconds apart. Tasks come in batches of 100, with payloads of 100 bytes and results of 20
+bytes. With --single, submits and completions are separate commands, and claims take 10 tasks. Each
+entry has only one type of command, so that steps can be timed separately. At most 2,000 tasks are
+waiting or running.
 
-    decode     what the steps spend on `decode_entry` (part of them)
-    answer     what only the leader does: payloads for the workers' replies
-    write      freezing a layer and writing it (in an executor of its own on a node)
+Writes go through the node's real overlay. Once per pass, they are flushed to a dictionary, or with
+--disk to LevelDB. The result is the thread's CPU time in the best pass, so other processes hardly
+affect it. With --levels, passes alternate between feature levels, each with its own state.
+
+- `decode` is the part of the steps' time that is spent in `decode_entry`.
+- `answer` is the leader's additional work of adding payloads to the workers' replies.
+- `write` is the flush, which a node runs in a separate thread.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""From a commit to its task, and a backlog of rows: `python -m bench.outbox [--backlog 1000000]`.
+"""Measures the outbox's latency and backlog: `python -m bench.outbox [--backlog 1000000]`.
 
-Three nodes, a PostgreSQL of its own, and `taskq outbox relay`. One transaction at a time adds one
-task. The time runs from the return of the commit until a waiting claim has returned the task.
+The benchmark runs three nodes, a private PostgreSQL, and `taskq outbox relay`. Sequential
+transactions add one task each. The latency lasts from the end of the commit until a waiting claim
+returns the task.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""`python -m bench.output`: how soon what runs write reaches their readers, on three nodes.
+"""Measures how soon task output reaches its readers on three nodes: `python -m bench.output`.
 
-One worker runs coroutines that each write 20 pieces a second, and one program follows them all. A
-piece holds the time at which it was written. Every second round has a further reader that hangs:
-while the runs write, it asks for all their streams and for 50 MiB of another, and reads nothing.
+One worker runs coroutines that each write 20 timestamps per second, and one program follows all
+their streams. Every second round adds a stalled reader. That reader requests all these streams and
+50 MiB of another stream, but reads nothing.
 """
 
 from __future__ import annotations

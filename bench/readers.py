@@ -1,7 +1,7 @@
-"""`python -m bench.readers`: how long a stored answer takes to read beside many idle readers.
+"""Measures whether many idle readers slow down other reads: `python -m bench.readers`.
 
-One program follows the streams and results of delayed tasks on three nodes, half of each kind.
-Before, meanwhile and afterwards it reads the stream and the result of a task that has ended.
+One program waits on many delayed tasks on three nodes, half for output and half for results.
+Before, during and after that, it times reading the output and the result of a finished task.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""REST and gRPC beside the port for clients: `python -m bench.rest [--secs 2] [--runs 3]`.
+"""Compares REST and gRPC with the binary protocol: `python -m bench.rest [--secs 2] [--runs 3]`.
 
-Submits per second by REST and by gRPC, one in a request and 100 in a request, 32 requests at a
-time. And single submits on the port for clients, at a node with an idle gateway and at one
-without, in turn: the median of the ratios says what an idle gateway costs.
+It measures submits per second through REST and gRPC, with 1 or 100 tasks per request and 32
+concurrent requests.
+
+It also measures the cost of an idle gateway. Single submits through the binary protocol alternate
+between nodes with and without a gateway, and the median ratio is reported.
 """
 
 from __future__ import annotations

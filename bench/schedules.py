@@ -1,8 +1,8 @@
-"""Schedules on three real nodes: `python -m bench.schedules kills|burst`.
+"""Measures schedules on three real nodes: `python -m bench.schedules kills|burst`.
 
-kills   1,000 schedules are due every second, and the leader is killed every second (or as soon as
-        there is one again) and started anew. The goal: each due time has exactly one task.
-burst   10,000 schedules are due at the same moment. The goal: a client sees all tasks within 1 s.
+- `kills`: 1,000 schedules are due every second. The leader is killed and restarted every second, or
+  as soon as there is a new one. The goal is exactly one task for each due time.
+- `burst`: 10,000 schedules are due at once. The goal is that a client sees all tasks within 1 s.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""`python -m bench.search`: what a search costs among a million tasks, on a real node.
+"""Measures searches among a million tasks on a real node: `python -m bench.search`.
 
-The tasks are those of a shop. Each has its order as a tag, every second one also `region:eu`, and
-all keep their arguments. Most have completed; one in a thousand is dead, and as many wait for a
-retry. Order 4711 is dead. The last thousand tasks have not run.
+The tasks model a shop. Each is tagged with its order, half are also tagged `region:eu`, and all
+keep their arguments. Most have completed. One in a thousand is dead, including order 4711, and
+equally many wait for a retry. The last thousand tasks have not run.
 
-Each question is asked after a restart, and then several times more. The goal for a tag is 50 ms.
-With `--folder` the data stay, and a later run uses them without filling.
+Each query runs once after a restart, and then several more times. The goal for a search by tag is
+50 ms. With `--folder`, the data is kept for later runs.
 """
 
 from __future__ import annotations

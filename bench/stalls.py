@@ -1,10 +1,11 @@
-"""Whether any request stalls a cluster: `python -m bench.stalls [--dead 100000] [--ids uuid4]`.
+"""Checks whether any request stalls a cluster: `python -m bench.stalls [--dead 100000]`.
 
-Three nodes run tasks all the time, and retention removes as many as end. Again and again there is a
-burst of large batches, output and fan-outs. Dead letters are made and deleted. Then every listing
-and every view of the web page is asked for, a follower is restarted, and all is asked of that node.
-Then the same for the leader, which hands over when it is stopped. Meanwhile it counts elections,
-without that one, and times each submit.
+Three nodes run tasks continuously, while retention removes ended tasks at the same rate. There are
+repeated bursts of large batches, output and fan-outs. Dead letters are created and deleted.
+
+The benchmark then requests every listing and every view of the web UI. It repeats these requests on
+a follower and on the leader, each just after a restart. Throughout, it times each submit, and
+counts elections other than the leader's planned handover.
 """
 
 from __future__ import annotations

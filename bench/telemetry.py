@@ -1,9 +1,9 @@
-"""What OpenTelemetry costs: `python -m bench.telemetry [--tasks 10000] [--runs 5]`.
+"""Measures the cost of OpenTelemetry: `python -m bench.telemetry [--tasks 10000] [--runs 5]`.
 
-Submits and no-op runs in three kinds of programs: one without the library, one that has imported it
-and configured nothing, and one that records every span. They take turns. Processor time says more
-than the rate if the machine has other work. The last column is the time of all the points at which
-taskq asks whether to record, for one task, without anything else.
+Three programs alternately submit and run no-op tasks. The first does not use the library, the
+second only imports it, and the third records every span. On a busy machine, CPU time is more
+reliable than the rate. The last column is the time per task that taskq spends checking whether to
+record.
 """
 
 from __future__ import annotations

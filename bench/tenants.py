@@ -1,10 +1,11 @@
-"""Two tenants on one gateway: `python -m bench.tenants [--turns 5] [--secs 5] [--only bodies]`.
+"""Measures how a noisy tenant affects a quiet one on the same gateway: `python -m bench.tenants`.
 
-The quiet tenant submits, claims and completes tasks by REST. It begins a task every 20 ms, whether
-or not the last one is done, and times each request. In every other turn a noisy tenant, in another
-process, has 800 waiting calls, ends 50 tasks a second whose webhook receivers are dead, and sends
-the largest bodies one after the other. The goal: the median p99 beside it is at most twice the
-median p99 alone.
+The quiet tenant submits, claims and completes tasks through REST, and times each request. It begins
+a task every 20 ms, even if the previous one is unfinished.
+
+The noisy tenant runs in another process during every second turn. It keeps 800 calls waiting, ends
+50 tasks per second whose webhook receivers are down, and continuously sends bodies of the maximum
+size. The goal is that it at most doubles the quiet tenant's median p99 latency.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""`python -m bench.where`: where the processors' time goes under the load of `bench.peers`.
+"""Shows which threads use the CPU under the load of `bench.peers`: `python -m bench.where`.
 
-It reads what the kernel has counted for each thread, so it measures the compiled build undisturbed.
+It reads the kernel's counters, so it can measure the compiled build without slowing it down.
 """
 
 from __future__ import annotations

@@ -1,15 +1,15 @@
-"""`python -m bench.workers`: no-op tasks per second of a worker with two slots, ours and theirs.
+"""Measures the no-op tasks per second of a worker with two slots: `python -m bench.workers`.
 
-Ours: `taskq worker` against a cluster of three nodes, synced to disk. Theirs (with `--theirs`, the
-folder of an environment that has `celery[redis]`, `rq` and `dramatiq[redis]`, and with
-`redis-server` on the path): the same against one Redis that keeps nothing on disk. With
-`--before`, also the worker and the nodes of an earlier commit. Ours also runs plain tasks of an
-app that has lanes, tasks in 20 lanes, and tasks under a limit that is never full.
+`taskq worker` uses three nodes that sync to disk. It also runs plain tasks of an app with lanes,
+tasks in 20 lanes, and tasks under a limit that is never reached. `--before` adds the worker and
+nodes of an earlier commit.
 
-Every system gets all its tasks into its queue, then its worker is started; the rate is
-over the time from the first tenth done to all done, so that starting does not count. Systems take
-turns, one run each, so that they share whatever else the machine does. Processor time is that of
-the worker with its children, and of the brokers, for each task.
+`--theirs` adds other task queues, which use one Redis without persistence. It names an environment
+with `celery[redis]`, `rq` and `dramatiq[redis]`, and needs `redis-server` on PATH.
+
+All tasks are queued before the worker starts. The rate excludes the first tenth of the tasks, so
+that start-up does not count. The systems run alternately, so that noise affects them equally. CPU
+time per task is reported for the worker with its children, and for the brokers.
 """
 
 from __future__ import annotations

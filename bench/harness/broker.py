@@ -1,4 +1,4 @@
-"""Broker processes to be measured: started on loopback with data folders of their own."""
+"""Starts the nodes to be measured, on loopback and with their own data folders."""
 
 from __future__ import annotations
 

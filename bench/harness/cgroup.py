@@ -1,4 +1,4 @@
-"""A hard limit on the memory of processes: a control group for each, version 1 or 2. Needs root."""
+"""Limits the memory of each process with a control group (version 1 or 2). Needs root."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A bare connection to one node, which stays there whoever leads: to measure a node itself."""
+"""A connection that stays on one node instead of following the leader, to measure that node."""
 
 from __future__ import annotations
 

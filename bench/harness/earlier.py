@@ -1,4 +1,4 @@
-"""The sources of an earlier commit, and nodes that run them."""
+"""Exports the sources of an earlier commit, and starts nodes from them."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The loads: what a client process does to the broker, and what is counted.
+"""Defines the basic loads of `python -m bench`, and the figures that they report.
 
-All go through the public client, on one connection each where it says so. Payloads are 100 bytes
-unless it says otherwise; every acknowledgement means "on disk" (durability fsync).
+The loads use the public client, and payloads of 100 bytes unless stated otherwise. Every task is
+synced to disk before it is acknowledged.
 """
 
 from __future__ import annotations

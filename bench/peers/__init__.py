@@ -1,1 +1,1 @@
-"""taskq beside RabbitMQ and NATS JetStream, in turns on one machine: `python -m bench.peers`."""
+"""Compares taskq with other brokers, such as RabbitMQ and NATS: `python -m bench.peers`."""

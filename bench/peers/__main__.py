@@ -1,4 +1,4 @@
-"""`python -m bench.peers`: tables, and JSON in the last line."""
+"""Compares taskq with other brokers (peers), and prints tables followed by one line of JSON."""
 
 from __future__ import annotations
 
@@ -23,10 +23,12 @@ _COUNT = click.IntRange(1)
 @click.option("--only", multiple=True, type=click.Choice(PARTS), help="Only this table.")
 @click.option("--rounds", default=3, type=_COUNT, help="Runs of each system under each load.")
 @click.option("--secs", default=2.0, type=click.FloatRange(0.5), help="Length of a run of batches.")
-@click.option("--against", multiple=True, help="A commit (pure Python) or folder that takes turns.")
+@click.option("--against", multiple=True, help="A commit (pure Python) or folder to compare with.")
 @click.option("--peers/--no-peers", default=True, help="Measure the other systems, too.")
-@click.option("--programs", default=installed.FOLDER, type=Path, help="The folder of the peers.")
-@click.option("--further", "is_further", is_flag=True, help="Instead, the loads for taskq alone.")
+@click.option(
+    "--programs", default=installed.FOLDER, type=Path, help="Where the other systems are installed."
+)
+@click.option("--further", "is_further", is_flag=True, help="Run the taskq-only loads instead.")
 @click.option("--waiting", default=1_000_000, type=_COUNT, help="With --further: the backlog.")
 @click.option("--idle", default=1_000, type=_COUNT, help="With --further: idle workers.")
 @click.option("--keep/--no-keep", default=True, help="Keep the figures, if peers were measured.")
@@ -44,16 +46,17 @@ def main(
     keep: bool,
 ) -> None:
     """Measure taskq, Celery on Redis, RabbitMQ and NATS JetStream in turns, on loopback."""
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are ended
-    whole = circumstances()
-    shared = dict(whole)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # Stop the servers on SIGTERM, too.
+    all_results = circumstances()
+    shared = dict(all_results)
 
     def report(part: str, figures: dict[str, Any]) -> None:
         row = {**shared, "part": part, **figures}
         if keep and peers:
             save("peers", row)
         print(*tables(row), sep="\n", flush=True)
-        whole.update(figures, versions=whole.get("versions", {}) | figures.get("versions", {}))
+        versions = all_results.get("versions", {}) | figures.get("versions", {})
+        all_results.update(figures, versions=versions)
 
     if is_further:
         report("further", further.measure(rounds, secs, waiting, idle))
@@ -61,16 +64,19 @@ def main(
         with tempfile.TemporaryDirectory(prefix="taskq-peers-") as name:
             home = Path(name)
             others = dict(_tree_of(source, home) for source in against)
-            trees = {ours.NAME: ROOT} | {f"{ours.NAME} at {at}": others[at] for at in others}
-            found = programs.absolute() if peers else None
+            trees = {ours.NAME: ROOT}
+            for commit, tree in others.items():
+                trees[f"{ours.NAME} at {commit}"] = tree
+            peers_folder = programs.absolute() if peers else None
             for part, figures in comparison.measure(
-                only or PARTS, trees, found, home, rounds, secs
+                only or PARTS, trees, peers_folder, home, rounds, secs
             ):
                 report(part, figures)
-    print(json.dumps(whole))
+    print(json.dumps(all_results))
 
 
 def _tree_of(source: str, home: Path) -> tuple[str, Path]:
+    """Returns the commit and the source folder for a value of `--against`."""
     try:
         return tree_of(source, home)
     except subprocess.CalledProcessError:

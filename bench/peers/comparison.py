@@ -1,4 +1,4 @@
-"""All systems under each load, in turns, so that a slow minute of the machine hits all alike."""
+"""Runs each load on all systems alternately, so that noise on the machine affects them equally."""
 
 from __future__ import annotations
 

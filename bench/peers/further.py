@@ -1,4 +1,4 @@
-"""Loads for taskq alone: the start of a run, and life cycles under other conditions, in turns."""
+"""Loads that run only on taskq: the delay until a task starts, and throughput in special cases."""
 
 from __future__ import annotations
 

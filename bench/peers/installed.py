@@ -1,4 +1,4 @@
-"""The programs of the peers: where they are, and how to install them."""
+"""Locates the executables of the other brokers, and explains how to install missing ones."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""NATS JetStream: a work queue in files on three nodes, and the client nats-py.
+"""Runs NATS JetStream with a file-backed work queue on three nodes, and the client nats-py.
 
 By default it confirms a task before the task is synced to disk.
 """

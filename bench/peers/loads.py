@@ -1,4 +1,4 @@
-"""The loads that every system gets alike."""
+"""Defines the loads that run identically on every system."""
 
 from __future__ import annotations
 

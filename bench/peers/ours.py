@@ -1,4 +1,4 @@
-"""taskq: three nodes with default settings, through the public client."""
+"""Runs taskq for the comparison, with three nodes, default settings and the public client."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The plain program: a blocking caller and a worker of four processes, with default settings."""
+"""Measures an ordinary program: a blocking caller, and a default worker with four processes."""
 
 from __future__ import annotations
 

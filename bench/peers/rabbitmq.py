@@ -1,4 +1,4 @@
-"""RabbitMQ: a quorum queue on three nodes, publisher confirms, and the client pika."""
+"""Runs RabbitMQ with a quorum queue on three nodes, publisher confirms, and the client pika."""
 
 from __future__ import annotations
 

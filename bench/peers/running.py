@@ -1,4 +1,4 @@
-"""A caller that runs loads when it is told to, and its worker."""
+"""Controls a worker process, and a caller process that runs loads on request."""
 
 from __future__ import annotations
 

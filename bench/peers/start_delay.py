@@ -1,4 +1,4 @@
-"""The time from the call of `submit` to the start of the function in a real worker."""
+"""Measures the time from calling `submit` until the function starts in a real worker."""
 
 from __future__ import annotations
 

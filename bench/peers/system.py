@@ -1,4 +1,4 @@
-"""What the loads need of a system under test, and the processes of its servers."""
+"""Defines the interface between the loads and a measured system, and manages its servers."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""A heavy app in a worker with `--preload`, and in Celery's prefork pool."""
+"""Compares `--preload` with Celery's prefork pool, for an app that imports large packages."""

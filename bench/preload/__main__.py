@@ -1,4 +1,4 @@
-"""The memory of a worker with a heavy app, and the processor time of its start, next to Celery's.
+"""Compares the memory and start-up CPU time of taskq and Celery workers that load a large app.
 
 Both workers import pandas, SciPy and Django, and have four slots. Four tasks first wait for each
 other, so that every slot has a process; then each process computes with these packages. The figures
@@ -77,7 +77,7 @@ def running(command: Sequence[str], variables: dict[str, str]) -> Iterator[int]:
 
 
 def measure(system: System, variables: dict[str, str]) -> Figures:
-    """Starts a worker whose tasks are waiting for it."""
+    """Submits one task per slot, starts the worker, and measures its memory and start-up cost."""
     with tempfile.TemporaryDirectory() as folder:
         waits = [system.submit(folder) for _ in range(SLOT_COUNT)]
         with running([sys.executable, "-m", *system.command.split()], variables) as pid:
@@ -91,7 +91,7 @@ def measure(system: System, variables: dict[str, str]) -> Figures:
 
 
 def _wait_for_slots(folder: Path, worker: psutil.Process) -> None:
-    """Each process leaves a file when its task begins."""
+    """Waits until each slot has started a task. Each task creates a file in `folder`."""
     deadline = time.monotonic() + TIMEOUT_SECS
     while len(os.listdir(folder)) < SLOT_COUNT:
         if time.monotonic() > deadline or worker.status() == psutil.STATUS_ZOMBIE:
@@ -100,7 +100,7 @@ def _wait_for_slots(folder: Path, worker: psutil.Process) -> None:
 
 
 def _cpu_secs(process: psutil.Process) -> float:
-    """Its processor time, with that of its children that have exited."""
+    """Returns the CPU time of a process, including that of its children that have exited."""
     times = process.cpu_times()
     return times.user + times.system + times.children_user + times.children_system
 
@@ -137,7 +137,7 @@ def _submit_to_celery(caller: Celery, folder: str) -> Callable[[], object]:
 
 @contextmanager
 def _redis(program: str) -> Iterator[str]:
-    """A Redis that keeps nothing on disk. Yields its URL."""
+    """Runs a Redis without persistence, and yields its URL."""
     port = free_port()
     with running([program, "--bind", "127.0.0.1", "--port", str(port), "--save", ""], {}):
         yield f"redis://127.0.0.1:{port}"
@@ -145,7 +145,7 @@ def _redis(program: str) -> Iterator[str]:
 
 @click.command(help=__doc__)
 @click.option("--rounds", type=click.IntRange(1), default=5, show_default=True)
-@click.option("--redis", default="redis-server", show_default=True, help="The program.")
+@click.option("--redis", default="redis-server", show_default=True, help="The Redis executable.")
 @click.option("--no-keep", is_flag=True, help="Do not save the result.")
 def main(*, rounds: int, redis: str, no_keep: bool) -> None:
     if shutil.which(redis) is None:

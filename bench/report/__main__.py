@@ -1,4 +1,4 @@
-"""`make bench-all`: runs the benchmarks that the present code has no results of."""
+"""Runs the benchmarks that have no results for the current code. Used by `make bench-all`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from taskq.compiled import BUILD
 
 @click.command()
 @click.argument(
-    "names", nargs=-1, type=click.Choice([one.name for one in PARTS]), metavar="[PART]..."
+    "names", nargs=-1, type=click.Choice([part.name for part in PARTS]), metavar="[PART]..."
 )
 @click.option("--again", is_flag=True, help="Also run parts that are done.")
 @click.option("--list", "is_listing", is_flag=True, help="Show the parts, and run none.")
@@ -26,9 +26,9 @@ from taskq.compiled import BUILD
 def main(*, names: tuple[str, ...], again: bool, is_listing: bool, is_page_only: bool) -> None:
     """Run the named benchmarks, or all, one after the other.
 
-    Each keeps its results when it ends. A part is done until taskq/ or cluster/ changes, so the
-    same command continues after an interruption. The exit code is 1 if a part kept no result; a
-    missed goal is a result.
+    Each part saves its results when it ends, and counts as done until taskq/ or cluster/ changes.
+    The same command therefore resumes after an interruption. The exit code is 1 if a part saved no
+    result. Missing a goal does not count as a failure.
     """
     if is_page_only:
         record.write_page()
@@ -43,20 +43,29 @@ def main(*, names: tuple[str, ...], again: bool, is_listing: bool, is_page_only:
         return
     if not BUILD.is_compiled:
         raise click.ClickException("the nodes would run as pure Python. Run `make compile` first")
-    if failed := [part.name for part in due if not _run(part)]:
+    failed = []
+    for part in due:
+        if not _run(part):
+            failed.append(part.name)
+    if failed:
         raise click.ClickException(f"no result of {', '.join(failed)}; the errors are above")
 
 
 def _is_done(part: Part) -> bool:
+    """Returns whether the part has results for the current code."""
     rows = part.rows(record.results(), stamp.version())
     return bool(rows) and all(map(record.is_of_present_code, rows))
 
 
 def _run(part: Part) -> bool:
-    """Whether it kept a result. Its exit code does not tell: that is also 1 for a missed goal."""
+    """Runs a part, and returns whether it has saved a result.
+
+    The part's exit code cannot show this, because it is also 1 for a missed goal.
+    """
     print(f"\n== {part.name}", flush=True)
-    before, began = record.results().get(part.file), time.monotonic()
-    # Two parts look for redis-server there.
+    before = record.results().get(part.file)
+    began = time.monotonic()
+    # Some parts need the redis-server that is installed in this folder.
     path = os.pathsep.join([os.environ["PATH"], str(installed.FOLDER / "bin")])
     command = [sys.executable, "-m", *part.command.split()]
     subprocess.run(command, cwd=record.ROOT, env={**os.environ, "PATH": path}, check=False)

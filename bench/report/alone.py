@@ -1,4 +1,4 @@
-"""The lines of RESULTS.md that have no rival, and their goals. Pure."""
+"""Builds the rows of RESULTS.md that measure only taskq, and checks their goals."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The lines of RESULTS.md that have a rival. Pure."""
+"""Builds the rows of RESULTS.md that compare taskq with another system."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rows of tables, and goals, as Markdown."""
+"""Formats table rows and goals as Markdown."""
 
 from __future__ import annotations
 

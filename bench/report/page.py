@@ -1,4 +1,4 @@
-"""bench/RESULTS.md: one line for each figure that counts for the present version. Pure."""
+"""Renders `bench/RESULTS.md`, with one row for each result that applies to the current version."""
 
 from __future__ import annotations
 

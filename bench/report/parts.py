@@ -1,4 +1,4 @@
-"""The benchmarks that `make bench-all` runs: the command of each, and where its results are."""
+"""Lists the benchmarks of `make bench-all`, each with its command and its file of results."""
 
 from __future__ import annotations
 

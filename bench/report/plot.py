@@ -1,4 +1,4 @@
-"""bench/rivals.svg, which the README shows: taskq beside its best rivals in six loads. Pure."""
+"""Renders `bench/rivals.svg` for the README, which compares taskq with the best other systems."""
 
 from __future__ import annotations
 

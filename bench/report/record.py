@@ -1,4 +1,4 @@
-"""What was measured, kept: the newest line of JSON of each load, and the page made of them."""
+"""Stores the latest result of each load as a line of JSON, and regenerates RESULTS.md."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The lines of RESULTS.md for `bench.speed`. Pure.
+"""Builds the rows of RESULTS.md for `bench.speed`.
 
-A row that was measured in turns with another version of taskq names that version in `against`.
+If a result includes a comparison with another version of taskq, `against` names that version.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""What a task and a step cost in processor time, disk and memory: `python -m bench.sizing`."""
+"""Measures the CPU time, disk space and memory per task and step: `python -m bench.sizing`."""

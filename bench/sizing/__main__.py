@@ -1,4 +1,4 @@
-"""`python -m bench.sizing`: measures, and rewrites the tables of docs/operations/sizing.md."""
+"""Runs the sizing benchmark, and updates the tables in docs/operations/sizing.md."""
 
 from __future__ import annotations
 
@@ -22,14 +22,15 @@ SIZES = (100, KIB)
 @click.option("--keep/--no-keep", default=True, help="Keep the figures, and rewrite the page.")
 def main(*, scale: float, keep: bool) -> None:
     """Measure processor time, disk and memory for a task and a step, and idle processes."""
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are ended
-    found: dict[str, dict[str, Any]] = {str(size): {} for size in SIZES}
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # Stop the servers on SIGTERM, too.
+    results: dict[str, dict[str, Any]] = {str(size): {} for size in SIZES}
     for size in SIZES:
         for name, load in loads.loads_of(size).items():
-            figures = loads.measure(load._replace(submits=max(round(load.submits * scale), 1)))
-            found[str(size)][name] = figures
+            submits = max(round(load.submits * scale), 1)
+            figures = loads.measure(load._replace(submits=submits))
+            results[str(size)][name] = figures
             print(f"{name}, {size} B: {figures['rate']:,.0f}/s", file=sys.stderr)
-    row = finish("sizing", {"loads": found, "idle": loads.idle(loads.IDLE_SECS)}, keep=keep)
+    row = finish("sizing", {"loads": results, "idle": loads.idle(loads.IDLE_SECS)}, keep=keep)
     if keep:
         PAGE.write_text(with_tables(PAGE.read_text("utf-8"), row), "utf-8")
 

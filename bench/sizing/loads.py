@@ -1,7 +1,7 @@
-"""The loads, each on three new nodes with default settings, and what is read from the processes.
+"""Runs each sizing load on three new nodes with default settings, and measures the processes.
 
-Memory is `RssAnon`. Disk is the size of a follower's state after a clean stop: as the node left it,
-and after a compaction of all of it, which leaves each record once.
+Memory is `RssAnon`. Disk space is the size of a follower's state after a clean stop. It is measured
+before and after a full compaction, which leaves one copy of each record.
 """
 
 from __future__ import annotations

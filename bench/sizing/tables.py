@@ -1,4 +1,4 @@
-"""The tables of docs/operations/sizing.md. Pure."""
+"""Renders the tables of docs/operations/sizing.md."""
 
 from __future__ import annotations
 

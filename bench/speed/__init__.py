@@ -1,1 +1,1 @@
-"""Loads of a cluster that is in use, measured in turns with another version of taskq."""
+"""Benchmarks of a cluster under realistic use, which alternate with another version of taskq."""

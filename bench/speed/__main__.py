@@ -1,4 +1,4 @@
-"""`python -m bench.speed`: for each part, its figures and goals, and a line of JSON."""
+"""Runs the speed benchmarks, and prints the figures, goals and a line of JSON for each."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from bench.speed.plan import Plan
 from bench.workflows import systems
 from bench.workflows.tables import TEMPORAL
 
-# The quickest first.
+# The benchmarks by name, ordered from the quickest to the slowest.
 _PARTS = {
     "imports": programs.imports,
     "loop": programs.loop,
@@ -32,7 +32,7 @@ _PARTS = {
 
 @click.command(context_settings={"show_default": True})
 @click.option("--only", multiple=True, type=click.Choice(list(_PARTS)), help="Only this part.")
-@click.option("--against", help="A commit (pure Python) or folder that takes turns.")
+@click.option("--against", help="A commit (pure Python) or folder to compare with.")
 @click.option("--rounds", default=3, type=click.IntRange(1), help="Turns of each system.")
 @click.option("--secs", default=8.0, type=click.FloatRange(0.5), help="Length of a cluster's turn.")
 @click.option("--scale", default=1.0, type=click.FloatRange(0.01, 1), help="Shrinks the loads.")
@@ -49,7 +49,7 @@ def main(
     keep: bool,
 ) -> None:
     """Measure a cluster that is in use, in turns with another version and with other systems."""
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are ended
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # Stop the servers on SIGTERM, too.
     parts = only or tuple(_PARTS)
     if peers and "aged" in parts:
         installed.check(installed.FOLDER, [installed.RABBITMQ, installed.NATS])
@@ -70,7 +70,10 @@ def main(
 
 
 def _other_version(source: str, home: Path) -> tuple[str, Path]:
-    """Returns its name and sources. Raises UsageError if it is not built like this version."""
+    """Returns the display name and the source folder of the version to compare with.
+
+    Raises UsageError unless both versions are compiled, or both are pure Python.
+    """
     try:
         commit, tree = tree_of(source, home)
     except subprocess.CalledProcessError:

@@ -1,4 +1,4 @@
-"""What a run of `bench.speed` compares, and at which size."""
+"""Specifies the systems that a run of `bench.speed` compares, and the size of its loads."""
 
 from __future__ import annotations
 

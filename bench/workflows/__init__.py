@@ -1,1 +1,1 @@
-"""Workflows on taskq, beside DBOS, Celery and Temporal: `python -m bench.workflows`."""
+"""Compares taskq's workflows with DBOS, Celery and Temporal: `python -m bench.workflows`."""

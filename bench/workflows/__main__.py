@@ -1,4 +1,4 @@
-"""`python -m bench.workflows`: tables, and JSON in the last line."""
+"""Runs the workflow benchmarks, and prints tables followed by one line of JSON."""
 
 from __future__ import annotations
 
@@ -22,22 +22,25 @@ from bench.workflows import sleepers, systems
 from bench.workflows.tables import CELERY, DBOS, OURS, PARTS, TEMPORAL, tables
 
 _COUNT = click.IntRange(1)
-# Loads that share their servers, the other systems in them, and what a version of taskq needs.
+# Groups of loads that share their servers. Each has the loads, the other systems to compare with,
+# and a source path that exists only in the versions of taskq that support these loads.
 _GROUPS = (
     (("steps", "fan-out"), (DBOS, CELERY, TEMPORAL), "taskq/workflows"),
     (("talking",), (TEMPORAL,), "taskq/app/values.py"),
     (("waits",), (), "taskq/workflows"),
 )
-# Turns in each round, for a difference that is smaller than that between two turns.
+# The load "plain" runs this many times per round, because its effect is smaller than the noise.
 _PLAIN_TURNS = 5
 
 
 @click.command(context_settings={"show_default": True})
 @click.option("--only", multiple=True, type=click.Choice(PARTS), help="Only this table.")
 @click.option("--rounds", default=3, type=_COUNT, help="Runs of each system under each load.")
-@click.option("--against", multiple=True, help="A commit (pure Python) or folder that takes turns.")
+@click.option("--against", multiple=True, help="A commit (pure Python) or folder to compare with.")
 @click.option("--peers/--no-peers", default=True, help="Measure the other systems, too.")
-@click.option("--programs", default=systems.FOLDER, type=Path, help="The folder of the peers.")
+@click.option(
+    "--programs", default=systems.FOLDER, type=Path, help="Where the other systems are installed."
+)
 @click.option("--sleepers", "count", default=1_000_000, type=_COUNT, help="Sleeping workflows.")
 @click.option("--keep/--no-keep", default=True, help="Keep the figures, if peers were measured.")
 def main(
@@ -51,11 +54,12 @@ def main(
     keep: bool,
 ) -> None:
     """Measure workflows on taskq, DBOS, Celery and Temporal in turns, on loopback."""
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are ended
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # Stop the servers on SIGTERM, too.
     if "plain" in only and not against:
         raise click.UsageError("--only plain needs --against: a version without workflows")
     parts = only or [part for part in PARTS if part != "plain" or against]
-    shared, rows = circumstances(), []
+    shared = circumstances()
+    rows = []
     folder = programs.absolute() if peers else None
     with tempfile.TemporaryDirectory(prefix="taskq-workflows-") as home:
         others = dict(tree_of(source, Path(home)) for source in against)
@@ -71,15 +75,21 @@ def main(
 def _measure(
     parts: Collection[str], rounds: int, trees: Mapping[str, Path], peers: Path | None, count: int
 ) -> Iterator[tuple[str, dict[str, Any]]]:
-    """`trees`: the sources of taskq by name. `peers`: the folder of the others, if any."""
-    for loads, rivals, needed in _GROUPS:
+    """Runs the selected parts, and yields the name and the results of each.
+
+    `trees` has the source folder of each version of taskq. `peers` is the folder in which the other
+    systems are installed, or None to skip them. `count` is the number of sleeping workflows.
+    """
+    for loads, rivals, required_path in _GROUPS:
         if wanted := [load for load in loads if load in parts]:
             with ExitStack() as stack:
-                able = {name: tree for name, tree in trees.items() if (tree / needed).exists()}
-                running = _start(stack, able, peers if rivals else None, rivals)
+                supported = {
+                    name: tree for name, tree in trees.items() if (tree / required_path).exists()
+                }
+                running = _start(stack, supported, peers if rivals else None, rivals)
                 versions = {name: program.version for name, program in running.items()}
                 for load in wanted:
-                    turns = {name: partial(one.run, load) for name, one in running.items()}
+                    turns = {name: partial(program.run, load) for name, program in running.items()}
                     yield load, {"versions": versions, "figures": medians_of(turns, rounds)}
     if "sleepers" in parts:
         yield "sleepers", sleepers.measure(count, rounds)
@@ -87,16 +97,20 @@ def _measure(
         with ExitStack() as stack:
             nodes = [ours.start_from(stack, name, tree) for name, tree in trees.items()]
             figures = in_turns(nodes, _PLAIN_TURNS * rounds, partial(life_cycles, size=100, secs=2))
-        yield "plain", {"versions": {one.name: one.version for one in nodes}, "figures": figures}
+        versions = {system.name: system.version for system in nodes}
+        yield "plain", {"versions": versions, "figures": figures}
 
 
 def _start(
     stack: ExitStack, trees: Mapping[str, Path], peers: Path | None, rivals: Sequence[str]
 ) -> dict[str, systems.Program]:
+    """Starts each system with its program, and returns the programs by name."""
     if peers is not None:
         systems.check(peers, rivals)
     running = {name: systems.on_taskq(stack, tree) for name, tree in trees.items()}
-    return running if peers is None else running | systems.start_peers(stack, peers, rivals)
+    if peers is not None:
+        running |= systems.start_peers(stack, peers, rivals)
+    return running
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""`python -m bench.workflows.coroutines`: what async workflows cost a worker, by version.
+"""Compares the cost of async workflows between versions: `python -m bench.workflows.coroutines`.
 
 The loads run on the test broker, so the figures are processor time without a network or a disk.
 A difference between two versions looks larger here than on a cluster.

@@ -1,8 +1,8 @@
-"""Many sleeping workflows, beside as many waiting tasks: memory, and the start after a kill.
+"""Compares the memory and restart time of many sleeping workflows with those of waiting tasks.
 
-The sleepers are made by the commands that a worker sends for a workflow that begins with `sleep`.
-Memory is `RssAnon` of the node that has most. A start lasts from that of the processes until a new
-task has been submitted and completed. Only one of the two clusters runs at a time.
+The benchmark sends the same commands as a worker does for a workflow that begins with `sleep`.
+Memory is the highest `RssAnon` of any node. A restart lasts from starting the killed processes
+until a new task has been submitted and completed. Only one of the two clusters runs at a time.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A measurement of `bench.workflows` as Markdown with every run, for the terminal. Pure."""
+"""Formats all runs of `bench.workflows` as Markdown tables for the terminal."""
 
 from __future__ import annotations
 

@@ -1,2 +1,5 @@
-"""The plain program, once for each system. Its processes run in this folder, and import nothing
-from `bench`, so that they can use the taskq of another commit."""
+"""The same ordinary program, written once for each system.
+
+The programs run in this folder. They import nothing from `bench`, so that they can use taskq from
+another commit.
+"""

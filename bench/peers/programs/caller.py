@@ -1,4 +1,4 @@
-"""The part of the plain program that is the same for every system."""
+"""The caller's measuring loops, which the programs of all systems share."""
 
 from __future__ import annotations
 

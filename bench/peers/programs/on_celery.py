@@ -1,4 +1,4 @@
-"""The same app in Celery. The environment names its broker and its result backend."""
+"""The benchmark app for Celery. Environment variables select its broker and result backend."""
 
 from caller import serve  # type: ignore[import-not-found]
 from celery import Celery

@@ -1,4 +1,4 @@
-"""An app like that of the README."""
+"""The benchmark app for taskq, which resembles the example in the README."""
 
 import time
 from collections.abc import Callable

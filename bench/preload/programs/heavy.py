@@ -1,4 +1,4 @@
-"""What the app imports, and what its task does."""
+"""The large imports and the task function that both benchmark apps share."""
 
 import importlib
 import os

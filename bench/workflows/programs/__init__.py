@@ -1,2 +1,5 @@
-"""The same workflows, once for each system. Their processes run in this folder and import nothing
-from `bench`: the peers have a Python environment of their own."""
+"""The same workflows, written once for each system.
+
+The programs run in this folder. They import nothing from `bench`, because the other systems have
+their own Python environment.
+"""

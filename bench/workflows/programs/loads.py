@@ -1,4 +1,4 @@
-"""The part of the programs that is the same for every system."""
+"""The measuring loops that the workflow programs of all systems share."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A chain and a chord. The environment names the broker and the result backend."""
+"""The benchmark workflows for Celery, as a chain and a chord.
+
+Environment variables select the broker and the result backend.
+"""
 
 from typing import Any
 

@@ -1,4 +1,7 @@
-"""Steps run in the caller's process, as DBOS intends. The argument is the URL of PostgreSQL."""
+"""The benchmark workflows for DBOS. The program's argument is the URL of PostgreSQL.
+
+Steps run in the caller's process, as DBOS intends.
+"""
 
 # mypy: ignore-errors
 # DBOS is installed only where this program runs.

@@ -1,4 +1,4 @@
-"""Steps in a workflow, and the fan-out as a graph."""
+"""The benchmark workflows for taskq. The fan-out is written as a graph."""
 
 import time
 from functools import partial

@@ -1,4 +1,6 @@
-"""Client and worker share this process. The argument is the address of the server.
+"""The benchmark workflows for Temporal. The program's argument is the server's address.
+
+The client and the worker share this process.
 
 The ten steps are local activities, Temporal's fastest kind: they are stored together, not one by
 one. The parts of the fan-out are ordinary activities.
