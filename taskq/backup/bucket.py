@@ -25,11 +25,11 @@ READ_SIZE = 256 * 1024
 # The bounds for the size of one part of a multipart upload.
 PART_SIZE_MIN = 8 * MIB
 PART_SIZE_MAX = 5 * 1024 * MIB
-# S3 allows 10,000 parts. Up to this number, all parts have the same size, because some servers do
-# not accept parts of different sizes.
+# S3 allows at most 10,000 parts. The first `EQUAL_COUNT` parts have the same size, because some
+# servers do not accept parts of different sizes.
 EQUAL_COUNT = 5_000
-# A backup that is much larger than expected needs further parts. Their size doubles each time this
-# many have been sent.
+# A backup that is much larger than expected needs further parts. Their size doubles after every
+# `DOUBLING_COUNT` parts.
 DOUBLING_COUNT = 500
 # The error codes of servers that do not support conditional writes.
 _UNSUPPORTED = ("NotImplemented", "501", "InvalidArgument", "InvalidRequest")
@@ -62,7 +62,7 @@ class Bucket:
         pages = self._service.pages("list_objects_v2", Prefix=self._prefix, Delimiter="/")
         sizes = {}
         for page in pages:
-            for name, entry in self._named(page.get("Contents")):
+            for name, entry in self._entries_under_prefix(page.get("Contents")):
                 if name.endswith(suffix):
                     sizes[name] = entry["Size"]
         return sizes
@@ -76,7 +76,7 @@ class Bucket:
 
     def remove_abandoned(self, wanted: Callable[[str], bool]) -> None:
         for page in list(self._service.pages("list_multipart_uploads", Prefix=self._prefix)):
-            for name, entry in self._named(page.get("Uploads")):
+            for name, entry in self._entries_under_prefix(page.get("Uploads")):
                 upload = {"Key": entry["Key"], "UploadId": entry["UploadId"]}
                 try:
                     if wanted(name) and self._is_abandoned(upload, entry.get("Initiated"), page):
@@ -86,14 +86,18 @@ class Bucket:
                     if error.code != "NoSuchUpload":
                         raise
 
-    def _named(self, entries: list[Any] | None) -> Iterator[tuple[str, Any]]:
+    def _entries_under_prefix(
+        self, entries: list[dict[str, Any]] | None
+    ) -> Iterator[tuple[str, dict[str, Any]]]:
         """Yields `(name, entry)` for each listed entry that is directly under the prefix."""
         for entry in entries or ():
             name = entry["Key"][len(self._prefix) :]
             if entry["Key"].startswith(self._prefix) and "/" not in name:
                 yield name, entry
 
-    def _is_abandoned(self, upload: dict[str, str], begun: datetime | None, page: Any) -> bool:
+    def _is_abandoned(
+        self, upload: dict[str, str], begun: datetime | None, page: dict[str, Any]
+    ) -> bool:
         """Returns whether an upload has been inactive for longer than `ABANDONED_SECS`.
 
         `begun` is None if the server does not report when the upload began. The current time is
@@ -132,11 +136,11 @@ class _Upload:
         self._service = service
         self._key = key
         self._overwrite = overwrite
-        self._expected = 0
+        self._expected_size = 0  # the backup's approximate size in bytes
         # The part that is being filled. It is sent as a file object, so that the timeout applies to
         # each block instead of the whole part.
         self._part = io.BytesIO()
-        # The last `END_SIZE` bytes written. At the end, they contain the backup's checksum.
+        # The last `END_SIZE` bytes written. In a finished backup, they contain its checksum.
         self._end = b""
         # The number and the ETag of each uploaded part.
         self._parts: list[dict[str, Any]] = []
@@ -147,13 +151,13 @@ class _Upload:
             raise StoreError(f"cannot write {service.url(key)}: {NOT_S3}")
 
     def expect(self, size: int) -> None:
-        self._expected = size
+        self._expected_size = size
 
     def write(self, data: bytes) -> None:
         self._end = (self._end + data[-END_SIZE:])[-END_SIZE:]
         rest = memoryview(data)
         while rest:
-            free_size = part_size(len(self._parts) + 1, self._expected) - self._part.tell()
+            free_size = part_size(len(self._parts) + 1, self._expected_size) - self._part.tell()
             self._part.write(rest[:free_size])
             if len(rest) >= free_size:
                 self._send_part()
@@ -211,9 +215,8 @@ class _Upload:
         except FileNotFoundError:
             return
         except StoreError as error:
-            # Continue if access is denied, because the credentials may be write-only. Continue,
-            # too, if the region may be wrong. A response to HEAD has no body, so the next request
-            # will give a better error message.
+            # Access may be denied because the credentials are write-only. The codes 301 and 400
+            # suggest a wrong region, which the next request will report with a better message.
             if error.code not in (*DENIED, "301", "400"):
                 raise
         else:

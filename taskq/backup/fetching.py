@@ -131,7 +131,7 @@ async def open_backup(
             required_index = stats.applied_index
         status: ClusterStatus = await client.call(GetCluster(stale=True))
         cluster_url = parse_url(url or os.environ.get(URL_VARIABLE) or URL_DEFAULT)
-        addresses = _places(status, node, cluster_url)
+        addresses = _addresses_to_try(status, node, cluster_url)
         is_node_id = any(member.node_id == node for member in status.members)
         failure: TaskqError | None = None
         for address in addresses:
@@ -153,7 +153,7 @@ async def open_backup(
     raise failure or ConnectionFailed("no node has a known address")
 
 
-def _places(status: ClusterStatus, node: str, target: ClusterUrl) -> list[Address]:
+def _addresses_to_try(status: ClusterStatus, node: str, target: ClusterUrl) -> list[Address]:
     """Returns the addresses to try, in order.
 
     If `node` is set, only its address is returned. Otherwise the followers come first, then the
@@ -174,4 +174,5 @@ def _places(status: ClusterStatus, node: str, target: ClusterUrl) -> list[Addres
     ]
     node_ids.sort(key=lambda node_id: node_id == status.leader)  # Move the leader to the end.
     addresses = [parse_address(address_by_id[node_id]) for node_id in node_ids]
+    # Remove duplicates, keeping the order.
     return list(dict.fromkeys([*addresses, *target.addresses]))

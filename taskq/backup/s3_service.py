@@ -12,9 +12,12 @@ import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from taskq.backup.store import ARCHIVED, BROKEN, StoreError, name_taken
+
+if TYPE_CHECKING:
+    from botocore.client import BaseClient
 
 CONNECT_SECS = 10
 # The default for AWS_MAX_ATTEMPTS. The pause between attempts doubles from 1 s to `PAUSE_SECS_MAX`.
@@ -79,7 +82,7 @@ class Service:
         self._warn = warn
         self._session = botocore.session.get_session()
         # The botocore clients for normal requests (False) and for hasty requests (True).
-        self._clients: dict[bool, Any] = {}
+        self._clients: dict[bool, BaseClient] = {}
 
     def url(self, key: str) -> str:
         """Returns the URL of an object or a prefix."""
@@ -93,7 +96,7 @@ class Service:
         with self.translated(request, fields.get("Key", fields.get("Prefix", ""))):
             return getattr(self._client(hasty), request)(Bucket=self._bucket, **fields)
 
-    def pages(self, request: str, **fields: Any) -> Iterator[Any]:
+    def pages(self, request: str, **fields: Any) -> Iterator[dict[str, Any]]:
         """Yields all pages of the response to a listing request."""
         with self.translated(request, fields.get("Key", fields.get("Prefix", ""))):
             paginator = self._client(hasty=False).get_paginator(request)
@@ -137,7 +140,7 @@ class Service:
             text, code = _describe_local_error(error)
             raise StoreError(f"{failed}: {text}", code) from error
 
-    def _client(self, hasty: bool) -> Any:
+    def _client(self, hasty: bool) -> BaseClient:
         """Returns the botocore client for normal or for hasty requests, creating it if needed."""
         from botocore.config import Config
 
@@ -169,7 +172,13 @@ class Service:
         return self._clients[hasty]
 
     def _pause(
-        self, attempts_max: int, *, attempts: int, response: Any, caught_exception: Any, **_: Any
+        self,
+        attempts_max: int,
+        *,
+        attempts: int,
+        response: Any,
+        caught_exception: Exception | None,
+        **_: object,
     ) -> float | None:
         """Returns the seconds that botocore should wait before a retry, or None for no retry.
 

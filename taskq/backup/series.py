@@ -52,7 +52,7 @@ class Backup(NamedTuple):
 
 def name_for(head: BackupHead) -> str:
     """Returns the generated name for a new backup."""
-    time = f"{_taken(head):%Y%m%dT%H%M%S}.{head.wall_ms % 1000:03}Z"
+    time = f"{_time_taken(head):%Y%m%dT%H%M%S}.{head.wall_ms % 1000:03}Z"
     return f"taskq-{time}-{head.cluster_id[:CLUSTER_LENGTH]}{SUFFIX}"
 
 
@@ -66,7 +66,7 @@ def backups(store: Store, wanted: Callable[[str], bool] = lambda name: True) -> 
     found = []
     for name, size in store.sizes(SUFFIX).items():
         if wanted(name):
-            backup = _backup(store, name, size)
+            backup = _identify(store, name, size)
             if backup is not None:
                 found.append(backup)
     return sorted(found, reverse=True)
@@ -126,7 +126,7 @@ def surplus(store: Store, new: BackupHead, keep: int) -> Iterator[Backup]:
     """
     kept = 1
     for backup in backups(store, is_generated):
-        if backup.cluster != new.cluster_id[:CLUSTER_LENGTH] or backup.taken >= _taken(new):
+        if backup.cluster != new.cluster_id[:CLUSTER_LENGTH] or backup.taken >= _time_taken(new):
             continue
         if kept >= keep:
             yield backup
@@ -134,7 +134,7 @@ def surplus(store: Store, new: BackupHead, keep: int) -> Iterator[Backup]:
             kept += 1
 
 
-def _backup(store: Store, name: str, size: int) -> Backup | None:
+def _identify(store: Store, name: str, size: int) -> Backup | None:
     """Identifies a file by its name or head. Returns None if it is missing or is not a backup."""
     try:
         generated = _NAME.fullmatch(name)
@@ -149,8 +149,8 @@ def _backup(store: Store, name: str, size: int) -> Backup | None:
         if error.code != ARCHIVED:
             raise
         return Backup(taken=_EPOCH, name=name, cluster="", size=size)
-    return Backup(_taken(head), name, head.cluster_id[:CLUSTER_LENGTH], size)
+    return Backup(_time_taken(head), name, head.cluster_id[:CLUSTER_LENGTH], size)
 
 
-def _taken(head: BackupHead) -> datetime:
+def _time_taken(head: BackupHead) -> datetime:
     return _EPOCH + timedelta(milliseconds=head.wall_ms)

@@ -33,7 +33,7 @@ _LEVELS_PER_COMPARISON = 8
 # Only this many characters of a string are parsed. That is more than any date, id or duration has.
 _PARSED_LENGTH_MAX = 100
 _NOT_BASE64 = re.compile("[^A-Za-z0-9+/=]")
-# The JSON types that also accept a value of a given type. As in Python, a boolean is an integer.
+# For a value's JSON type, the other types that accept it. As in Python, a boolean is an integer.
 _WIDER = {"boolean": ("integer", "number"), "integer": ("number",)}
 
 # Limits that keep error messages and descriptions of types short.
@@ -55,13 +55,13 @@ class Check:
         self._definitions = definitions
         self._work = 0
 
-    def require(self, schema: JsonSchema, data: Any, place: str) -> Steps[None]:
+    def require(self, schema: JsonSchema, data: object, place: str) -> Steps[None]:
         """Raises ValueError if `data` does not match. `place` is its name in the message."""
         flaw = yield from self._flaw(schema, data, depth=0)
         if flaw:
             raise ValueError(f"{place}{flaw.place}: {flaw.problem}")
 
-    def _flaw(self, schema: JsonSchema, data: Any, depth: int) -> Steps[Mismatch | None]:
+    def _flaw(self, schema: JsonSchema, data: object, depth: int) -> Steps[Mismatch | None]:
         """Returns the first mismatch between `data` and `schema`, or None."""
         # If a worker accepts more than the schema says, `ACCEPTS` holds the more lenient schema.
         schema = schema.get(ACCEPTS, schema)
@@ -85,7 +85,7 @@ class Check:
         return None
 
     def _flaw_of_union(
-        self, members: list[JsonSchema], data: Any, depth: int
+        self, members: list[JsonSchema], data: object, depth: int
     ) -> Steps[Mismatch | None]:
         """Returns None if `data` matches any member of a union.
 
@@ -111,7 +111,7 @@ def _kinds_of(schema: JsonSchema) -> list[str]:
     return [kinds] if isinstance(kinds, str) else kinds
 
 
-def _wrong_kind(schema: JsonSchema, data: Any) -> Mismatch | None:
+def _wrong_kind(schema: JsonSchema, data: object) -> Mismatch | None:
     """Checks the keywords `enum` and `type`. Returns the mismatch, if any."""
     if "enum" in schema:
         if data in schema["enum"]:
@@ -150,7 +150,7 @@ def _values_of(schema: JsonSchema) -> list[str]:
     return texts
 
 
-def _wrong_content(schema: JsonSchema, data: Any) -> Mismatch | None:
+def _wrong_content(schema: JsonSchema, data: object) -> Mismatch | None:
     """Checks required fields, array lengths and formats. Returns the mismatch, if any."""
     if isinstance(data, dict):
         aliases = schema.get(REQUIRED_ALIASES, {})
@@ -175,7 +175,7 @@ def _wrong_content(schema: JsonSchema, data: Any) -> Mismatch | None:
     return None
 
 
-def _members(schema: JsonSchema, data: Any) -> Iterator[tuple[str, JsonSchema, Any]]:
+def _members(schema: JsonSchema, data: object) -> Iterator[tuple[str, JsonSchema, Any]]:
     """Yields the path, the schema and the value of each member of an array or object."""
     if isinstance(data, list):
         prefix_schemas = schema.get("prefixItems", ())

@@ -77,8 +77,10 @@ class Argument(NamedTuple):
     key_form: str
     # Whether the parameter has a default that was not published.
     is_withheld: bool
-    # "whole" if the value is bytes, which a JSON call passes as base64. "inside" if it contains
-    # data that the task's codec represents differently from JSON. Otherwise empty.
+    # How the value differs from JSON data:
+    # - "whole": it is bytes, which a JSON call passes as base64.
+    # - "inside": it contains data that the task's codec represents differently from JSON.
+    # - "": it does not differ.
     binary: str
 
     @staticmethod
@@ -125,12 +127,13 @@ class PublishedFunction:
         self.refuses_clear = bool(data.get("refuses_clear"))
 
         self.options = dict(data["options"].items())
-        # The options that the task's decorator sets to a function.
+        # The options whose value is a callable, as in `@app.task(unique=make_key)`.
         self._by_function = [option for option in MADE_OF_ARGUMENTS if option in data["computed"]]
         # The options that each call must set, because a function or a submit hook may compute them.
         self.computed = list(MADE_OF_ARGUMENTS) if data.get("submit_hook") else self._by_function
 
-        # The JSON Schemas of the result, and of classes, signals, answers and values by name.
+        # The JSON Schema of the result. The dicts hold the schemas of the classes in use, and of a
+        # workflow's signals, answers and published values, each by name.
         self.result = cleaned(data["result"])
         self.definitions = _cleaned_schemas(data["$defs"])
         self.signals = _cleaned_schemas(data["signals"])
@@ -153,13 +156,14 @@ class PublishedFunction:
         # bytes.
         self._payload_serializer = Arguments(name, types, codec, raw=is_raw)
         self._key_serializer = Arguments(name, types, codec)
+        # An app can "carry" context variables from a caller to its tasks, in headers. These are
+        # the variables that are part of unique keys, and the names of their headers.
         self._carry = Carry.of_data(data["carry"])
-        # The names of the headers whose context variables are part of unique keys.
         self.carried = [HEADER_PREFIX + name for name in data["carry"]]
         self._settings = GivenOptions.of_data(self.options, queue, self._key_serializer)
         self._settings.check(name, self._key_serializer)
 
-    def check_signal(self, name: str, value: Any) -> Steps[None]:
+    def check_signal(self, name: str, value: object) -> Steps[None]:
         """Raises ValueError if `value` does not match the published type of the signal `name`."""
         yield from Check(self.definitions).require(self.signals.get(name, {}), value, "value")
 
@@ -176,7 +180,8 @@ class PublishedFunction:
         if missing:
             reason = "the app may compute that by a function or a submit hook"
             raise MustBeGiven(missing, f"{reason}. An empty value does without that code")
-        # If an option is required only because of a hook, an empty value keeps the published value.
+        # Some options are required only because a submit hook might set them. For those options,
+        # an empty value means "use the published value", so it is dropped here.
         hook_options = set(self.computed).difference(self._by_function)
         options = {
             name: value for name, value in options.items() if value or name not in hook_options
@@ -340,7 +345,7 @@ class _Normalizer:
     def __init__(self) -> None:
         self._value_count = 0
 
-    def normalize(self, data: Any, key_form: str) -> Any:
+    def normalize(self, data: object, key_form: str) -> Any:
         """Returns JSON data as a submit from Python would serialize it. Raises Mismatch."""
         self._value_count += 1
         if self._value_count > KEY_VALUE_COUNT_MAX:

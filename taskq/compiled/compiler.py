@@ -14,10 +14,13 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import chdir
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from taskq.compiled.choice import FOLDER, GROUP, MANIFEST, ROOT, hash_of, source_of
 from taskq.compiled.modules import MODULES
+
+if TYPE_CHECKING:
+    from setuptools import Extension
 
 # These options limit mypy to the compiled modules. Full type checking is not part of the build.
 _MYPY_OPTIONS = (
@@ -31,7 +34,8 @@ _ANY_NAME = "def __getattr__(name): ..."
 # The path and contents of a stub that lets mypyc recognize the `mypyc_attr` decorator.
 _HINTS_STUB = "taskq/primitives/hints.pyi"
 _HINTS = "from mypy_extensions import mypyc_attr as mypyc_attr"
-# Level 3 would only slow the build, because the code spends most of its time in the interpreter.
+# The C compiler's optimization level. Level 3 would only slow the build, because the compiled code
+# spends most of its time in the interpreter.
 _OPTIMISATION = "2"
 # The maximum number of parallel C compilers. Each needs a few hundred MiB of memory.
 _JOB_COUNT_MAX = 4
@@ -107,7 +111,7 @@ def _compile(target: str) -> None:
     )
 
 
-def _optimise_at_linking(extensions: list[Any]) -> None:
+def _optimise_at_linking(extensions: list[Extension]) -> None:
     """Enables link-time optimization, which inlines mypyc's helpers for lists and numbers.
 
     That saves about a tenth of the state machine's time. It is used only with gcc, because other

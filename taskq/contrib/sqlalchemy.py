@@ -6,8 +6,6 @@ transactions, and a relay sends the committed rows to the cluster.
 
 from __future__ import annotations
 
-from typing import Any
-
 import sqlalchemy as sa
 
 from taskq.outbox.table import INDEXES, NAME
@@ -15,7 +13,7 @@ from taskq.outbox.table import INDEXES, NAME
 __all__ = ["outbox_table"]
 
 
-def outbox_table(metadata: Any) -> Any:
+def outbox_table(metadata: sa.MetaData) -> sa.Table:
     """Declares the outbox table, so that `create_all` and Alembic's autogenerate include it.
 
         outbox_table(Base.metadata)

@@ -60,17 +60,20 @@ FIELDS = (
     Field("month", range(1, 13), _MONTHS),
     Field("weekday", range(7), WEEKDAYS),
 )
+# The index of the weekday in a line that begins with the seconds.
+_WEEKDAY_INDEX = 5
 
 # Replaces typographic dashes, which appear in text that was copied from documents.
 _DASHES = dict.fromkeys(map(ord, "\u2010\u2011\u2012\u2013\u2014\u2212"), "-")
 # A time zone before the expression, as in "CRON_TZ=Europe/Berlin 0 9 * * *".
 _ZONE_FIRST = re.compile(r"(?:CRON_)?TZ ?= ?(\S+) (.+)", re.IGNORECASE)
-# A time zone after the expression, as in "0 9 * * * UTC".
+# A time zone after the expression, as in "0 9 * * * UTC". It may also be an abbreviation that ends
+# in "T" (except the weekday "SAT"), or a name such as "Europe/Berlin".
 _ZONE_LAST = re.compile(r"(.+) (UTC|(?!SAT)[A-Z]{2,3}T|[A-Za-z]{2,}(?:/[A-Za-z][A-Za-z0-9_+-]*)+)")
 # An interval, as in "@every 5m" or "rate(5 minutes)".
 _INTERVAL = re.compile(r"@every (.+)|rate ?\((.+)\)", re.IGNORECASE)
 # A term that needs no translation, such as "*", "5" or "*/15".
-_USUAL = re.compile(r"(\*|[0-9]+)(/[0-9]+)?")
+_STANDARD_TERM = re.compile(r"(\*|[0-9]+)(/[0-9]+)?")
 # A number in the weekday field, unless it is a step ("/2") or a week of the month ("#2").
 _WEEKDAY_NUMBER = "(?<![#/0-9])[0-9]+"
 _AWS = re.compile(r"cron ?\((.+)\)", re.IGNORECASE)
@@ -158,10 +161,11 @@ def _expression(text: str) -> str:
         fields = _without_year(fields)
         # Seven fields mean Quartz. But Quartz has no weekday 0, so a 0 implies cron's numbering.
         if _quartz_weekday(text) != 0:
-            fields[5] = _from_sunday_as_1(fields[5])
+            weekdays = _from_sunday_as_1(fields[_WEEKDAY_INDEX])
+            fields[_WEEKDAY_INDEX] = weekdays
             # "FRIL" (the last Friday) is stored as "5L". A weekday number in a six-field line
             # causes a warning about Quartz, so drop the seconds field if it is redundant.
-            if len(fields) == 6 and fields[0] == "0" and fields[5].upper().endswith("L"):
+            if len(fields) == 6 and fields[0] == "0" and weekdays.upper().endswith("L"):
                 del fields[0]
     if len(fields) > 6:
         raise ValueError("has too many fields. Write only the times, without a user or a command")
@@ -171,7 +175,7 @@ def _expression(text: str) -> str:
         raise ValueError("has a space in a list. Remove the space beside the comma")
     if len(fields) == 6 and _ends_with_second(fields):
         _without_year(fields)  # This raises a more specific error if the last field is a year.
-        moved = " ".join([fields[5], *fields[:5]])
+        moved = " ".join([fields[-1], *fields[:-1]])
         raise ValueError(f"does not end with a weekday. The second comes first: {moved!r}")
     translated = []
     for field, field_text in zip(FIELDS[-len(fields) :], fields, strict=True):
@@ -182,9 +186,9 @@ def _expression(text: str) -> str:
 
 def _ends_with_second(fields: list[str]) -> bool:
     """Returns whether a six-field line seems to have its seconds last, after the weekday."""
-    numbers = re.findall(_WEEKDAY_NUMBER, fields[5])
+    numbers = re.findall(_WEEKDAY_NUMBER, fields[-1])
     last_is_not_weekday = any(int(number) > 7 for number in numbers)
-    fifth_is_weekday = fields[4][:3].upper() in map(_short, range(7))
+    fifth_is_weekday = fields[4][:3].upper() in map(_weekday_name, range(7))
     return last_is_not_weekday or fifth_is_weekday
 
 
@@ -201,6 +205,7 @@ def _advice(text: str) -> str:
         return "is a single date. Submit the task with at= instead of a schedule"
     if match := _CALENDAR.fullmatch(text):
         parts = (match[name] or "*" for name in ("minute", "hour", "day", "month", "weekday"))
+        # Remove leading zeros, and replace systemd's ranges such as "1..5" with "1-5".
         line = re.sub(r"\b0([0-9])", r"\1", " ".join(parts)).replace("..", "-").upper()
         # systemd requires both the day and the weekday to match, whereas cron accepts either.
         has_day_and_weekday = match["weekday"] and match["day"] not in (None, "*")
@@ -227,8 +232,9 @@ def _from_sunday_as_1(weekdays: str) -> str:
     """Translates a weekday field of AWS or Quartz, where 1 is Sunday, into weekday names."""
     # Replace a name before a step by its number: "MON/2" becomes "2/2".
     for day in range(7):
-        weekdays = re.sub(rf"(?i)(?<![^,]){_short(day)}(?=/)", str(day + 1), weekdays)
-    # Expand steps into lists: "2/2" becomes "2,4,6". A step in cron could also reach Sunday.
+        weekdays = re.sub(rf"(?i)(?<![^,]){_weekday_name(day)}(?=/)", str(day + 1), weekdays)
+    # Expand steps into lists: "2/2" becomes "2,4,6". In cron, "MON/2" could also match Sunday,
+    # because cron numbers it as both 0 and 7.
     weekdays = re.sub(
         r"(?<![^,])([1-7])/([1-9][0-9]*)",
         lambda match: ",".join(map(str, range(int(match[1]), 8, int(match[2])))),
@@ -236,7 +242,7 @@ def _from_sunday_as_1(weekdays: str) -> str:
     )
     # Replace numbers by names: "2,4,6" becomes "MON,WED,FRI". A lone "L" is the week's last day.
     named = re.sub(
-        r"(?<![#/0-9])0?[1-7](?![0-9])", lambda match: _short(int(match[0]) - 1), weekdays
+        r"(?<![#/0-9])0?[1-7](?![0-9])", lambda match: _weekday_name(int(match[0]) - 1), weekdays
     )
     return "SAT" if named.upper() == "L" else named
 
@@ -247,20 +253,22 @@ def _quartz_weekday(text: str) -> int | None:
     fields = (aws[1] if aws else text).split()
     if len(fields) != 7:
         return None
-    numbers = re.findall(_WEEKDAY_NUMBER, fields[5])
+    numbers = re.findall(_WEEKDAY_NUMBER, fields[_WEEKDAY_INDEX])
     return min(map(int, numbers), default=None)
 
 
-def _short(weekday: int) -> str:
+def _weekday_name(weekday: int) -> str:
+    """Returns a weekday's three-letter name. Sunday is 0."""
     return WEEKDAYS[weekday][:3]
 
 
 def _term(field: Field, term: str) -> str:
     """Translates one of the comma-separated terms of a field."""
-    if _USUAL.fullmatch(term):
+    if _STANDARD_TERM.fullmatch(term):
         return term
     if term == "?" and field.unit in ("day", "weekday"):
         return "*"
+    # Jenkins writes a random value as "H", and OpenBSD writes it as "~".
     if re.fullmatch(r"H(\(.*\))?(/[0-9]+)?|[0-9]*~[0-9]*(/[0-9]+)?", term, re.IGNORECASE):
         raise ValueError(
             f"has a random {field.unit}. Write a number or * for {term}, and spread the runs with"
@@ -306,5 +314,5 @@ def _unwrap_range(field: Field, term: str) -> str:
     step = int(step_text or 1)
     values = [*range(first, field.values.stop), *range(field.values.start, last + 1)]
     if is_weekday and first_text.isalpha():
-        return ",".join(map(_short, values[::step]))
+        return ",".join(map(_weekday_name, values[::step]))
     return ",".join(map(str, values[::step]))

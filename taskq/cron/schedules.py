@@ -93,7 +93,7 @@ def cron_warnings(cron: str) -> Iterator[str]:
             yield warning
     if len(texts) == 6:
         # Look for a number in the weekday field, except in forms such as "MON#2" and "MON/2".
-        number = re.search(r"(?<![#0-9])(?<![A-Za-z]/)[0-9]+", texts[5])
+        number = re.search(r"(?<![#0-9])(?<![A-Za-z]/)[0-9]+", texts[-1])
         if number:
             yield _six_fields_warning(texts, int(number[0]))
 
@@ -103,6 +103,7 @@ def _step_warning(field: Field, text: str) -> str:
 
     For example, "*/45" in the minute field means minutes 0 and 45, not every 45 minutes.
     """
+    # The pattern matches "*/45", "5/45" and "5-50/45".
     match = re.fullmatch(r"(?:\*|([0-9]+)(?:-([0-9]+))?)/([0-9]+)", text)
     if match is None:
         return ""
@@ -130,13 +131,14 @@ def _step_warning(field: Field, text: str) -> str:
 
 def _six_fields_warning(texts: list[str], number: int) -> str:
     """Returns the warning for a six-field expression with `number` in its weekday field."""
+    *other_fields, weekday = texts
     note = "With six fields, the first is the second and the last is the weekday"
-    if 1 <= number <= 7 and "*" not in texts[5]:
-        ours = WEEKDAYS[number % 7].title()
-        quartz = WEEKDAYS[number - 1].title()
-        note += f": {number} is {ours}, not {quartz} as in Quartz"
-    moved = " ".join([texts[5], *texts[:5]])
-    return f"{note}. Write weekdays as names, such as MON. If {texts[5]} is a second: {moved!r}."
+    if 1 <= number <= 7 and "*" not in weekday:
+        taskq_day = WEEKDAYS[number % 7].title()
+        quartz_day = WEEKDAYS[number - 1].title()
+        note += f": {number} is {taskq_day}, not {quartz_day} as in Quartz"
+    moved = " ".join([weekday, *other_fields])
+    return f"{note}. Write weekdays as names, such as MON. If {weekday} is a second: {moved!r}."
 
 
 def _quartz_warning(number: int) -> str:

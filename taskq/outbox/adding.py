@@ -74,8 +74,8 @@ def add(connection: Any, spec_or_signal: Any, *, app: App | None = None, wake: b
       aiosqlite, or a session of SQLAlchemy. If it is async, await the call.
     - `spec_or_signal`: the result of `task.spec(...)`, `graph.spec(...)` or `signal.spec(...)`.
     - `app`: the app to use for a `TaskSpec` that was constructed directly.
-    - `wake`: make PostgreSQL notify the relay on commit. PostgreSQL commits such transactions one
-      at a time.
+    - `wake`: make PostgreSQL notify the relay on commit. This can limit throughput, because
+      PostgreSQL commits notifying transactions one at a time.
 
     Returns the task's handle, or None for a signal. Raises TypeError or ValueError for an invalid
     task, as a submit does. Database errors are passed on.
@@ -103,6 +103,8 @@ async def add_async(
     connection: Any, spec_or_signal: Any, *, app: App | None = None, wake: bool = False
 ) -> Any:
     """Like `add`, for an async session or connection of SQLAlchemy, psycopg, asyncpg or aiosqlite.
+
+        handle = await outbox.add_async(session, ship.spec(order.id))
 
     If the call is not awaited immediately, that mistake is reported in the log.
     """
@@ -166,6 +168,7 @@ def _new_row(
             entry, subject = _signal_entry(spec)
             yield _NewRow(subject, encode(entry), client, handle=None)
             return
+        # The signal has `start=True`, so its row also holds the workflow to submit.
         with sending([spec.start.command()], spec.addressee.async_core().channel.name) as sent:
             key = spec.key or uuid4().hex
             start = StartEntry(spec.name, key, spec.sealed(), NewTask(*sent.commands[0]))
@@ -174,6 +177,7 @@ def _new_row(
     if not isinstance(spec, TaskSpec):
         kinds = "task.spec(...), graph.spec(...) or signal.spec(...)"
         raise TypeError(f"spec_or_signal: must be {kinds}, not {type(spec).__name__}")
+    # A spec from `task.spec(...)` knows its app, and the function that decodes its result.
     task_app, decode = origin_of(spec) or (None, None)
     app = _app(app or task_app)
     task = spec.command()
@@ -232,6 +236,9 @@ def _default_app() -> App:
 def create_table(connection: Any) -> None:
     """Creates the outbox table and its indexes, unless they exist. Does not commit.
 
+        outbox.create_table(connection)
+        connection.commit()
+
     - `connection`: a blocking connection or session, as for `add`.
     """
     table = _join(unwrapped(connection)).table
@@ -241,6 +248,9 @@ def create_table(connection: Any) -> None:
 
 def flush(connection: Any, *, app: App | None = None) -> int:
     """Sends the outbox's rows to the cluster now, as a relay would. This is meant for tests.
+
+        outbox.add(connection, ship.spec(order.id))
+        assert outbox.flush(connection) == 1
 
     - `connection`: a blocking connection or session, as for `add`. Its uncommitted rows are sent,
       too. The transaction is not committed.

@@ -83,7 +83,7 @@ class AddedRows:
         """Reads the collected rows back, and starts sending them. Call it after the commit."""
         for client, added in self.take().items():
             if table.dialect == POSTGRESQL:
-                ids = [row.id for row in added if _is_rare(row.subject)]
+                ids = [row.id for row in added if _is_within_repeat_limit(row.subject)]
             else:
                 ids = [row.id for row in added]
             rows = table.own(ids) if ids else []
@@ -129,7 +129,7 @@ def leave_to_relay(error: Exception) -> None:
     warn_once(_log, f"The new rows of the outbox are left to the relay: {reason}")
 
 
-def _is_rare(subject: str) -> bool:
+def _is_within_repeat_limit(subject: str) -> bool:
     """Counts a row of this subject, and returns whether the count is within the limit."""
     if len(_repeats) >= _SUBJECT_COUNT_MAX:
         _repeats.clear()

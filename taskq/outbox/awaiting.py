@@ -83,7 +83,7 @@ class _Watched(Coroutine[Any, Any, Any]):
             self._is_late = True
         return self._started().__await__()
 
-    def send(self, value: Any) -> Any:
+    def send(self, value: object) -> Any:
         return self._started().send(value)
 
     def throw(self, *error: Any) -> Any:

@@ -94,6 +94,7 @@ async def find_submit(
     The lookup is a deliberately invalid submit with the same id, so it can never create a task. The
     cluster recognizes a duplicate id before it validates the task.
     """
+    # A task cannot have both a delay and a start time.
     invalid = NewTask(submit_id, queue, delay_ms=1, run_at_wall_ms=1)
     answer = await _ask(channel, Enqueue([invalid], atomic=True), secs)
     if isinstance(answer, RequestRefused):
@@ -147,8 +148,8 @@ class Delivery:
 
     Sending a very old row is risky. If the cluster has already run and removed its task, the task
     would run twice. So a submit that the cluster does not know is refused if it is older than
-    `max_age` seconds. If `max_age` is None, the limit is how far back the cluster still has all its
-    tasks, but at least `RECENT_SECS`.
+    `max_age` seconds. If `max_age` is None, the limit is the period for which the cluster has kept
+    every task. That limit is never shorter than `RECENT_SECS`.
     """
 
     def __init__(self, channel: Channel, max_age: float | None = math.inf) -> None:
@@ -300,7 +301,8 @@ class Delivery:
         """
         sendable = []
         for row, task in submits:
-            if self._first_waiting_ids.get(row.subject, row.id) < row.id:
+            first_waiting_id = self._first_waiting_ids.get(row.subject)
+            if first_waiting_id is not None and first_waiting_id < row.id:
                 self._record(row, RowOutcome(Fate.WAITS, _HELD))
             else:
                 sendable.append((row, task))

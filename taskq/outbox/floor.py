@@ -13,8 +13,9 @@ this order:
 2. The list of writers.
 3. The id of the first new row.
 
-Only the listed writers can still commit a row below both of these ids. So every later query checks
-whether a listed writer has ended. If so, the query starts below that writer's ids.
+The floor lies at the lower of these two ids. Only the listed writers can still commit a row below
+it. So every later query checks whether a listed writer has ended. If so, the query starts below
+that writer's ids.
 
 The floor is never stored, and each relay has its own. It is used only while an old snapshot is
 open. It is valid only on the server where it was found, because ids may be drawn again after a
@@ -53,9 +54,9 @@ _HORIZON = f"""SELECT {_STARTED}, txid_snapshot_xmax(txid_current_snapshot()), G
     (SELECT max(age(transaction)) FROM pg_prepared_xacts))"""
 
 # Selects the sequence's OID, its file number and its last id. Restarting the sequence changes the
-# file number. The query finds no row if ids are not drawn in ascending order. The last id is NULL
-# if the relay lacks permission to read it, so that a reset would go unnoticed. In both cases the
-# floor stays at 0.
+# file number. The floor stays at 0 in two cases:
+# - Ids are not drawn in ascending order. The query then finds no row.
+# - The relay may not read the last id, and so could not notice a reset. The id is then NULL.
 _SEQUENCE = f"""SELECT seqrelid, pg_relation_filenode(seqrelid),
     CASE WHEN has_sequence_privilege(seqrelid, 'SELECT, USAGE')
         THEN coalesce(pg_sequence_last_value(seqrelid), 0) END
@@ -140,7 +141,8 @@ class Floor:
         with self.database.reading():
             if self._is_needed():
                 drawn, writers = self._read_writers()
-        if drawn != self._drawn or self._bottom < drawn or self._writers:
+        floor_may_change = drawn != self._drawn or self._bottom < drawn or self._writers
+        if floor_may_change:
             # Use a second transaction, because its snapshot must be newer than the list of writers.
             with self.database.reading():
                 self._raise_to(drawn, writers)

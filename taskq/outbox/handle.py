@@ -64,7 +64,7 @@ class InOutbox(Source):
             # `switch` runs a coroutine on the client's event loop. `stall` limits how long that
             # loop may be unresponsive.
             stall = stall_of_wait(core, math.inf)
-            self._has_arrived = await switch(core, self._is_there(core.channel), stall)
+            self._has_arrived = await switch(core, self._is_in_cluster(core.channel), stall)
 
     async def arrive(self, core: Core, timeout: Duration | None) -> Duration | None:  # noqa: ASYNC109
         """Waits until the cluster has the task, and returns the remainder of `timeout`."""
@@ -73,7 +73,8 @@ class InOutbox(Source):
         secs = math.inf if timeout is None else seconds_of(timeout, "timeout")
         deadline = time.monotonic() + secs
         await switch(core, self._wait(core.channel, secs), stall_of_wait(core, secs))
-        return time_left(deadline) if 0 < secs < math.inf else timeout
+        has_deadline = 0 < secs < math.inf
+        return time_left(deadline) if has_deadline else timeout
 
     def result(self, client: BlockingClient, timeout: Duration | None) -> bytes | None:
         """Waits for the task to arrive and to end, and returns its stored result."""
@@ -82,7 +83,7 @@ class InOutbox(Source):
         finish(self.arrive(core, timeout))
         return finish(wait_for_result(core, self.task_id, timeout, began))
 
-    async def _is_there(self, channel: Channel) -> bool:
+    async def _is_in_cluster(self, channel: Channel) -> bool:
         """Returns whether the cluster has the task. Updates the task's id after a join."""
         if self.may_join:
             found = await find_submit(channel, self.submit_id, self.queue, channel.timeout)
@@ -119,7 +120,7 @@ class InOutbox(Source):
         """Polls for up to `secs` seconds, and returns whether the task has arrived."""
         deadline = time.monotonic() + secs
         pause = _PAUSE_SECS_MIN
-        while not (self._has_arrived or await self._is_there(channel)):
+        while not (self._has_arrived or await self._is_in_cluster(channel)):
             secs_left = deadline - time.monotonic()
             if secs_left <= 0:
                 return False
@@ -142,6 +143,6 @@ class InOutbox(Source):
             async with asyncio.timeout(secs):
                 while not self._has_arrived:
                     async with _turns(asyncio.get_running_loop()):
-                        self._has_arrived = await self._is_there(channel)
+                        self._has_arrived = await self._is_in_cluster(channel)
                         if not self._has_arrived:
                             await real_sleep_async(_PAUSE_SECS_MAX)

@@ -7,7 +7,7 @@ connections for the relay, which sends committed rows to the cluster.
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from django.conf import settings
 from django.db import Error, connections
@@ -19,6 +19,9 @@ from taskq.outbox.after_commit import AddedRows, leave_to_relay
 from taskq.outbox.connections import Connect, Joined, on_cursor
 from taskq.outbox.rounds import flush_table
 from taskq.outbox.table import DIALECTS, Inserted, Table
+
+if TYPE_CHECKING:
+    from django.db.backends.base.base import BaseDatabaseWrapper
 
 
 def join(connection: Any) -> Joined:
@@ -38,7 +41,9 @@ def join(connection: Any) -> Joined:
     return Joined(table, partial(_send_on_commit, connection, table))
 
 
-def _send_on_commit(connection: Any, table: Table, client: Client, row: Inserted) -> None:
+def _send_on_commit(
+    connection: BaseDatabaseWrapper, table: Table, client: Client, row: Inserted
+) -> None:
     """Arranges for a new row to be sent right after the commit."""
     # Django does not support `on_commit` with manual transaction management.
     if connection.in_atomic_block or connection.get_autocommit():
@@ -47,7 +52,7 @@ def _send_on_commit(connection: Any, table: Table, client: Client, row: Inserted
         connection.on_commit(partial(_committed, connection, table, added))
 
 
-def _committed(connection: Any, table: Table, added: AddedRows) -> None:
+def _committed(connection: BaseDatabaseWrapper, table: Table, added: AddedRows) -> None:
     """Sends the rows that a transaction has added. Django calls this after the commit."""
     if any(block._from_testcase for block in connection.atomic_blocks):
         # In a `TestCase`, `captureOnCommitCallbacks` only simulates the commit. No relay can see

@@ -77,7 +77,7 @@ def _after_commit(session: Session) -> None:
                 raise
 
 
-def _send(connection: Any, added: AddedRows) -> None:
+def _send(connection: sa.Connection, added: AddedRows) -> None:
     """Reads the committed rows back, and starts sending them.
 
     It uses the DB-API connection directly, so that the application's event listeners do not see a

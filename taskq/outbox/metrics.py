@@ -7,7 +7,6 @@ import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import Any
 
 from taskq.outbox.relay import Relay
 
@@ -65,7 +64,7 @@ def served(
             self.end_headers()
             self.wfile.write(body)
 
-        def log_message(self, *_: Any, **__: Any) -> None:
+        def log_message(self, *_: object, **__: object) -> None:
             """Suppresses the default logging of each request."""
 
     with Server((host, port), Handler) as server:

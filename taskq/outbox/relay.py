@@ -54,7 +54,7 @@ _CENSUS_SHARE = 0.02
 
 
 class _DefaultAge(float):
-    """Marks the default of `max_age`. The same number is a strict limit if a caller passes it."""
+    """Distinguishes the default `max_age`, which is flexible, from an explicit, strict limit."""
 
 
 MAX_AGE_SECS = _DefaultAge(RECENT_SECS)
@@ -62,6 +62,8 @@ MAX_AGE_SECS = _DefaultAge(RECENT_SECS)
 
 class Relay:
     """Sends the rows of an outbox to the cluster, and deletes them. Several relays may run at once.
+
+        Relay("postgresql://shop@db/shop", app).run()
 
     - `database`: `postgresql://...`, `sqlite:///PATH`, `django:ALIAS`, or a function that returns a
       new connection of psycopg, psycopg2 or sqlite3.
@@ -167,6 +169,7 @@ class Relay:
         sent_before = self.sent_count
         with self._new_client() as client, closing(Database(self._connect())) as database:
             floor = Floor(database)
+            # Retry the waiting rows first, and then send the new rows.
             after = 0
             while True:
                 result = self._round(floor, client, RowState.WAITING, after, wait=True)
@@ -217,9 +220,13 @@ class Relay:
     def _retry(self, floor: Floor, client: Client) -> bool:
         """Retries one batch of waiting rows. Returns whether the sweep should continue at once.
 
-        A sweep first tries the oldest rows. If they must still wait, it jumps to where the previous
-        sweep stopped. Once it finds a cap full, it skips all rows that wait for that cap. It stops
-        at the end of the table, or at a further batch that must wait for another reason.
+        A sweep works as follows:
+
+        1. It tries the oldest rows. If they must still wait, it jumps to where the previous sweep
+           stopped.
+        2. Whenever it finds a cap full, it skips all the other rows that wait for that cap.
+        3. It stops at the end of the table, or at a batch that waits for something other than a
+           cap.
         """
         result = Round.empty()
         if floor.has_rows(RowState.WAITING):

@@ -235,6 +235,7 @@ class Table:
         return f"WHERE (state, id) > ({state:d}, {floor}) AND state <= {state:d}"
 
     def _in_order(self, state: RowState, after: int = 0) -> str:
+        """Returns the clauses that select the rows in `state`, in the order of their ids."""
         return f"{self._where_state(state, after)} ORDER BY state, id"
 
     def batch(
@@ -264,6 +265,8 @@ class Table:
         id_list = _listed(ids)
         first_new = _first_of_subject(RowState.NEW)
         first_waiting = _first_of_subject(RowState.WAITING)
+        # A row is held back if the first new row of its subject is not among `ids`, or if any row
+        # of its subject is waiting.
         is_held_sql = f"({first_new} NOT IN ({id_list}) OR {first_waiting} > 0)"
         selection = f"WHERE id IN ({id_list}) AND state + 0 = {RowState.NEW:d} ORDER BY id"
         return self._rows(is_held_sql, selection)

@@ -80,6 +80,7 @@ class RecordedSend(SendObserver):
         self._began = time.perf_counter()
         self._span = self._begin(tasks)
         trace_headers = spans.headers_of(self._span)
+        # A workflow's child tasks join its trace. Other tasks only link to the submit.
         add_context = within_context if self._of_children else with_context
         traced_commands = []
         for command in self.commands:
@@ -124,6 +125,7 @@ class RecordedSend(SendObserver):
     def _count(self, error: BaseException | None) -> None:
         """Counts the submitted tasks by queue and error type."""
         counts: Counter[tuple[str, str | None]] = Counter()
+        # Without an answer for each command, all the commands share the outcome of the call.
         answers = self._answers or [error] * len(self.commands)
         for command, answer in zip(self.commands, answers, strict=True):
             if isinstance(command, Outgoing):

@@ -24,6 +24,10 @@ from taskq.testing.transport import URL, BrokerEnd, memory_channel
 class Broker:
     """An in-memory broker with a virtual clock, which runs in the test's own process.
 
+        with Broker() as broker:
+            handle = broker.client().submit("mails", b"hello", delay=60)
+            broker.advance(60)  # The task is now ready.
+
     The clock stands still until you call `advance`. Leases, delays, retries, TTLs and retention all
     follow that clock. The broker can be used from several threads and event loops.
 
@@ -139,10 +143,14 @@ class Broker:
         ms = duration_ms(duration, "duration")
         with self._lock:
             self._engine.advance(ms)
-        forget_fetched()
+        forget_fetched()  # Clients may have prefetched the results of tasks that are now deleted.
 
     def run(self, app: App, *, replay: bool = False) -> int:
         """Runs an app's tasks one at a time until none is ready. Returns the number of runs.
+
+            handle = add.submit(1, 2)
+            broker.run(app)
+            assert handle.result() == 3
 
         The clock does not move, so sleeps, delays and retries wait until you call `advance`.
 

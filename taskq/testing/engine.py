@@ -185,6 +185,7 @@ class Engine:
     def _claim(
         self, command: commands.ClaimTask, timeout_ms: int, answer: Callable[[Any], None]
     ) -> WaitingRequest | None:
+        """Claims ready tasks for a worker, or makes the request wait until there are some."""
         refusal = why_no_claim(command)
         if refusal is not None:
             answer(refusal)
@@ -238,6 +239,7 @@ class Engine:
     def _query(
         self, command: Any, timeout_ms: int, answer: Callable[[Any], None]
     ) -> WaitingRequest | None:
+        """Answers a long-polling read, or makes it wait until its answer is available."""
         if not command.wait_ms or self._has_answer(command):
             answer(self._read(command))
             return None
@@ -253,6 +255,7 @@ class Engine:
         timeout_ms: int,
         answer: Callable[[Any], None],
     ) -> WaitingRequest:
+        """Adds a request to the waiting `requests`, and returns it."""
         wait_ms = min(command.wait_ms, timeout_ms or command.wait_ms)
         waiting = WaitingRequest(command, answer, self.elapsed_ms + wait_ms)
         requests[waiting] = None
@@ -342,6 +345,7 @@ class Engine:
             effects = pending.pop()
             for cancellation in effects.cancels:
                 self._on_cancel(cancellation)
+            # A query can become answerable only when a task ends or data is written.
             if effects.ended or effects.written:
                 answerable = [query for query in self._queries if self._has_answer(query.command)]
                 for waiting in answerable:
@@ -354,6 +358,7 @@ class Engine:
                 if type(reply) is Refusal or reply.tasks:
                     self.drop(waiting)
                     waiting.answer(reply)
+                # The claim's own effects may unblock further requests.
                 if claim.ended or claim.readied or claim.opened or claim.written:
                     pending.append(claim)
 
@@ -393,10 +398,11 @@ class Engine:
 
     def _next_moment(self) -> int:
         """Returns the `elapsed_ms` at which the next event is due. It is always in the future."""
-        by_elapsed, by_wall = self.machine.next_due()
-        kept_until, _ = self.machine.next_retention()
-        moments = [by_elapsed, by_wall - self._start_wall_ms]
-        moments.append(self.elapsed_ms + kept_until - self._age_ms())
+        due_elapsed_ms, due_wall_ms = self.machine.next_due()
+        retention_due_ms, _ = self.machine.next_retention()
+        # The deadlines use different clocks, so convert each to elapsed time.
+        moments = [due_elapsed_ms, due_wall_ms - self._start_wall_ms]
+        moments.append(self.elapsed_ms + retention_due_ms - self._age_ms())
         moments.append(self.machine.state.memory(Schedules).next_wake() - self._start_wall_ms)
         moments += [waiting.until_ms for waiting in (*self._claims, *self._queries)]
         return max(min(moments), self.elapsed_ms + 1)

@@ -103,6 +103,7 @@ class Runner:
 
         No other task is ready at this point, so no more children will end.
         """
+        # Stop workflows from waiting for several children at once, until another task ends.
         self._host.merges_wakes = False
         while self._deferred_waits:
             task, wait = self._deferred_waits.pop(0)
@@ -138,6 +139,7 @@ class Runner:
         return 0
 
     def _find_needed(self, awaited: list[bytes], queues: list[str]) -> bytes | None:
+        """Returns the id of a ready task that the `awaited` tasks need, or None."""
         for start in range(0, len(awaited), AWAITED_COUNT_MAX):
             query = FindNeededTask(awaited[start : start + AWAITED_COUNT_MAX], queues)
             task_id: bytes | None = self._client.call(query).task_id
@@ -168,10 +170,13 @@ class Runner:
         return 1 + extra_slot.join()
 
     def _run_function(self, runnable: Runnable, task: ClaimedTask, extra_slot: ExtraSlot) -> Ended:
+        """Calls a task's function, waits until its output is stored, and returns its outcome."""
         run = TaskRun(as_one([task]) if runnable.rules.batch else task, 0.0, None)
-        waits = on_shared_loop(extra_slot.changed) if runnable.is_async else extra_slot.changed
+        on_wait_change = (
+            on_shared_loop(extra_slot.changed) if runnable.is_async else extra_slot.changed
+        )
         queues = [task.queue, *self._workload.queues]
-        context = run.context(self._extend(task), waits, self._host, queues)
+        context = run.context(self._extend(task), on_wait_change, self._host, queues)
         extra_slot.context = context
         # Act like a worker whose slots are all taken. Only awaited tasks can run before this ends.
         context.set_stuck(stuck=True, queues=context.served_queues)
@@ -193,6 +198,7 @@ class Runner:
             # Tasks are ending again, so workflows may again wait for several children at once.
             self._host.merges_wakes = True
         elif report.ended and report.pause_ms and self._host.merges_wakes:
+            # The workflow waits for several children to end, or else for a pause.
             self._deferred_waits.append((task, report))
         else:
             self._report(task, report)
@@ -223,6 +229,7 @@ class Runner:
             reply = self._ask(report)
             warn_of_unread(task.task_id, getattr(reply, "unread_signals", 0))
             answer = reply if isinstance(reply, TaskqError) else TaskState(reply.state)
+            # Decide as a real worker would. Its statistics (the counter) are not needed here.
             report = answered(Counter(), Holding(task, LeasePhase.SENDING, None), report, answer)
 
     def _extend(self, task: ClaimedTask) -> Extend:

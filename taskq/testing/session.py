@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
 
 from taskq import commands
 from taskq.checks import why_no_session
@@ -115,7 +114,7 @@ class MemorySession:
     def _carry_out(self, request: Request) -> None:
         waiting: WaitingRequest | None = None
 
-        def answer(value: Any) -> None:
+        def answer(value: object) -> None:
             if waiting is not None:
                 self._waiting.pop(waiting, None)
             self._answer(request, value)
@@ -151,7 +150,7 @@ class MemorySession:
         )
         self._send(self._connection.accept(request.request_id, reply))
 
-    def _answer(self, request: Request, value: Any) -> None:
+    def _answer(self, request: Request, value: object) -> None:
         if not self._closed:
             frame = self._connection.reply(request.message.code, request.request_id, value)
             self._send(frame)

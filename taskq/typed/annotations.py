@@ -55,7 +55,7 @@ _Variables = Mapping[Any, Shape]
 
 
 def evaluate(
-    annotation: Any, global_names: dict[str, Any], local_names: dict[str, Any] | None = None
+    annotation: object, global_names: dict[str, Any], local_names: dict[str, Any] | None = None
 ) -> Any:
     """Returns the annotation with its forward references resolved.
 
@@ -85,7 +85,7 @@ class Shapes:
         # recursive type can refer to itself.
         self._named: dict[tuple[Any, ...], Shape] = {}
 
-    def of(self, annotation: Any, variables: _Variables | None = None) -> Shape:
+    def of(self, annotation: object, variables: _Variables | None = None) -> Shape:
         """Returns the shape for an evaluated annotation, or `UNTYPED` if it is not supported."""
         variables = variables or {}
         if isinstance(annotation, Shape):
@@ -266,12 +266,12 @@ class ByClass(Untyped):
         self._key_types = key_types
         self._shapes: dict[type, Shape] = {}
 
-    def write(self, value: Any) -> Any:
+    def write(self, value: object) -> Any:
         if isinstance(value, set | frozenset):
             return sorted(self.write(list(value)), key=repr)
         return super().write(value)
 
-    def _write_object(self, value: Any) -> Any:
+    def _write_object(self, value: object) -> Any:
         return self._shape_of(type(value)).write(value)
 
     def _shape_of(self, kind: type) -> Shape:

@@ -69,7 +69,7 @@ class Codec:
             return [MARK, data, _JSON_MARKS.index(suffix)]
         return data
 
-    def flaw(self, value: Any, where: str) -> str:
+    def flaw(self, value: object, where: str) -> str:
         """Describes the first part of `value` that cannot be encoded. Returns "" if all is valid.
 
         The description begins with `where`, which names the value, for example an argument. A
@@ -84,14 +84,14 @@ class Codec:
 _json_text = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
 
 
-def _write_json(value: Any) -> bytes:
+def _write_json(value: object) -> bytes:
     if type(value) is int:
         # The `json` module has a fast path for a single string, but none for an integer.
         return repr(value).encode()
     return _json_text(value).encode()
 
 
-def _write_msgpack(value: Any) -> bytes:
+def _write_msgpack(value: object) -> bytes:
     try:
         packed: bytes = msgpack.packb(value)
     except OverflowError as error:
@@ -138,7 +138,7 @@ def codec_of(content_type: str | None) -> Codec | None:
     return exact_match or _BY_CONTENT_TYPE.get(content_type.partition(";")[0].strip().lower())
 
 
-def json_data(value: Any, where: str) -> Any:
+def json_data(value: object, where: str) -> Any:
     """Converts an unannotated value to data that JSON can encode.
 
     Raises TypeError if that is impossible. The message begins with `where`, which names the value.
@@ -160,7 +160,7 @@ class _Flaw(NamedTuple):
     path: str = ""
 
 
-def _find_flaw(codec: Codec, value: Any, depth: int) -> _Flaw | None:
+def _find_flaw(codec: Codec, value: object, depth: int) -> _Flaw | None:
     """Returns the first flaw in a value that is nested `depth` levels deep, or None."""
     if value is None or value is True or value is False:
         return None

@@ -32,15 +32,15 @@ class CollectionShape(ClassShape):
         self.converts = kind is not list or member.converts
         self._member = member
 
-    def owns(self, value: Any) -> bool:
+    def owns(self, value: object) -> bool:
         return isinstance(value, self._kind)
 
-    def write(self, value: Any) -> Any:
+    def write(self, value: object) -> Any:
         data = self._convert_each(self._member.write, value)
         # Sort sets, so that equal sets produce identical data in every process.
         return sorted(data, key=repr) if isinstance(value, set | frozenset) else data
 
-    def read(self, data: Any) -> Any:
+    def read(self, data: object) -> Any:
         members = self._convert_each(self._member.read, data)
         if self._kind not in (set, frozenset):
             return self._kind(members)
@@ -52,7 +52,7 @@ class CollectionShape(ClassShape):
     def member(self) -> Shape:
         return self._member
 
-    def _convert_each(self, convert: Callable[[Any], Any], members: Any) -> list[Any]:
+    def _convert_each(self, convert: Callable[[Any], Any], members: object) -> list[Any]:
         if not isinstance(members, COLLECTIONS):
             raise self.wrong_type(members)
         return [convert_part(f"[{index}]", convert, member) for index, member in enumerate(members)]
@@ -64,7 +64,7 @@ class CollectionShape(ClassShape):
         return "" if self._kind in (set, frozenset) else self._member.key_form()
 
 
-def _hashable(member: Any) -> Any:
+def _hashable(member: object) -> Any:
     """Converts lists to tuples, recursively. A list inside a set must have been a tuple."""
     return tuple(map(_hashable, member)) if isinstance(member, list) else member
 
@@ -77,7 +77,7 @@ class TupleShape(Shape):
     def __init__(self, members: Sequence[Shape]) -> None:
         self._members = members
 
-    def owns(self, value: Any) -> bool:
+    def owns(self, value: object) -> bool:
         return isinstance(value, tuple)
 
     def write(self, value: Any) -> Any:
@@ -88,7 +88,7 @@ class TupleShape(Shape):
         shapes = self._shapes_by_index(data)
         return tuple(convert_part(f"[{index}]", shape.read, data[index]) for index, shape in shapes)
 
-    def _shapes_by_index(self, row: Any) -> Iterable[tuple[int, Shape]]:
+    def _shapes_by_index(self, row: object) -> Iterable[tuple[int, Shape]]:
         """Checks the type and length of `row`, and returns the index and shape of each member."""
         if not isinstance(row, list | tuple):
             raise self.wrong_type(row)
@@ -120,7 +120,7 @@ class DictShape(Shape):
         self._member = member
         self._key_types = key_types
 
-    def owns(self, value: Any) -> bool:
+    def owns(self, value: object) -> bool:
         return isinstance(value, Mapping)
 
     def write(self, value: Any) -> Any:
@@ -129,11 +129,14 @@ class DictShape(Shape):
             raise Changed("has two keys that would arrive as one", "use keys of one type")
         return data
 
-    def read(self, data: Any) -> Any:
+    def read(self, data: object) -> Any:
         return self._kind(self._convert_each(self._read_key, self._member.read, data))
 
     def _convert_each(
-        self, convert_key: Callable[[Any], Any], convert_member: Callable[[Any], Any], mapping: Any
+        self,
+        convert_key: Callable[[Any], Any],
+        convert_member: Callable[[Any], Any],
+        mapping: object,
     ) -> dict[Any, Any]:
         if not isinstance(mapping, Mapping):
             raise self.wrong_type(mapping)
@@ -144,7 +147,7 @@ class DictShape(Shape):
             converted[new_key] = convert_part(f"[{key!r:.60}]", convert_member, member)
         return converted
 
-    def _write_key(self, key: Any) -> Any:
+    def _write_key(self, key: object) -> Any:
         """Returns a key in a form that the codec supports."""
         if self._keeps_keys:
             return key
@@ -188,16 +191,16 @@ class Nullable(Shape):
         self.converts = shape.converts
         self._shape = shape
 
-    def owns(self, value: Any) -> bool:
+    def owns(self, value: object) -> bool:
         return value is None or self._shape.owns(value)
 
     def member(self) -> Shape | None:
         return self._shape.member()
 
-    def write(self, value: Any) -> Any:
+    def write(self, value: object) -> Any:
         return None if value is None else self._shape.write(value)
 
-    def read(self, data: Any) -> Any:
+    def read(self, data: object) -> Any:
         return None if data is None else self._shape.read(data)
 
     def schema(self, definitions: Definitions) -> JsonSchema:
@@ -224,7 +227,7 @@ class UnionShape(Shape):
         # `datetime` would also accept the string of a date.
         self._members = sorted(members, key=lambda shape: (shape.converts, shape.title != "date"))
 
-    def owns(self, value: Any) -> bool:
+    def owns(self, value: object) -> bool:
         return any(member.owns(value) for member in self._members)
 
     def member(self) -> Shape | None:
@@ -234,11 +237,11 @@ class UnionShape(Shape):
             return UnionShape(item_shapes)
         return item_shapes[0] if item_shapes else None
 
-    def write(self, value: Any) -> Any:
+    def write(self, value: object) -> Any:
         # The members that match the value's class are tried first.
         owners = [member for member in self._members if member.owns(value)]
-        # Fallbacks in case no member returns an equal value, best first. Each is the data, paired
-        # with the difference that makes the data unacceptable, if there is one.
+        # The fallbacks in case no member preserves the value, best first. Each is a pair of the
+        # data and its "confusion": a difference caused by the wrong member reading it, or None.
         inexact: list[tuple[Any, Difference | None]] = []
         mismatches: list[Mismatch] = []
         for member in dict.fromkeys(owners + self._members):
@@ -262,6 +265,7 @@ class UnionShape(Shape):
                 # Prefer this member, because it would preserve the value outside the union.
                 inexact.insert(0, (data, confusion))
         if not inexact:
+            # No member accepts the value, so raise the most specific error.
             for error in mismatches:
                 if isinstance(error, Changed):
                     raise error

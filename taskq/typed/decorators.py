@@ -33,7 +33,7 @@ from taskq.typed.shape import Shape
 Function = Callable[..., Any]
 
 _POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
-_VARIABLE = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
+_VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
 _FunctionNode = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -116,7 +116,7 @@ def _called_by(function: Function) -> Function | None:
     """Returns the function to which `function` forwards its arguments, or None.
 
     Unlike `_wrapped_by`, this also looks into callable objects and closures with fixed parameters.
-    They are treated separately because a task made from them keeps the outer name.
+    `_wrapped_by` stops at those, because such a task is named after the outer callable.
     """
     inner: Function | None = getattr(function, "__wrapped__", None)
     if inner is not None or (inspect.isfunction(function) and not function.__closure__):
@@ -147,7 +147,7 @@ def _is_async_to_sync(function: Function) -> bool:
     return (type(function).__module__, type(function).__name__) == ("asgiref.sync", "AsyncToSync")
 
 
-def _is_specific(annotation: Any) -> bool:
+def _is_specific(annotation: object) -> bool:
     """Returns whether an annotation names a concrete type. Most wrappers use generic ones."""
     return not (
         any(annotation is vague for vague in (Parameter.empty, Any, object))
@@ -236,7 +236,7 @@ class _Wrapper:
         signature = declared_signature(self._function, follow=False)
         source_annotations = self._source_annotations()
 
-        def own_annotation(name: str, annotation: Any) -> Any:
+        def own_annotation(name: str, annotation: object) -> Any:
             if self._has_wraps:
                 # `functools.wraps` has overwritten the annotations, so take them from the source.
                 source = source_annotations.get(name)
@@ -263,7 +263,7 @@ class _Wrapper:
         annotation = self._choose_annotation(own, inner_signature.return_annotation, is_forwarded)
         return inner_signature.replace(return_annotation=annotation)
 
-    def _choose_annotation(self, own: Any, inner: Any, is_forwarded: bool) -> Any:
+    def _choose_annotation(self, own: object, inner: object, is_forwarded: bool) -> Any:
         """Chooses between the wrapper's and the inner function's annotation for a value.
 
         `is_forwarded` is true if the wrapper passes the value on unchanged.
@@ -285,7 +285,7 @@ class _Wrapper:
         own = {
             name: parameter
             for name, parameter in declared.items()
-            if parameter.kind not in _VARIABLE
+            if parameter.kind not in _VARIADIC
         }
 
         # Pair each of the wrapper's named parameters with an inner parameter, and record whether
@@ -395,7 +395,7 @@ class _Wrapper:
                     # Another positional argument would collide with the wrapper's keyword.
                     by_position = False
                 continue
-            if name in supplied and parameter.default is Parameter.empty and kind not in _VARIABLE:
+            if name in supplied and parameter.default is Parameter.empty and kind not in _VARIADIC:
                 parameter = parameter.replace(default=_Supplied())
             if kind in _POSITIONAL:
                 has_default = parameter.default is not Parameter.empty
@@ -510,14 +510,13 @@ def uses_value_of_yield(function: object) -> bool:
 
 def _is_name(value: ast.expr) -> bool:
     """Returns whether an expression is just a variable, with or without `await`."""
-    return isinstance(value.value if isinstance(value, ast.Await) else value, ast.Name)
+    if isinstance(value, ast.Await):
+        value = value.value
+    return isinstance(value, ast.Name)
 
 
 def _all_results(values: list[ast.expr | None], is_result: Callable[[ast.expr], bool]) -> bool:
-    """Returns whether `is_result` accepts all the values. None is ignored.
-
-    The answer is false if there are no other values.
-    """
+    """Returns whether `is_result` accepts every value except None, and there is at least one."""
     candidates = [value for value in values if value is not None and ast.unparse(value) != "None"]
     return bool(candidates) and all(map(is_result, candidates))
 

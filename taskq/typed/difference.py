@@ -133,7 +133,7 @@ def differences(sent: Any, arrived: Any, place: str = "") -> Iterator[Difference
             yield Difference(Change.LEFT_OUT, sent, arrived, place, (type(sent), f".{name}"))
 
 
-def _change_of(sent: Any, arrived: Any) -> Change:
+def _change_of(sent: object, arrived: object) -> Change:
     """Classifies the difference between two unequal values that are compared as a whole."""
     if isinstance(sent, Enum) and isinstance(arrived, Enum):
         return Change.CLASS if type(sent) is not type(arrived) else Change.VALUE
@@ -174,7 +174,7 @@ def field_names(value: Any) -> Iterable[str] | None:
     return names
 
 
-def _is_record(value: Any) -> bool:
+def _is_record(value: object) -> bool:
     """Returns whether a value has named fields. That includes named tuples."""
     return field_names(value) is not None or hasattr(type(value), "_fields")
 
@@ -188,18 +188,18 @@ def _class_name(kind: type) -> tuple[str, str]:
     return kind.__module__, kind.__qualname__
 
 
-def _model_fields(value: Any) -> Mapping[str, Any]:
+def _model_fields(value: object) -> Mapping[str, Any]:
     kind = type(value)
     return getattr(kind, "__pydantic_fields__", None) or getattr(kind, "model_fields", {})
 
 
-def _excluded(value: Any) -> list[str]:
+def _excluded(value: object) -> list[str]:
     """Returns the names of the fields that a pydantic model excludes from serialization."""
     return [name for name, field in _model_fields(value).items() if field.exclude]
 
 
 def _compare_records(
-    sent: Any, arrived: Any, names: Iterable[str], place: str
+    sent: object, arrived: object, names: Iterable[str], place: str
 ) -> Iterator[Difference]:
     """Yields the differences between the fields of two objects."""
     set_on_arrival = getattr(arrived, "__pydantic_fields_set__", names)
@@ -234,12 +234,12 @@ def _loses_annotated_class(difference: Difference, field: Any) -> bool:
     return became_dict and _mentions(field.annotation, type(difference.sent))
 
 
-def _mentions(annotation: Any, kind: type) -> bool:
+def _mentions(annotation: object, kind: type) -> bool:
     """Returns whether an annotation contains a class, for example as a member of a union."""
     return annotation is kind or any(_mentions(argument, kind) for argument in get_args(annotation))
 
 
-def _field_value(record: Any, name: str) -> Any:
+def _field_value(record: object, name: str) -> Any:
     # Look at pydantic's extra fields first, because a method of the same name would hide them.
     extra = getattr(record, "__pydantic_extra__", None) or {}
     return extra[name] if name in extra else getattr(record, name, _ABSENT)

@@ -36,12 +36,12 @@ IS_CLOSE = 2
 _CLASS_SHIFT = 2
 
 
-def is_marked(data: Any) -> bool:
+def is_marked(data: object) -> bool:
     """Returns whether a stored result has the form `[MARK, data, flags]`."""
     return type(data) is list and len(data) == 3 and data[0] == MARK
 
 
-def unmarked(shape: Shape, data: Any) -> Any:
+def unmarked(shape: Shape, data: object) -> Any:
     """Returns the data of a stored result without its mark.
 
     Raises Changed if the result is marked and `shape` would still read it incorrectly.
@@ -72,7 +72,7 @@ def _remove_mark(shape: Shape, marked_result: list[Any]) -> Any:
 class Anything(ByClass):
     """Converts nearly any value to plain data, without checking that it can be read back."""
 
-    def write(self, value: Any) -> Any:
+    def write(self, value: object) -> Any:
         if isinstance(value, Mapping):
             converted = {self._key(key): member for key, member in value.items()}
             # If two converted keys collide, keep the original, which the codec will reject.
@@ -80,11 +80,11 @@ class Anything(ByClass):
                 value = converted
         return super().write(value)
 
-    def _key(self, key: Any) -> Any:
+    def _key(self, key: object) -> Any:
         data = self.write(key)
         return data if type(data) in self._key_types else json.dumps(data)
 
-    def _write_object(self, value: Any) -> Any:
+    def _write_object(self, value: object) -> Any:
         if isinstance(value, COLLECTIONS):
             return self.write(list(value))
         if isinstance(value, SimpleNamespace):
@@ -111,7 +111,7 @@ class Anything(ByClass):
         return str(value) if defines_str else value
 
 
-def marked(shape: Shape, value: Any, data: Any, *, is_exact: bool = False) -> Any:
+def marked(shape: Shape, value: object, data: object, *, is_exact: bool = False) -> Any:
     """Returns what to store for a result that does not match its annotation.
 
     `data` is `value` converted to plain data. It is marked if `shape` would read it as a different
@@ -120,7 +120,7 @@ def marked(shape: Shape, value: Any, data: Any, *, is_exact: bool = False) -> An
     """
     if not shape.converts:
         return data
-    flags = 0 if _keeps(shape, data) else IS_LOST
+    flags = 0 if _preserves(shape, data) else IS_LOST
     try:
         arrived = shape.read(data)
         # Parts that differ between two reads are generated, like timestamps. They are ignored.
@@ -131,8 +131,8 @@ def marked(shape: Shape, value: Any, data: Any, *, is_exact: bool = False) -> An
             if difference.place not in generated
         ]
     except Exception:  # noqa: BLE001 - a class may raise anything
-        # An invalid scalar needs no mark, because every reader rejects it. The exception is a date
-        # that should be in the future, because readers may skip that constraint.
+        # An invalid scalar needs no mark, because every reader rejects it. But a past date that
+        # should be in the future does need a mark, because readers may skip that constraint.
         is_only_expired = takes(shape, data)
         if is_only_expired or isinstance(data, dict | list):
             return [MARK, data, flags]
@@ -149,7 +149,7 @@ def marked(shape: Shape, value: Any, data: Any, *, is_exact: bool = False) -> An
     return data
 
 
-def takes(shape: Shape, data: Any) -> bool:
+def takes(shape: Shape, data: object) -> bool:
     """Returns whether a shape can read the data, ignoring "must be in the future" constraints."""
     try:
         Reading(checks_time=False)(shape.read, data)
@@ -163,14 +163,14 @@ def _is_correctable(flags: int) -> bool:
     return bool(flags & ~IS_CLOSE)
 
 
-def _is_corrected(shape: Shape, data: Any, flags: int) -> bool:
+def _is_corrected(shape: Shape, data: object, flags: int) -> bool:
     """Returns whether `shape` no longer has the problem for which the data was marked."""
-    if not _is_correctable(flags) or not _keeps(shape, data):
+    if not _is_correctable(flags) or not _preserves(shape, data):
         return False
     return bool(flags & IS_LOST) or flags == _class_flags(shape.read(data))
 
 
-def _class_flags(value: Any) -> int:
+def _class_flags(value: object) -> int:
     """Returns the flags that hold the checksum of the value's class name."""
     return crc32(type(value).__qualname__.encode()) << _CLASS_SHIFT
 
@@ -191,7 +191,7 @@ def _is_wrong(difference: Difference) -> bool:
     return difference.change in (Change.VALUE, Change.DEFAULT, Change.CLASS) and not is_harmless
 
 
-def _keeps(shape: Shape, data: Any) -> bool:
+def _preserves(shape: Shape, data: object) -> bool:
     """Returns whether reading the data with `shape` preserves all of it."""
     try:
         rewritten = Anything(key_types=(str, int, bytes)).write(shape.read(data))
@@ -200,7 +200,7 @@ def _keeps(shape: Shape, data: Any) -> bool:
         return False
 
 
-def _contains(kept: Any, data: Any) -> bool:
+def _contains(kept: object, data: object) -> bool:
     """Returns whether `kept` equals `data`, except that dicts in `kept` may have extra keys.
 
     Keys are compared as strings, because JSON converts them to strings.

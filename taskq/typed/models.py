@@ -32,6 +32,7 @@ from taskq.typed.shape import Changed, ClassShape, Mismatch, Shape, library_of, 
 
 # The types of the nodes in a pydantic core schema that have fields.
 _WITH_FIELDS = ("model-fields", "dataclass-args", "typed-dict")
+# The attribute that tells whether pydantic has finished building a class.
 _COMPLETE = "__pydantic_complete__"
 # This lock is held while `_timeless_validator` temporarily modifies pydantic classes.
 _building = threading.Lock()
@@ -73,12 +74,13 @@ class _Model(ClassShape):
     A "form" is a set of serialization options for `unchecked`, such as `{"by_alias": True}`.
     """
 
-    # The forms that write every field. Together they cover each key that the class may accept.
+    # The forms that write every field. A class may need several, such as one by alias and one by
+    # name, to cover every key that it accepts.
     _WHOLE_FORMS: tuple[dict[str, Any], ...] = ({},)
     # The class with its type arguments.
     _annotation: Any
 
-    def write(self, value: Any) -> Any:
+    def write(self, value: object) -> Any:
         if not self.owns(value):
             self._refuse_subclass(value)
             # Some annotations have no instances. A value for `AwareDatetime` is a plain datetime.
@@ -93,7 +95,7 @@ class _Model(ClassShape):
         except Exception as error:
             raise unreadable(self.title, error) from error
 
-    def read(self, data: Any) -> Any:
+    def read(self, data: object) -> Any:
         value = self._read(data)
         reading = current.get()
         if reading is None:
@@ -102,7 +104,7 @@ class _Model(ClassShape):
             reading.is_timed = True
         return self._with_defaults(reading, data, value) if self._traits.generated else value
 
-    def _with_defaults(self, reading: Reading, data: Any, fresh: Any) -> Any:
+    def _with_defaults(self, reading: Reading, data: object, fresh: object) -> Any:
         """Reads the data with the defaults recorded in `reading`, and records any new defaults.
 
         `fresh` is the value that was read without the recorded defaults.
@@ -125,7 +127,7 @@ class _Model(ClassShape):
             _keep_unset(fresh, value)
         return value
 
-    def _generated_defaults(self, data: Any, value: Any) -> Additions:
+    def _generated_defaults(self, data: object, value: object) -> Additions:
         """Returns the serialized defaults that were generated when `value` was read from `data`.
 
         Only defaults that can be read back unchanged are returned. All fields are tried together
@@ -160,7 +162,7 @@ class _Model(ClassShape):
                 defaults = filled(defaults, best)
         return defaults
 
-    def _read(self, data: Any) -> Any:
+    def _read(self, data: object) -> Any:
         # Convert to JSON first, because a strict model accepts a date as a string only from JSON.
         try:
             text = json.dumps(data)
@@ -168,7 +170,7 @@ class _Model(ClassShape):
             raise self.wrong_type(data) from None
         return self._load(text)
 
-    def _dump(self, value: Any) -> Any:
+    def _dump(self, value: object) -> Any:
         """Serializes a value. Raises Changed if it would arrive with an unacceptable difference."""
         changed_parts, form, data, arrived = self._best_round_trip(value)
         second_data = self.unchecked(arrived, **form) if changed_parts else data
@@ -182,7 +184,7 @@ class _Model(ClassShape):
             return sets_sorted(data, value)
         return data
 
-    def _best_round_trip(self, value: Any) -> _RoundTrip:
+    def _best_round_trip(self, value: object) -> _RoundTrip:
         """Tries each form, and returns the first exact round trip, or else the closest one."""
         inexact = []
         mismatches = []
@@ -207,7 +209,7 @@ class _Model(ClassShape):
         inexact.reverse()
         return min(inexact, key=lambda trip: len(trip.differences))
 
-    def _forms(self, value: Any) -> list[dict[str, Any]]:
+    def _forms(self, value: object) -> list[dict[str, Any]]:
         """Returns the forms to try for a value, in order of preference."""
         return [{}]
 
@@ -238,13 +240,13 @@ class _Model(ClassShape):
 class _Struct(_Model):
     """The shape for a `msgspec.Struct`."""
 
-    def __init__(self, kind: Any, annotation: Any) -> None:
+    def __init__(self, kind: Any, annotation: object) -> None:
         super().__init__(kind)
         self.keys = frozenset(kind.__struct_encode_fields__)
         self._msgspec = importlib.import_module("msgspec")
         self._annotation = annotation
 
-    def unchecked(self, value: Any) -> Any:
+    def unchecked(self, value: object) -> Any:
         return json.loads(self._msgspec.json.encode(value))
 
     def _load(self, text: str) -> Any:
@@ -287,7 +289,7 @@ class _Pydantic(_Model):
 
     _WHOLE_FORMS = ({"by_alias": True}, {"by_alias": False})
 
-    def __init__(self, kind: type, annotation: Any) -> None:
+    def __init__(self, kind: type, annotation: object) -> None:
         super().__init__(kind)
         fields = getattr(kind, "model_fields", {})
         self.keys = frozenset(field.alias or name for name, field in fields.items())
@@ -302,10 +304,10 @@ class _Pydantic(_Model):
         # The generic class, if any. A plain `Page` is accepted for the annotation `Page[Order]`.
         self._generic = getattr(kind, "__pydantic_generic_metadata__", {}).get("origin")
 
-    def owns(self, value: Any) -> bool:
+    def owns(self, value: object) -> bool:
         return type(value) in (self._kind, self._generic)
 
-    def unchecked(self, value: Any, **form: Any) -> Any:
+    def unchecked(self, value: object, **form: Any) -> Any:
         options = {"mode": "json", "round_trip": True, "warnings": False}
         return self._adapter.dump_python(value, **options, **form)
 
@@ -314,7 +316,7 @@ class _Pydantic(_Model):
         # alias may be valid only for serialization. Do not change this order: the unique keys that
         # deduplicate tasks are computed from the data.
         forms: list[dict[str, Any]] = [{"by_alias": True}, {"by_alias": False}]
-        if _is_patch(value):
+        if _can_omit_unset(value):
             forms.insert(0, {"by_alias": True, "exclude_unset": True})
         if self._tuples:
             unset_tuples = self._tuples - value.model_fields_set
@@ -333,6 +335,7 @@ class _Pydantic(_Model):
             if isinstance(fields, list):  # A dataclass has a list of fields instead of a dict.
                 fields = {field["name"]: field for field in fields}
             for name, field in fields.items():
+                # The factories of empty containers always produce the same value.
                 if field["schema"].get("default_factory") not in (None, list, dict, set):
                     generated |= {name, field.get("serialization_alias", name)}
         has_sets = any(node.get("type") in ("set", "frozenset") for node in nodes)
@@ -388,7 +391,7 @@ class _TableRow(_Pydantic):
     each column separately.
     """
 
-    def __init__(self, kind: Any, annotation: Any) -> None:
+    def __init__(self, kind: Any, annotation: object) -> None:
         super().__init__(kind, annotation)
         self._columns = {}
         for name, field in kind.model_fields.items():
@@ -396,7 +399,7 @@ class _TableRow(_Pydantic):
             with contextlib.suppress(self._pydantic.PydanticUserError):
                 self._columns[name] = self._pydantic.TypeAdapter(field.annotation)
 
-    def _dump(self, value: Any) -> Any:
+    def _dump(self, value: object) -> Any:
         for name in self._columns:
             try:
                 getattr(value, name, None)  # This reloads a column that expired at a commit.
@@ -441,7 +444,7 @@ def _timeless(schema: Any) -> Any:
     return schema
 
 
-def _keep_unset(fresh: Any, value: Any, parent_ids: tuple[int, ...] = ()) -> None:
+def _keep_unset(fresh: object, value: object, parent_ids: tuple[int, ...] = ()) -> None:
     """Copies pydantic's record of explicitly set fields from `fresh` to `value`, recursively.
 
     Otherwise, the recorded defaults would count as set, which would affect `exclude_unset`.
@@ -455,7 +458,7 @@ def _keep_unset(fresh: Any, value: Any, parent_ids: tuple[int, ...] = ()) -> Non
         _keep_unset(fresh_part, part, (*parent_ids, id(value)))
 
 
-def _is_patch(value: Any) -> bool:
+def _can_omit_unset(value: object) -> bool:
     """Returns whether every unset field of a model and its nested models is None.
 
     Only then can the unset fields be omitted. Other defaults must be sent, because they may vary,
@@ -464,13 +467,13 @@ def _is_patch(value: Any) -> bool:
     if isinstance(value, dict):
         value = list(value.values())
     if isinstance(value, list | tuple | set | frozenset):
-        return all(map(_is_patch, value))
+        return all(map(_can_omit_unset, value))
     set_fields = getattr(value, "model_fields_set", None)
     if set_fields is None:
         return True
     for name, field_value in vars(value).items():
         if name in set_fields:
-            if not _is_patch(field_value):
+            if not _can_omit_unset(field_value):
                 return False
         elif field_value is not None:
             return False

@@ -22,7 +22,7 @@ _SEQUENCES = (list, tuple, deque)
 _SCALARS = (str, int, float, bytes, type(None))
 
 
-def text_of(data: Any) -> str:
+def text_of(data: object) -> str:
     """Formats data as compact JSON. Dict entries are sorted, except those of an OrderedDict."""
     if isinstance(data, dict):
         pairs = [f"{text_of(key)}:{text_of(value)}" for key, value in data.items()]
@@ -38,7 +38,7 @@ class _Ordered(dict[Any, Any]):
     """Marks data that came from an OrderedDict, so that `text_of` keeps its order."""
 
 
-def in_order(data: Any, submitted: Any, received: Any) -> Any:
+def in_order(data: object, submitted: object, received: object) -> Any:
     """Returns the serialized `data` of an argument with its sets sorted.
 
     `submitted` is the value that the caller passed, and `received` is the value that the task will
@@ -48,12 +48,12 @@ def in_order(data: Any, submitted: Any, received: Any) -> Any:
     return _walk(data, [received], _by_repr)
 
 
-def sets_sorted(data: Any, value: Any) -> Any:
+def sets_sorted(data: object, value: object) -> Any:
     """Returns `data`, the serialized form of `value`, with its sets sorted."""
     return _walk(data, [value], _by_repr)
 
 
-def sets_as_lists(value: Any) -> Any:
+def sets_as_lists(value: object) -> Any:
     """Returns a copy of an unannotated value in which each set is replaced by a sorted list."""
     if isinstance(value, dict):
         return {key: sets_as_lists(member) for key, member in value.items()}
@@ -62,7 +62,7 @@ def sets_as_lists(value: Any) -> Any:
     return list(map(sets_as_lists, value)) if isinstance(value, list | tuple) else value
 
 
-def _walk(data: Any, values: Sequence[Any], sort_key: Callable[[Any], tuple[int, str]]) -> Any:
+def _walk(data: object, values: Sequence[Any], sort_key: Callable[[Any], tuple[int, str]]) -> Any:
     """Returns `data` with the lists that came from sets sorted by `sort_key`.
 
     `values` are the candidates for the original value of `data`. Usually there is just one. Inside
@@ -73,6 +73,7 @@ def _walk(data: Any, values: Sequence[Any], sort_key: Callable[[Any], tuple[int,
     values = [_root(value) for value in values if not isinstance(value, _SCALARS)]
     if any(library_of(type(value)) for value in values):
         sort_key = _by_number
+    # The data came from a mapping or an object with fields.
     if isinstance(data, dict):
         mappings = [_members_by_key(value, data) for value in values]
         is_ordered = values and all(type(value) is OrderedDict for value in values)
@@ -81,6 +82,7 @@ def _walk(data: Any, values: Sequence[Any], sort_key: Callable[[Any], tuple[int,
             candidates = [mapping[key] for mapping in mappings if key in mapping]
             result[key] = _walk(item, candidates, sort_key)
         return result
+    # The data came from a set.
     if values and all(isinstance(value, _SETS) for value in values):
         members = [member for value in values for member in value]
         candidates = members if any(map(_may_hold_sets, members)) else []
@@ -89,6 +91,7 @@ def _walk(data: Any, values: Sequence[Any], sort_key: Callable[[Any], tuple[int,
             # The caller passed a list with duplicates where a set is expected. Remove them.
             items = list({text_of(item): item for item in items}.values())
         return sorted(items, key=sort_key)
+    # The data came from a sequence, whose order must be kept.
     sequences = [_members_by_index(value, len(data)) for value in values]
     if not all(sequences):
         return data
@@ -99,12 +102,12 @@ def _walk(data: Any, values: Sequence[Any], sort_key: Callable[[Any], tuple[int,
     return items
 
 
-def _by_repr(data: Any) -> tuple[int, str]:
+def _by_repr(data: object) -> tuple[int, str]:
     """Returns the usual sort key for a set member. It matches the unique keys of version 0.2.0."""
     return 0, repr(data)
 
 
-def _by_number(data: Any) -> tuple[int, str]:
+def _by_number(data: object) -> tuple[int, str]:
     """Returns the sort key for a set member inside a pydantic or msgspec model.
 
     Version 0.2.0 wrote small integers in ascending order there, and its unique keys must still
@@ -113,7 +116,8 @@ def _by_number(data: Any) -> tuple[int, str]:
     return (data, "") if type(data) is int else _by_repr(data)
 
 
-def _may_hold_sets(value: Any) -> bool:
+def _may_hold_sets(value: object) -> bool:
+    """Returns whether a set member is itself a set, or contains one."""
     if isinstance(value, _SETS):
         return True
     members = value if isinstance(value, tuple) else _fields(value).values()
@@ -127,7 +131,7 @@ def _root(value: Any) -> Any:
     return value
 
 
-def _members_by_key(value: Any, data: Mapping[Any, Any]) -> Mapping[Any, Any]:
+def _members_by_key(value: object, data: Mapping[Any, Any]) -> Mapping[Any, Any]:
     """Returns the members of `value`, under the keys that they have in the serialized `data`."""
     if not isinstance(value, Mapping):
         return _fields(value)
@@ -135,7 +139,7 @@ def _members_by_key(value: Any, data: Mapping[Any, Any]) -> Mapping[Any, Any]:
     return dict(zip(data, value.values(), strict=True)) if len(value) == len(data) else {}
 
 
-def _members_by_index(value: Any, count: int) -> Sequence[Any]:
+def _members_by_index(value: object, count: int) -> Sequence[Any]:
     """Returns the members of a value that was serialized as a list of `count` items.
 
     The result is empty if the members cannot be matched to the items.

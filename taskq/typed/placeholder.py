@@ -6,7 +6,7 @@ being declared, a placeholder represents that result.
 
 from __future__ import annotations
 
-from typing import Any, NoReturn
+from typing import NoReturn
 
 _ADVICE = (
     "stands for the result of a part of a graph, which has not run yet. Pass it whole to "
@@ -39,7 +39,7 @@ class Placeholder:
 
     __hash__ = object.__hash__
 
-    def _refuse(self, *_: Any) -> NoReturn:
+    def _refuse(self, *_: object) -> NoReturn:
         raise TypeError(f"{self!r} {_ADVICE}")
 
     # Type checkers see a placeholder as the real result, so they cannot catch these operations.

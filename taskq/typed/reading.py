@@ -57,7 +57,7 @@ class Reading:
         finally:
             current.reset(token)
 
-    def checking_time(self, read: Callable[[Any], R], data: Any) -> R:
+    def checking_time(self, read: Callable[[Any], R], data: object) -> R:
         """Calls `read(data)` with the date constraints enabled, and disables them afterwards."""
         self.checks_time = True
         try:
@@ -65,7 +65,7 @@ class Reading:
         finally:
             self.checks_time = False
 
-    def key_of(self, data: Any) -> str:
+    def key_of(self, data: object) -> str:
         """Returns the key in `defaults` for the object that is being read from `data`.
 
         A counter distinguishes objects with identical data. The key does not include the class
@@ -80,7 +80,7 @@ class Reading:
 current: ContextVar[Reading | None] = ContextVar("taskq_reading", default=None)
 
 
-def is_generated(data: Any) -> bool:
+def is_generated(data: object) -> bool:
     """Returns whether a serialized default should be recorded.
 
     Empty defaults need no record, and a masked secret could not be restored from one.
@@ -88,7 +88,7 @@ def is_generated(data: Any) -> bool:
     return data not in (None, [], {}) and MASK not in repr(data)
 
 
-def parts_of(value: Any) -> Iterable[Any]:
+def parts_of(value: object) -> Iterable[Any]:
     """Returns the values of a mapping, the items of a sequence, or an object's field values."""
     if isinstance(value, Mapping):
         return value.values()
@@ -97,7 +97,7 @@ def parts_of(value: Any) -> Iterable[Any]:
     return [getattr(value, name, None) for name in field_names(value) or ()]
 
 
-def changes(first: Any, second: Any) -> Iterator[str]:
+def changes(first: object, second: object) -> Iterator[str]:
     """Yields the paths at which two values differ. A different type or time zone counts, too."""
     pairs = [(first, second, "value")]
     seen = set()
@@ -113,13 +113,16 @@ def changes(first: Any, second: Any) -> Iterator[str]:
             seen.add((id(left), id(right)))
             for index, part in enumerate(left_parts):
                 pairs.append((part, right_parts[index], f"{path}.{index}"))
-        elif not is_equal(left, right) or (
-            isinstance(left, datetime) and left.tzinfo != right.tzinfo
-        ):
+        elif not is_equal(left, right) or _differ_in_zone(left, right):
             yield path
 
 
-def _comparable_parts(value: Any) -> list[Any]:
+def _differ_in_zone(left: object, right: Any) -> bool:
+    """Returns whether two values of the same type are datetimes with different time zones."""
+    return isinstance(left, datetime) and left.tzinfo != right.tzinfo
+
+
+def _comparable_parts(value: object) -> list[Any]:
     """Returns the parts of a value, including the members of a set and the keys of a mapping."""
     if isinstance(value, Set):
         return sorted(value, key=repr)
@@ -128,7 +131,7 @@ def _comparable_parts(value: Any) -> list[Any]:
     return list(parts_of(value))
 
 
-def lacking(data: Any, complete: Any, keys: Container[str]) -> Additions:
+def lacking(data: object, complete: object, keys: Container[str]) -> Additions:
     """Returns a patch with the values that are in `complete` but missing from `data`.
 
     Only values under one of `keys` are included. They may be nested at any depth.

@@ -51,16 +51,16 @@ class RecordShape(ClassShape):
         self._fields = fields
         self.keys = frozenset(fields)
 
-    def unchecked(self, value: Any) -> Any:
+    def unchecked(self, value: object) -> Any:
         return {name: getattr(value, name) for name in self._fields if hasattr(value, name)}
 
-    def _write_fields(self, value: Any) -> dict[str, Any]:
+    def _write_fields(self, value: object) -> dict[str, Any]:
         fields = self.unchecked(value).items()
         return {
             name: convert_part(f".{name}", self._fields[name].write, item) for name, item in fields
         }
 
-    def _check(self, value: Any, data: Any, fields: Mapping[str, Any]) -> Any:
+    def _check(self, value: object, data: object, fields: Mapping[str, Any]) -> Any:
         """Rebuilds `value` from its `data`, as the worker will, and returns the new object.
 
         `fields` holds the serialized fields to verify. Raises Changed if the class's own code, such
@@ -140,7 +140,7 @@ class Dataclass(RecordShape):
         # Each field's default. A field with a factory, or without a default, has a marker object.
         self._defaults = {field.name: field.default for field in fields}
 
-    def write(self, value: Any) -> Any:
+    def write(self, value: object) -> Any:
         if self._required_init_vars:
             problem = f"is required by {self.title}, but is not a field; give it a default"
             raise Mismatch(problem, f".{self._required_init_vars[0]}")
@@ -161,7 +161,9 @@ class Dataclass(RecordShape):
                 self._warn_of_lost_attributes(value, instance, data)
         return data
 
-    def _warn_of_lost_attributes(self, value: Any, rebuilt: Any, data: dict[str, Any]) -> None:
+    def _warn_of_lost_attributes(
+        self, value: object, rebuilt: object, data: dict[str, Any]
+    ) -> None:
         """Warns about each attribute that is not serialized and differs in the rebuilt object."""
         for name, attribute in getattr(value, "__dict__", {}).items():
             if name not in data and not is_equal(attribute, getattr(rebuilt, name, None)):
@@ -176,7 +178,7 @@ class Dataclass(RecordShape):
         same_name = dataclasses.is_dataclass(kind) and kind.__qualname__ == self._kind.__qualname__
         return same_name and [field.name for field in dataclasses.fields(kind)] == self.names
 
-    def read(self, data: Any) -> Any:
+    def read(self, data: object) -> Any:
         if not isinstance(data, dict):
             raise self.wrong_type(data)
         fields = self._read_fields(data)
@@ -221,7 +223,7 @@ class Dataclass(RecordShape):
         return {name: written for name, written in serialized.items() if name not in changed}
 
     def _changed(self, values: dict[str, Any], data: dict[str, Any]) -> list[str]:
-        """Builds an object from `data`, and returns the fields in which `values` differ from it."""
+        """Builds an object from `data`, and names its fields that differ from `values`."""
         try:
             reading = Reading(checks_time=False)
             rebuilt = self._build(reading(self._read_fields, data))
@@ -266,6 +268,7 @@ def _is_passive(kind: Any, names: list[str]) -> bool:
     methods = (kind.__new__, kind.__init__, kind.__setattr__)
     # The methods that `dataclass` generates have the file name "<string>".
     files = {method.__code__.co_filename for method in methods if hasattr(method, "__code__")}
+    # Look for descriptors such as properties. The descriptors of `__slots__` are harmless.
     attribute_types = {type(inspect.getattr_static(kind, name, None)) for name in names}
     has_setter = any(hasattr(cls, "__set__") for cls in attribute_types - {MemberDescriptorType})
     return files == {"<string>"} and not has_setter and not hasattr(kind, "__post_init__")
@@ -274,7 +277,7 @@ def _is_passive(kind: Any, names: list[str]) -> bool:
 class NamedRow(RecordShape):
     """Converts a named tuple to a list and back."""
 
-    def write(self, value: Any) -> Any:
+    def write(self, value: object) -> Any:
         if not isinstance(value, list | tuple) or len(value) > len(self._fields):
             raise self.wrong_type(value)
         if hasattr(value, "_fields") and type(value).__qualname__ != self._kind.__qualname__:
@@ -289,7 +292,7 @@ class NamedRow(RecordShape):
             self._check(value, data, fields)
         return data
 
-    def read(self, data: Any) -> Any:
+    def read(self, data: object) -> Any:
         if not isinstance(data, list):
             raise self.wrong_type(data)
         return self._make(self._read_fields(dict(zip(self._fields, data, strict=False))))
@@ -310,7 +313,7 @@ class KeyedDict(RecordShape):
         super().define(fields)
         self.converts = any(shape.converts for shape in fields.values())
 
-    def owns(self, value: Any) -> bool:
+    def owns(self, value: object) -> bool:
         return isinstance(value, dict) and self._required <= value.keys() <= self._fields.keys()
 
     def write(self, value: Any) -> Any:
@@ -321,7 +324,7 @@ class KeyedDict(RecordShape):
         shapes = self._shapes_by_key(data)
         return {key: convert_part(f"[{key!r}]", shape.read, data[key]) for key, shape in shapes}
 
-    def _shapes_by_key(self, mapping: Any) -> list[tuple[str, Shape]]:
+    def _shapes_by_key(self, mapping: object) -> list[tuple[str, Shape]]:
         """Checks that a dict has the required keys, and returns each of its keys with a shape."""
         if not isinstance(mapping, dict):
             raise self.wrong_type(mapping)

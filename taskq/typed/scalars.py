@@ -47,15 +47,15 @@ class Plain(Shape):
         # The accepted types, with the annotated one last. An int is valid for `float`.
         self._kinds = (int, float) if kind is float else (kind,)
 
-    def owns(self, value: Any) -> bool:
+    def owns(self, value: object) -> bool:
         return type(exact(value)) in self._kinds
 
-    def read(self, data: Any) -> Any:
+    def read(self, data: object) -> Any:
         if not isinstance(data, self._kinds):
             raise self.wrong_type(data)
         return data
 
-    def write(self, value: Any) -> Any:
+    def write(self, value: object) -> Any:
         return value if type(value) in self._kinds else exact(self.read(value))
 
     def schema(self, definitions: Definitions) -> JsonSchema:
@@ -80,14 +80,14 @@ class Derived(Plain):
         self.title = kind.__name__
         self._kind = kind
 
-    def read(self, data: Any) -> Any:
+    def read(self, data: object) -> Any:
         try:
             value = None if data is None else self._kind(super().read(data))
         except (TypeError, ValueError):
             return data
         return value if value == data else data
 
-    def write(self, value: Any) -> Any:
+    def write(self, value: object) -> Any:
         return None if value is None else exact(super().read(value))
 
     def schema(self, definitions: Definitions) -> JsonSchema:
@@ -116,12 +116,12 @@ class Scalar(ClassShape):
         self._parse = parse
         self._data_types = data_types
 
-    def owns(self, value: Any) -> bool:
+    def owns(self, value: object) -> bool:
         # `datetime` is a subclass of `date`, but writing it as a date would drop the time of day.
         loses_time = self._kind is date and isinstance(value, datetime)
         return isinstance(value, self._kind) and not loses_time
 
-    def write(self, value: Any) -> Any:
+    def write(self, value: object) -> Any:
         if not self.owns(value):
             # The value may be serialized already, like the string of a date. Normalize it.
             return self._serialize(self.read(exact(value)))
@@ -130,7 +130,7 @@ class Scalar(ClassShape):
             judge(list(differences(value, self.read(data))))
         return data
 
-    def read(self, data: Any) -> Any:
+    def read(self, data: object) -> Any:
         if type(data) not in self._data_types:
             raise self.wrong_type(data)
         try:
@@ -159,10 +159,10 @@ class Base64(Scalar):
             parse=lambda text: kind(base64.b64decode(text, validate=True)),
         )
 
-    def owns(self, value: Any) -> bool:
+    def owns(self, value: object) -> bool:
         return isinstance(value, bytes | bytearray | memoryview)
 
-    def write(self, value: Any) -> Any:
+    def write(self, value: object) -> Any:
         # Do not accept a string as already encoded. Many ordinary strings are valid base64.
         if not self.owns(value):
             raise Mismatch(f"is {kind_of(value)}, not bytes")
@@ -182,12 +182,12 @@ class LiteralShape(Shape):
         self._pairs = [(serialize(value), value) for value in values]
         self._serialize = serialize
 
-    def write(self, value: Any) -> Any:
+    def write(self, value: object) -> Any:
         data = self._serialize(value)
         self.read(data)  # This raises Mismatch if the value is not allowed.
         return data
 
-    def read(self, data: Any) -> Any:
+    def read(self, data: object) -> Any:
         for serialized, value in self._pairs:
             if type(serialized) is type(data) and serialized == data:
                 return value
@@ -206,7 +206,7 @@ class Enumeration(Scalar):
     def __init__(self, kind: type[Enum], serialize: Callable[[Any], Any]) -> None:
         super().__init__(kind, serialize, self._member_of, (bytes, *KINDS))
 
-    def _member_of(self, data: Any) -> Any:
+    def _member_of(self, data: object) -> Any:
         try:
             return self._kind(data)
         except ValueError:

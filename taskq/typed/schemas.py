@@ -81,7 +81,7 @@ def _same_reference(name: str) -> JsonSchema:
 
 
 def cleaned(
-    schema: Any,
+    schema: object,
     refer: Callable[[str], JsonSchema] = _same_reference,
     *,
     without: str = "",
@@ -98,12 +98,13 @@ def cleaned(
     if not isinstance(schema, dict) or not depth:
         return {}
 
-    def clean_child(child: Any) -> JsonSchema:
+    def clean_child(child: object) -> JsonSchema:
         return cleaned(child, refer, without=without, depth=depth - 1)
 
     result: JsonSchema = {}
     for keyword, value in schema.items():
         kept_keyword = "" if keyword == without else keyword
+        # In these patterns, `[_, *_]` matches a list that is not empty.
         match kept_keyword, value:
             case "$ref", str() if value.startswith(DEFINITIONS):
                 result |= refer(value.removeprefix(DEFINITIONS))
@@ -124,7 +125,7 @@ def cleaned(
     return result
 
 
-def _is_valid(keyword: str, value: Any) -> bool:
+def _is_valid(keyword: str, value: object) -> bool:
     """Returns whether a keyword without nested schemas is supported and has a valid value."""
     match keyword, value:
         case "type", str():
@@ -144,7 +145,7 @@ def _is_valid(keyword: str, value: Any) -> bool:
     return keyword == "additionalProperties" and isinstance(value, bool)
 
 
-def is_scalar(value: Any) -> bool:
+def is_scalar(value: object) -> bool:
     """Returns whether a value is valid in JSON, and is neither an array nor an object."""
     if type(value) is float:
         return math.isfinite(value)

@@ -60,22 +60,22 @@ class Shape:
     # The field names, if the data is a dict of fields. A union uses them to choose a member.
     keys: frozenset[str] | None = None
 
-    def owns(self, value: Any) -> bool:
+    def owns(self, value: object) -> bool:
         """Returns whether the value has the annotated class. Its contents are not checked."""
         return False
 
-    def write(self, value: Any) -> Any:
+    def write(self, value: object) -> Any:
         """Converts a value to plain data. Raises Mismatch if it does not match the annotation.
 
         A value that is already in its serialized form is accepted, too.
         """
         raise NotImplementedError
 
-    def read(self, data: Any) -> Any:
+    def read(self, data: object) -> Any:
         """Converts plain data to a value. Raises Mismatch if it does not match the annotation."""
         raise NotImplementedError
 
-    def unchecked(self, value: Any) -> Any:
+    def unchecked(self, value: object) -> Any:
         """Returns the data or the fields of a value, without checking that they can be read back.
 
         The value must have the annotated class.
@@ -86,7 +86,7 @@ class Shape:
         """Returns the shape of the items if the annotation is a collection, or else None."""
         return None
 
-    def wrong_type(self, value: Any) -> Mismatch:
+    def wrong_type(self, value: object) -> Mismatch:
         """Returns the error to raise for a value of the wrong type."""
         return Mismatch(f"is {kind_of(value)}, not {_with_article(self.title)}")
 
@@ -117,17 +117,17 @@ class ClassShape(Shape):
         self.title = kind.__name__
         self._kind = kind
 
-    def owns(self, value: Any) -> bool:
+    def owns(self, value: object) -> bool:
         return type(value) is self._kind
 
-    def _refuse_subclass(self, value: Any) -> None:
+    def _refuse_subclass(self, value: object) -> None:
         """Raises Changed if a value that failed `owns` is an instance of a subclass."""
         if isinstance(value, self._kind):
             problem = f"is {kind_of(value)}, but would arrive as its base class {self.title}"
             raise Changed(problem, f"name {type(value).__name__} in the annotation")
 
 
-def convert_part(place: str, convert: Callable[[Any], Any], value: Any) -> Any:
+def convert_part(place: str, convert: Callable[[Any], Any], value: object) -> Any:
     """Converts one part of a larger value, and prepends `place` to the path of any Mismatch.
 
     A `Placeholder` for a value that is not known yet is returned unchanged.
@@ -141,7 +141,7 @@ def convert_part(place: str, convert: Callable[[Any], Any], value: Any) -> Any:
         raise
 
 
-def whole(place: str, convert: Callable[[Any], Any], value: Any) -> Any:
+def whole(place: str, convert: Callable[[Any], Any], value: object) -> Any:
     """Converts a top-level value, such as an argument. `place` is its name in error messages."""
     try:
         return convert_part(place, convert, value)
@@ -164,7 +164,7 @@ def library_of(kind: type) -> str:
     return "pydantic" if is_marked else ""
 
 
-def kind_of(value: Any) -> str:
+def kind_of(value: object) -> str:
     """Describes the type of a value for an error message, for example as "an int"."""
     return "None" if value is None else _with_article(type(value).__name__)
 

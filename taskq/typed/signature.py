@@ -84,7 +84,7 @@ class Types:
 
         shapes = Shapes(key_types)
 
-        def shape_of(annotation: Any, default: Any = ...) -> Shape:
+        def shape_of(annotation: object, default: object = ...) -> Shape:
             if annotation is Parameter.empty:
                 return UNTYPED
             shape = shapes.of(evaluate(annotation, names, variables))
@@ -136,21 +136,21 @@ class CallShape:
         self._positional: list[tuple[str, Shape]] = []
         self._named: dict[str, Shape] = {}
         # The name and shape of `*args`.
-        self._rest = ("args", fallback)
+        self._var_positional = ("args", fallback)
         # The shape of `**kwargs`.
-        self._rest_named = fallback
+        self._var_keyword = fallback
         for parameter, shape in parameters:
             if parameter.kind is Parameter.VAR_POSITIONAL:
-                self._rest = parameter.name, shape
+                self._var_positional = parameter.name, shape
             elif parameter.kind is Parameter.VAR_KEYWORD:
-                self._rest_named = shape
+                self._var_keyword = shape
             else:
                 if parameter.kind is not Parameter.KEYWORD_ONLY:
                     self._positional.append((parameter.name, shape))
                 if parameter.kind is not Parameter.POSITIONAL_ONLY:
                     self._named[parameter.name] = shape
         # Whether `read` has anything to convert or check.
-        self._reads = strict or any(shape.converts for _, shape in parameters)
+        self._needs_reading = strict or any(shape.converts for _, shape in parameters)
         self.parameters = parameters
         self.result = result
 
@@ -160,15 +160,16 @@ class CallShape:
         """Applies `convert` to each argument, and returns the new `args` and `kwargs`."""
         pairs = zip(self._positional, args, strict=False)
         positional = [convert(name, shape, value) for (name, shape), value in pairs]
-        name, shape = self._rest
+        name, shape = self._var_positional
         for index, value in enumerate(args[len(positional) :]):
             positional.append(convert(f"{name}[{index}]", shape, value))
-        return positional, {
-            name: convert(name, self._named.get(name, self._rest_named), value)
+        keywords = {
+            name: convert(name, self._named.get(name, self._var_keyword), value)
             for name, value in kwargs.items()
         }
+        return positional, keywords
 
-    def write(self, place: str, shape: Shape, value: Any) -> Any:
+    def write(self, place: str, shape: Shape, value: object) -> Any:
         """Converts the argument named `place` to plain data. Raises Mismatch if it is rejected."""
         try:
             return whole(place, shape.write, value)
@@ -199,9 +200,9 @@ class CallShape:
 
     def read(self, args: list[Any], kwargs: dict[str, Any]) -> CallArguments:
         """Converts plain data to the function's arguments. Raises Mismatch if any is invalid."""
-        return self.each(self._read, args, kwargs) if self._reads else (args, kwargs)
+        return self.each(self._read, args, kwargs) if self._needs_reading else (args, kwargs)
 
-    def _read(self, place: str, shape: Shape, data: Any) -> Any:
+    def _read(self, place: str, shape: Shape, data: object) -> Any:
         try:
             if shape.converts or self._strict:
                 return whole(place, shape.read, data)
@@ -211,7 +212,7 @@ class CallShape:
                 return data
             raise
 
-    def write_result(self, value: Any, flaw: Callable[[Any, str], str]) -> Any:
+    def write_result(self, value: object, flaw: Callable[[Any, str], str]) -> Any:
         """Converts a result to plain data.
 
         `flaw` is the codec's `Codec.flaw`, which describes data that cannot be encoded. A result

@@ -28,7 +28,7 @@ class Untyped(Shape):
 
     converts = False
 
-    def write(self, value: Any) -> Any:
+    def write(self, value: object) -> Any:
         if type(value) in _PLAIN:
             return value
         if isinstance(value, dict):
@@ -41,7 +41,7 @@ class Untyped(Shape):
             ]
         return self._write_object(value)
 
-    def _write_object(self, value: Any) -> Any:
+    def _write_object(self, value: object) -> Any:
         """Converts a value that is not a JSON scalar, dict, list or tuple."""
         if isinstance(value, Enum):
             return self.write(value.value)
@@ -57,7 +57,7 @@ class Untyped(Shape):
             )
         return value
 
-    def read(self, data: Any) -> Any:
+    def read(self, data: object) -> Any:
         return data
 
     def key_form(self) -> str:
@@ -77,7 +77,7 @@ class Unresolved(Untyped):
     def member(self) -> Shape:
         return self
 
-    def _write_object(self, value: Any) -> Any:
+    def _write_object(self, value: object) -> Any:
         if isinstance(value, str | int | float | bytes):
             return exact(value)
         raise Mismatch(

@@ -20,7 +20,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from celery import exceptions, states
 from celery.backends.base import KeyValueStoreBackend
@@ -51,6 +51,13 @@ from taskq.limits import DURATION_MS_MAX
 from taskq.messages.maps import KEY_COUNT_MAX, FoundKeys, GetKeys, KeyChanged, Pair, SetKey
 from taskq.primitives.tracebacks import hides_variables
 
+if TYPE_CHECKING:
+    from celery import Celery
+    from celery.app.task import Context
+    from celery.app.utils import Settings
+    from celery.canvas import Signature
+    from celery.result import AsyncResult
+
 # The minimum TTL of a chord's keys, even if results expire sooner. The keys are deleted when the
 # chord ends.
 CHORD_SECONDS_MIN = 7 * 86_400
@@ -67,7 +74,9 @@ _log = logging.getLogger("taskq.celery")
 Meta = dict[str, Any]
 
 # Values that were fetched in bulk. `Backend.get` looks here before it queries the cluster.
-_read_ahead: ContextVar[dict[Any, bytes | None] | None] = ContextVar("read_ahead", default=None)
+_read_ahead: ContextVar[dict[bytes | str, bytes | None] | None] = ContextVar(
+    "read_ahead", default=None
+)
 
 # In a chord's map, the prefix of the keys of finished members.
 _PART = "part "
@@ -93,7 +102,7 @@ class Backend(KeyValueStoreBackend):
     counts_members_once = True
 
     @hides_variables
-    def __init__(self, app: Any = None, url: str | None = None, **kwargs: Any) -> None:
+    def __init__(self, app: Celery | None = None, url: str | None = None, **kwargs: Any) -> None:
         super().__init__(app=app, url=url or "taskq://", **kwargs)
         try:
             self._location = locate(self.url)
@@ -172,8 +181,8 @@ class Backend(KeyValueStoreBackend):
         result: Any,
         state: str,
         traceback: str | None = None,
-        request: Any = None,
-        **_: Any,
+        request: Context | None = None,
+        **_: object,
     ) -> Any:
         """Stores a task's state, unless a success is already stored.
 
@@ -231,7 +240,11 @@ class Backend(KeyValueStoreBackend):
     # --- waiting ---------------------------------------------------------------------------------
 
     def wait_for_pending(
-        self, result: Any, callback: Any = None, propagate: bool = True, **options: Any
+        self,
+        result: AsyncResult,
+        callback: Callable[..., object] | None = None,
+        propagate: bool = True,
+        **options: Any,
     ) -> Any:
         self._ensure_not_eager()
         check_parents = partial(self._check_parents, result, options.pop("on_interval", None))
@@ -242,7 +255,7 @@ class Backend(KeyValueStoreBackend):
                 check_parents()
         return result.maybe_throw(propagate=propagate, callback=callback)
 
-    def _check_parents(self, result: Any, on_interval: Callable[[], Any] | None) -> None:
+    def _check_parents(self, result: AsyncResult, on_interval: Callable[[], object] | None) -> None:
         """Calls `on_interval`, in which Celery checks whether a parent task has failed.
 
         Celery reads the parents one at a time, and a chord may have thousands of them. This method
@@ -250,14 +263,14 @@ class Backend(KeyValueStoreBackend):
         """
         if on_interval is None:
             return
-        keys = [self.get_key_for_task(parent.id) for parent in _unread(result._parents())]
+        keys = [self.get_key_for_task(parent.id) for parent in _uncached_results(result._parents())]
         token = _read_ahead.set(dict(zip(keys, self.mget(keys), strict=True)))
         try:
             on_interval()
         finally:
             _read_ahead.reset(token)
 
-    def iter_native(self, result: Any, **options: Any) -> Iterator[tuple[str, Any]]:
+    def iter_native(self, result: ResultSet, **options: Any) -> Iterator[tuple[str, Any]]:
         self._ensure_not_eager()
         waiting = {}
         for member in result.results:
@@ -277,8 +290,8 @@ class Backend(KeyValueStoreBackend):
         timeout: float | None = None,
         interval: float | None = 0.5,
         no_ack: bool = True,
-        on_message: Callable[[Meta], Any] | None = None,
-        on_interval: Callable[[], Any] | None = None,
+        on_message: Callable[[Meta], object] | None = None,
+        on_interval: Callable[[], object] | None = None,
         max_iterations: int | None = None,
         READY_STATES: Collection[str] = states.READY_STATES,  # noqa: N803  # Celery's name
     ) -> Iterator[tuple[str, Meta]]:
@@ -326,7 +339,7 @@ class Backend(KeyValueStoreBackend):
 
     # --- chords ----------------------------------------------------------------------------------
 
-    def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:
+    def apply_chord(self, header_result_args: Any, body: Signature, **_: object) -> None:
         """Stores the structure of a chord's header if the header contains nested groups.
 
         A header that is a generator is skipped, because inspecting it would run the generator.
@@ -343,10 +356,12 @@ class Backend(KeyValueStoreBackend):
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
         wait_for(self._chord(group_id, self._send_seconds()).set_size(chord_size))
 
-    def add_to_chord(self, chord_id: str, result: Any) -> None:
+    def add_to_chord(self, chord_id: str, result: AsyncResult) -> None:
         wait_for(self._chord(chord_id, self._seconds()).add_member())
 
-    def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
+    def on_chord_part_return(
+        self, request: Context, state: str, result: object, **_: object
+    ) -> None:
         """Records that a chord member has ended, and sends the body after the last member."""
         if not request.group or not request.id:
             return
@@ -357,10 +372,10 @@ class Backend(KeyValueStoreBackend):
         if complete is None:
             return
         body = maybe_signature(request.chord, app=self.app)
-        shape_key = self.get_key_for_chord(request.group)
-        shape = self.get(shape_key)
+        structure_key = self.get_key_for_chord(request.group)
+        structure = self.get(structure_key)
         try:
-            values = self._values(complete.parts, shape)
+            values = self._body_arguments(complete.parts, structure)
             with sent_once(complete.seed):
                 body.delay(values)
         except Exception as error:  # noqa: BLE001  # it becomes the result of the chord
@@ -369,14 +384,14 @@ class Backend(KeyValueStoreBackend):
                 error = exceptions.ChordError(f"Callback error: {error!r}")
             self.chord_error_from_stack(body, error)
         wait_for(chord.forget())
-        if shape is not None:
-            self.delete(shape_key)
+        if structure is not None:
+            self.delete(structure_key)
 
-    def _values(self, parts: list[bytes], shape: bytes | None) -> list[Any]:
+    def _body_arguments(self, parts: list[bytes], structure: bytes | None) -> list[Any]:
         """Returns the list of results that is passed to a chord's body.
 
-        `parts` are the members' encoded outcomes. `shape` is the structure that `apply_chord`
-        stored, if any. Raises `ChordError` if a member has failed.
+        `parts` are the members' encoded outcomes. `structure` is the nesting of the header,
+        if `apply_chord` stored it. Raises `ChordError` if a member has failed.
         """
         values = []
         for task_id, state, value in map(self.decode, parts):
@@ -384,11 +399,11 @@ class Backend(KeyValueStoreBackend):
                 cause = self.exception_to_python(value)
                 raise exceptions.ChordError(f"Dependency {task_id} raised {cause!r}") from cause
             values.append((task_id, value))
-        if shape is None:
+        if structure is None:
             return [value for _, value in values]
         by_id = dict(values)
 
-        def value_of(member: Any) -> Any:
+        def value_of(member: AsyncResult | ResultSet) -> Any:
             if isinstance(member, ResultSet):
                 return [value_of(inner) for inner in member.results]
             if member.id in by_id:
@@ -396,7 +411,7 @@ class Backend(KeyValueStoreBackend):
             return member.get(timeout=self.app.conf.result_chord_join_timeout)
 
         with allow_join_result():
-            header = result_from_tuple(self.decode(shape)["result"], self.app)
+            header = result_from_tuple(self.decode(structure)["result"], self.app)
             return list(value_of(header))
 
     def _chord(self, group_id: str, seconds: float) -> _Chord:
@@ -407,7 +422,7 @@ class Backend(KeyValueStoreBackend):
         return None if ttl is None else max(ttl, CHORD_SECONDS_MIN)
 
 
-def _timeouts(conf: Any) -> tuple[float, float]:
+def _timeouts(conf: Settings) -> tuple[float, float]:
     """Returns the general request timeout, and the timeout of requests made during `delay()`.
 
     During `delay()`, the backend waits no longer than Celery would wait for the broker, including
@@ -432,11 +447,11 @@ def _timeouts(conf: Any) -> tuple[float, float]:
     return seconds, min(seconds, attempts * attempt_seconds)
 
 
-def _unread(results: Iterable[Any]) -> Iterator[Any]:
+def _uncached_results(results: Iterable[AsyncResult | ResultSet]) -> Iterator[AsyncResult]:
     """Yields the results whose final state is not cached yet, including those inside groups."""
     for result in results:
         if isinstance(result, ResultSet):
-            yield from _unread(result.results)
+            yield from _uncached_results(result.results)
         elif not result._cache:
             yield result
 

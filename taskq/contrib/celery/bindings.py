@@ -50,6 +50,7 @@ class Binding(NamedTuple):
         return f"stream.{self.exchange}:{self.routing_key}"
 
     def matches(self, routing_key: str) -> bool:
+        """Returns whether a message with this routing key is routed through the binding."""
         if self.kind == "topic":
             return matches_topic(self.routing_key, routing_key)
         return self.kind == "fanout" or self.routing_key == routing_key
@@ -74,9 +75,13 @@ def matches_topic(pattern: str, routing_key: str) -> bool:
     counts = {0}
     for part in parts:
         if part == "#" and counts:
+            # "#" consumes any number of the remaining words, including none.
             counts = set(range(min(counts), len(words) + 1))
         else:
-            counts = {n + 1 for n in counts if n < len(words) and part in ("*", words[n])}
+            # Any other part consumes the next word, if it matches.
+            counts = {
+                count + 1 for count in counts if count < len(words) and part in ("*", words[count])
+            }
     return len(words) in counts
 
 

@@ -78,7 +78,7 @@ class Consumer(NamedTuple):
 
     queue: str
     no_ack: bool
-    callback: Callable[[Any], Any]
+    callback: Callable[[virtual.Message], object]
 
 
 class Channel(virtual.Channel):
@@ -137,14 +137,16 @@ class Channel(virtual.Channel):
         declared = Exchange(kind, properties.read_exchange(exchange, options))
         self._wait(self._declarations.declare_exchange(exchange, declared, seconds))
 
-    def exchange_delete(self, exchange: str, if_unused: bool = False, **_: Any) -> None:
+    def exchange_delete(self, exchange: str, if_unused: bool = False, **_: object) -> None:
         seconds = self._session.seconds()
         if if_unused and self._wait(Bindings(self._location, seconds).of_exchange(exchange)):
             return
         self._wait(self._declarations.delete_exchange(exchange, seconds))
         self._forget_declared()
 
-    def queue_declare(self, queue: str | None = None, passive: bool = False, **options: Any) -> Any:
+    def queue_declare(
+        self, queue: str | None = None, passive: bool = False, **options: Any
+    ) -> queue_declare_ok_t:
         """Declares a queue, and returns its name, message count and consumer count.
 
         taskq creates a queue when its first message arrives. A passive declaration therefore
@@ -178,8 +180,8 @@ class Channel(virtual.Channel):
         queue: str,
         exchange: str | None = None,
         routing_key: str = "",
-        arguments: Any = None,
-        **_: Any,
+        arguments: dict[str, Any] | None = None,
+        **_: object,
     ) -> None:
         properties.warn_arguments(f"binding of queue {queue!r}", arguments)
         if exchange:
@@ -188,14 +190,19 @@ class Channel(virtual.Channel):
             )
 
     def queue_unbind(
-        self, queue: str, exchange: str | None = None, routing_key: str = "", *_: Any, **__: Any
+        self,
+        queue: str,
+        exchange: str | None = None,
+        routing_key: str = "",
+        *_: object,
+        **__: object,
     ) -> None:
         if exchange:
             seconds = self._session.seconds()
             self._wait(self._declarations.unbind(queue, exchange, routing_key, seconds))
 
     def queue_delete(
-        self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any
+        self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: object
     ) -> int:
         seconds = self._session.seconds()
         if (if_empty and self._size(queue)) or (if_unused and self._is_used(queue)):
@@ -210,8 +217,8 @@ class Channel(virtual.Channel):
         claimants = self._wait(
             QueueRecords(self._location, self._session.seconds()).claimants(queue)
         )
-        is_own = any(consumer.queue == queue for consumer in self._by_tag.values())
-        return is_own or any(name != self._leases.name for name in claimants)
+        is_consumed_here = any(consumer.queue == queue for consumer in self._by_tag.values())
+        return is_consumed_here or any(name != self._leases.name for name in claimants)
 
     def _forget_declared(self) -> None:
         """Clears kombu's cache of declarations, so that a deleted entity can be declared again."""
@@ -228,6 +235,7 @@ class Channel(virtual.Channel):
         return next((view for view in page.queues if view.name.encode() == name), None)
 
     def _size(self, queue: str) -> int:
+        """Returns the number of messages that are ready in a queue."""
         view = None if self._declarations.listens(queue) else self._view(queue)
         return 0 if view is None else view.ready_high + view.ready_normal + view.ready_low
 
@@ -284,6 +292,7 @@ class Channel(virtual.Channel):
         return wait_for(exchanges.publish(outgoing, seconds), seconds)
 
     def _wait(self, request: Coroutine[Any, Any, Reply]) -> Reply:
+        """Runs a request on the client's event loop, and returns its result."""
         return wait_for(request, self._session.seconds())
 
     def _exists(self, queue: str) -> bool:
@@ -343,7 +352,12 @@ class Channel(virtual.Channel):
     # --- consuming -------------------------------------------------------------------------------
 
     def basic_consume(
-        self, queue: str, no_ack: bool, callback: Any, consumer_tag: str, **options: Any
+        self,
+        queue: str,
+        no_ack: bool,
+        callback: Callable[[virtual.Message], object],
+        consumer_tag: str,
+        **options: Any,
     ) -> None:
         """Registers a consumer.
 
@@ -389,7 +403,7 @@ class Channel(virtual.Channel):
         self._changed = True
         self._session.wake()
 
-    def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
+    def basic_get(self, queue: str, no_ack: bool = False, **_: object) -> virtual.Message | None:
         if self._declarations.listens(queue):
             for listener in list(self._declarations.listeners.get(queue, {}).values()):
                 if (payload := listener.get()) is not None:
@@ -476,7 +490,9 @@ class Channel(virtual.Channel):
             self._has_claimed = True
             _call_soon(self._leases.consume, tuple(self._by_queue), self._prefetch)
 
-    def _leased_message(self, queue: str, task: ClaimedTask, no_ack: bool) -> Any:
+    def _leased_message(
+        self, queue: str, task: ClaimedTask, no_ack: bool
+    ) -> virtual.Message | None:
         """Converts a claimed task to a kombu message.
 
         If the task must not be delivered, this method ends its lease and returns None.
@@ -496,7 +512,8 @@ class Channel(virtual.Channel):
         fields["properties"]["delivery_tag"] = task.token
         fields["properties"]["delivery_info"]["redelivered"] = task.attempt > 1
         message = self.Message(fields, channel=self)
-        # A chord member that had started on a lost worker is reported instead of run again.
+        # A chord member that had started on a worker that died must not run again. Its chord is
+        # notified instead.
         lost = task.attempt > 1 and self._leases.members.report_if_lost(task, message)
         if lost or no_ack:
             _call_soon(self._leases.settle, Ack(task.task_id, task.token))
@@ -540,7 +557,7 @@ class Channel(virtual.Channel):
             _call_soon(self._leases.settle, Nack(task.task_id, task.token, _RETURN_DELAY_MS))
         return True
 
-    def _unleased_message(self, payload: bytes) -> Any:
+    def _unleased_message(self, payload: bytes) -> virtual.Message | None:
         """Returns a kombu message that needs no acknowledgement, or None for an invalid payload."""
         try:
             fields = unpack(payload)
@@ -566,6 +583,7 @@ class Channel(virtual.Channel):
                 # A running chord member is acknowledged only when it ends (see `members.py`).
                 _call_soon(self._leases.settle_member, task, request)
             elif may_hold_ack(task.name):
+                # Batch the acknowledgement. The batch size depends on the worker's backlog.
                 waiting_count = len(self._leases.inbox) + reserved_count()
                 self._leases.acks.add(Ack(task.task_id, task.token), waiting_count)
             else:
@@ -630,6 +648,6 @@ def _no_route() -> Exception:
     return error
 
 
-def _call_soon(function: Callable[..., None], *arguments: Any) -> None:
+def _call_soon(function: Callable[..., None], *arguments: object) -> None:
     """Schedules a call on the client's event loop, without waiting for it."""
     loop_thread().loop.call_soon_threadsafe(function, *arguments)

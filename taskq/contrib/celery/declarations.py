@@ -76,6 +76,7 @@ class Declarations:
         on_use: Callable[[QueueRecord], None],
     ) -> None:
         self.queues: dict[str, Properties] = {}
+        # For each queue that listens to streams, the listener of each of its bindings.
         self.listeners: dict[str, dict[Binding, StreamListener]] = {}
         self._exchanges: dict[str, Exchange] = {}
         self._bindings: defaultdict[str, set[Binding]] = defaultdict(set)
@@ -162,9 +163,9 @@ class Declarations:
                 raise ResourceLocked(
                     f"RESOURCE_LOCKED - queue {queue!r} exists and is not exclusive"
                 )
-            names = [] if stored is None else stored.properties.differences(properties)
-            if names:
-                text = f"had other values of {', '.join(names)}; this declaration replaces them"
+            changed = [] if stored is None else stored.properties.differences(properties)
+            if changed:
+                text = f"had other values of {', '.join(changed)}; this declaration replaces them"
                 warn_once(f"queue {queue!r} {text}")
             if not await self._mark(queue, properties, state, records):
                 continue
@@ -229,7 +230,9 @@ class Declarations:
                 return
             bindings = Bindings(self._location, seconds)
             records = QueueRecords(self._location, seconds)
-            bound = {*own_bindings, *(binding for binding, _ in await bindings.of_queue(queue))}
+            stored_bindings = [binding for binding, _ in await bindings.of_queue(queue)]
+            bound = {*own_bindings, *stored_bindings}
+            # The bindings of streams are left to expire, because other listeners may share them.
             await asyncio.gather(*(bindings.remove(binding) for binding in bound if binding.queue))
             state = await records.read(queue)
             if (record := state.alive) is not None:
@@ -313,6 +316,7 @@ class Declarations:
         return self._cached.get(queue)
 
     def _remember(self, record: QueueRecord) -> None:
+        """Caches the record of a permanent queue, and reports the use of any queue to `on_use`."""
         if not record.properties.is_temporary:
             self._cached[record.queue] = record
         self._on_queue_use(record)
@@ -364,6 +368,7 @@ class Declarations:
         return self._cluster_id not in ("", self._location.client.channel.cluster_id)
 
     def _note_cluster(self) -> None:
+        """Remembers which cluster has received the connection's first declaration."""
         self._cluster_id = self._cluster_id or self._location.client.channel.cluster_id
 
     # --- consuming -------------------------------------------------------------------------------
@@ -487,6 +492,7 @@ class Declarations:
         if properties.exclusive and (owner is None or owner.value.decode() == self._id):
             owner_version = owner.version if owner else 0
             await records.mark(queue, OWNER, self._lease, self._id, owner_version)
+        # An expiring queue is restored only for a consumer. Without one, it was meant to expire.
         if state.alive is None and (consumes or properties.expires_ms is None):
             await self._declare_again(queue, seconds)
             state = await records.read(queue)

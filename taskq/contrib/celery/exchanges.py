@@ -45,8 +45,8 @@ _log = logging.getLogger("taskq.celery")
 class Exchanges:
     """Publishes the messages of one connection.
 
-    `expect` is `Upkeep.expect`. It is called before sending a message that must go to a dead-letter
-    exchange when it expires.
+    `expect(queue, lifetime, seconds)` schedules a check for a queue's expired messages. It is
+    called before sending a message that must go to a dead-letter exchange when it expires.
     """
 
     def __init__(
@@ -60,6 +60,7 @@ class Exchanges:
         self._options = options
         self._declarations = declarations
         self._expect = expect
+        # The unsent events, and the asyncio task that sends them.
         self._events: deque[Outgoing] = deque(maxlen=EVENT_COUNT_MAX)
         self._sending: asyncio.Task[None] | None = None
 
@@ -78,12 +79,14 @@ class Exchanges:
     async def publish(self, message: Outgoing, seconds: float) -> bool:
         """Routes and sends a message. Returns whether any queue or stream received it."""
         declarations = self._declarations
+        # `restore` sends the declarations that the cluster lacks, and tells whether there were any.
         await declarations.restore(seconds)
         bindings = await self._route(message, seconds)
         if await declarations.restore(seconds):  # routing has revealed a new cluster
             bindings = await self._route(message, seconds)
         if await self._send(message, bindings, seconds):
             return True
+        # No queue has received the message.
         if message.is_task:
             await declarations.restore_route(message.exchange, message.routing_key, seconds)
         elif not (message.exchange and bindings):
@@ -95,7 +98,7 @@ class Exchanges:
         if message.exchange or message.avoided:
             return False
         # A task that names its queue waits there until the queue is declared again.
-        await self._send_to(message, message.routing_key, None, seconds)
+        await self._send_to_queue(message, message.routing_key, None, seconds)
         return True
 
     async def submit(self, task: SubmitTask, seconds: float) -> None:
@@ -166,11 +169,13 @@ class Exchanges:
         targets = {binding.queue or binding.stream: binding for binding in bindings}
         routes = [binding for binding in targets.values() if binding.queue not in message.avoided]
         if len(routes) == 1:  # in the usual case, avoid creating an asyncio task
-            return await self._send_by(message, routes[0], seconds)
-        sends = (self._send_by(message, binding, seconds) for binding in routes)
+            return await self._send_through_binding(message, routes[0], seconds)
+        sends = (self._send_through_binding(message, binding, seconds) for binding in routes)
         return any(await asyncio.gather(*sends))
 
-    async def _send_by(self, message: Outgoing, binding: Binding, seconds: float) -> bool:
+    async def _send_through_binding(
+        self, message: Outgoing, binding: Binding, seconds: float
+    ) -> bool:
         """Sends a message through a binding. Returns False if its temporary queue is gone."""
         task = message.task
         assert task.id is not None
@@ -190,10 +195,10 @@ class Exchanges:
         if binding.exchange:
             # The message may go to several queues, and each copy needs its own task id.
             message = message._replace(task=task._replace(id=derived_id(task.id, binding.queue)))
-        await self._send_to(message, binding.queue, record, seconds)
+        await self._send_to_queue(message, binding.queue, record, seconds)
         return True
 
-    async def _send_to(
+    async def _send_to_queue(
         self, message: Outgoing, queue: str, record: QueueRecord | None, seconds: float
     ) -> None:
         task = self._task_for(message, queue, record)
@@ -207,6 +212,7 @@ class Exchanges:
         headers = task.headers
         priority = task.priority
         properties = Properties() if record is None else record.properties
+        # Use the shorter of the message's TTL and the queue's TTL. Either may be missing.
         ttl_ms = min(filter(None, (task.ttl_ms, properties.ttl_ms)), default=None)
         if ttl_ms is not None and properties.dead_letter_exchange is not None:
             # The cluster would drop the payload when a TTL ends, so a header holds the lifetime

@@ -14,7 +14,7 @@ import threading
 import traceback
 from functools import wraps
 from importlib import import_module
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
 import celery
@@ -24,6 +24,9 @@ from celery.exceptions import TimeLimitExceeded
 from celery.signals import worker_ready
 
 from taskq.contrib.celery.location import SCHEMES, masked
+
+if TYPE_CHECKING:
+    from celery.worker.request import Request
 
 # The private names that this package uses, by module. `.ci/celery` runs the tests with the oldest
 # and the newest supported Celery.
@@ -56,7 +59,7 @@ _USED_BY_WORKERS = {
 # Set if this process is a worker with a prefork pool.
 _has_pool_processes = threading.Event()
 # The connections that running tasks have taken from their own app's producer pool.
-_connections_of_apps: WeakSet[Any] = WeakSet()
+_connections_of_apps: WeakSet[kombu.Connection] = WeakSet()
 _log = logging.getLogger("taskq.celery")
 
 
@@ -117,7 +120,7 @@ def is_stopping() -> bool:
     return any(code is not None and code is not False for code in codes)
 
 
-def _note_pool(sender: Any, **_: Any) -> None:
+def _note_pool(sender: Any, **_: object) -> None:
     """Records whether the worker has a prefork pool. Receives the signal `worker_ready`."""
     prefork = sys.modules.get("celery.concurrency.prefork")
     if prefork is not None and isinstance(sender.pool, prefork.TaskPool):
@@ -179,7 +182,7 @@ def requeue_timeouts_in_outages() -> None:
         return
 
     @wraps(original_on_failure)
-    def on_failure(request: Any, exc_info: Any, *arguments: Any, **options: Any) -> Any:
+    def on_failure(request: Request, exc_info: Any, *arguments: Any, **options: Any) -> Any:
         is_reported_by_pool = _has_pool_processes.is_set() and not options.get("return_ok")
         may_requeue = is_reported_by_pool and type(request).on_timeout is request_class.on_timeout
         if may_requeue and exc_info.type is TimeLimitExceeded and _requeue_in_outage(request):
@@ -187,7 +190,7 @@ def requeue_timeouts_in_outages() -> None:
         return original_on_failure(request, exc_info, *arguments, **options)
 
     @wraps(original_on_timeout)
-    def on_timeout(request: Any, soft: bool, timeout: float) -> None:
+    def on_timeout(request: Request, soft: bool, timeout: float) -> None:
         if soft or not hasattr(request, "taskq_requeued"):
             original_on_timeout(request, soft, timeout)
 
@@ -196,7 +199,7 @@ def requeue_timeouts_in_outages() -> None:
     request_class.on_timeout = on_timeout
 
 
-def _requeue_in_outage(request: Any) -> bool:
+def _requeue_in_outage(request: Request) -> bool:
     """Requeues a request if the cluster is unreachable. Returns whether it has been requeued."""
     is_cut_off = getattr(request.message.channel, "is_cut_off", None)
     if not request.acknowledged and is_cut_off and is_cut_off():
@@ -214,7 +217,7 @@ def note_connections_of_apps() -> None:
         return
 
     @wraps(prepare)
-    def prepare_and_note(pool: Any, *arguments: Any, **options: Any) -> Any:
+    def prepare_and_note(pool: kombu.pools.ProducerPool, *arguments: Any, **options: Any) -> Any:
         producer = prepare(pool, *arguments, **options)
         task = celery.current_task if is_worker() else None
         if task and pool is task.app.producer_pool:
@@ -225,7 +228,7 @@ def note_connections_of_apps() -> None:
     kombu.pools.ProducerPool.prepare = prepare_and_note
 
 
-def is_connection_of_app(connection: Any) -> bool:
+def is_connection_of_app(connection: kombu.Connection) -> bool:
     """Returns whether a running task has taken this connection from its app's producer pool.
 
     Such a connection carries retries, the rest of a chain, and calls of `delay()`. The result is
@@ -245,7 +248,12 @@ def skip_repeated_declarations() -> None:
         return
 
     @wraps(declare)
-    def maybe_declare(producer: Any, entity: Any, *arguments: Any, **options: Any) -> Any:
+    def maybe_declare(
+        producer: kombu.Producer,
+        entity: kombu.Queue | kombu.Exchange,
+        *arguments: Any,
+        **options: Any,
+    ) -> Any:
         transport = getattr(producer.channel, "connection", None) if entity else None
         if getattr(transport, "driver_type", "") == "taskq" and _is_declared(entity, transport):
             return False
@@ -255,7 +263,7 @@ def skip_repeated_declarations() -> None:
     kombu.Producer.maybe_declare = maybe_declare
 
 
-def _is_declared(entity: Any, transport: Any) -> bool:
+def _is_declared(entity: kombu.Queue | kombu.Exchange, transport: Any) -> bool:
     declared = () if transport.client is None else transport.client.declared_entities
     return bool(entity.can_cache_declaration) and hash(entity) in declared
 
@@ -277,7 +285,7 @@ def _wrap_sanitizer(sanitize: Any) -> Any:
     """Wraps one of Celery's URL sanitizers, so that it also masks taskq URLs."""
 
     @wraps(sanitize)
-    def sanitized(url: Any, *arguments: Any, **options: Any) -> Any:
+    def sanitized(url: object, *arguments: Any, **options: Any) -> Any:
         if isinstance(url, str) and url.startswith(SCHEMES):
             return masked(url)
         return sanitize(url, *arguments, **options)

@@ -23,7 +23,7 @@ import os
 import socket
 from collections import deque
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from taskq.client.asynchronous import TIMEOUT_SECONDS
@@ -41,6 +41,9 @@ from taskq.contrib.celery.members import Members
 from taskq.errors import TaskqError
 from taskq.limits import CLAIM_QUEUE_COUNT_MAX, LEASES_PER_WORKER_MAX
 from taskq.results import ClaimedTask
+
+if TYPE_CHECKING:
+    from celery.worker.request import Request
 
 # This is twice the rate of `taskq worker`, because Celery tasks may run in the same interpreter as
 # the client's event loop and delay its heartbeats.
@@ -89,12 +92,9 @@ class Leases:
         self._linger = LINGER_SECONDS  # how long the claim stays open after `stop_waiting`
         self._lingering: asyncio.TimerHandle | None = None  # withdraws the claim after that time
 
-        # Running chord members, whose leases are kept until they end. The keys are tokens.
+        # The members of Celery chords need special handling. See `members.py`.
         self.members = Members(location)
-        self._watched: dict[int, asyncio.Task[None]] = {}  # the calls of `_watch` in progress
-        self._member_answers: dict[int, asyncio.Future[Answer]] = {}  # awaited replies to acks
-        self._abandoned = False  # whether an interrupted member's lease was left to expire
-        self._closing: asyncio.Task[None] | None = None  # stops the keeper after the last member
+        self._member_leases = _MemberLeases(self.members)
 
     @property
     def is_halted(self) -> bool:
@@ -224,7 +224,7 @@ class Leases:
             self._retried.add(task.queue)
             self.settle(TaskResult(task.task_id, task.token, ok=False, error="requeued"))
 
-    def settle_member(self, task: ClaimedTask, request: Any) -> None:
+    def settle_member(self, task: ClaimedTask, request: Request) -> None:
         """Frees a chord member's prefetch slot now, and acknowledges the member when it ends.
 
         `request` is Celery's request for the running member. `members.py` explains the delay.
@@ -232,48 +232,22 @@ class Leases:
         self._prefetched.discard(task.token)
         if self._keeper is not None:
             self._keeper.changed.set()
-            watch = self._watch(self._keeper, task, request)
-            self._watched[task.token] = asyncio.create_task(watch)
-
-    async def _watch(self, keeper: Keeper, task: ClaimedTask, request: Any) -> None:
-        """Acknowledges a chord member when it ends, or abandons its lease if it is interrupted."""
-        try:
-            if not await self.members.watch(task, request):
-                self._abandoned = True
-                keeper.forget(task.token)
-            elif keeper.report(completed(task)):
-                answer: asyncio.Future[Answer] = asyncio.Future()
-                self._member_answers[task.token] = answer
-                if not isinstance(await answer, TaskqError):
-                    await self.members.unmark(task)
-        finally:
-            del self._watched[task.token]
+            self._member_leases.keep_until_end(self._keeper, task, request)
 
     async def close(self, seconds: float) -> None:
         """Stops claiming, and releases the messages that were not acknowledged."""
         self.consume(queues=(), prefetch=0)
         self.acks.send()
-        if self._watched:
-            await asyncio.wait(self._watched.values(), timeout=seconds)
+        await self._member_leases.wait(seconds)
         keeper = self._keeper
         self._keeper = None
         self._prefetched.clear()
         if keeper is None:
             return
-        if not (self._watched or self._abandoned):
+        if self._member_leases.has_unfinished:
+            await self._member_leases.close_keeper(keeper)
+        else:
             await keeper.close(TIMEOUT_SECONDS, seconds)
-            return
-        # `keeper.close` would also release the chord members, as if they had never started.
-        # Release only the other tasks.
-        for holding in keeper.held.unfinished():
-            if holding.task.token not in self._watched:
-                keeper.report(Nack(holding.task.task_id, holding.task.token))
-        await keeper.flush(TIMEOUT_SECONDS)
-        self._closing = asyncio.create_task(self._abandon_after_members(keeper))
-
-    async def _abandon_after_members(self, keeper: Keeper) -> None:
-        await asyncio.gather(*self._watched.values(), return_exceptions=True)
-        await keeper.abandon()
 
     # --- callbacks of the keeper ------------------------------------------------------------------
 
@@ -310,8 +284,7 @@ class Leases:
 
     def _answered(self, holding: Holding, report: Report, answer: Answer) -> None:
         """Handles the cluster's reply to a reported outcome."""
-        if (waiter := self._member_answers.pop(report.token, None)) is not None:
-            waiter.set_result(answer)
+        self._member_leases.receive_answer(report.token, answer)
         if isinstance(answer, TaskqError) and not isinstance(report, Nack):
             label = _describe(holding.task)
             _log.warning("%s was not acknowledged, and may run again: %s", label, answer)
@@ -329,6 +302,75 @@ class Leases:
 
 def _describe(task: ClaimedTask) -> str:
     return f"{task.name or 'message'} {UUID(bytes=task.task_id)}"
+
+
+class _MemberLeases:
+    """Keeps the leases of running chord members, and acknowledges each member when it ends.
+
+    A chord runs a callback after all its member tasks have ended. If a worker is killed, the
+    expired lease lets another worker report the lost member to its chord.
+    """
+
+    def __init__(self, members: Members) -> None:
+        self._members = members
+        # The calls of `_watch` in progress, by lease token.
+        self._watched: dict[int, asyncio.Task[None]] = {}
+        # The cluster's pending replies to acknowledgements, by lease token.
+        self._answers: dict[int, asyncio.Future[Answer]] = {}
+        # Whether an interrupted member's lease was left to expire.
+        self._abandoned = False
+        # The asyncio task that stops the keeper after the last member.
+        self._closing: asyncio.Task[None] | None = None
+
+    @property
+    def has_unfinished(self) -> bool:
+        """Whether any member is still running or was interrupted."""
+        return bool(self._watched) or self._abandoned
+
+    def keep_until_end(self, keeper: Keeper, task: ClaimedTask, request: Request) -> None:
+        """Starts watching a running member. `request` is Celery's request for it."""
+        self._watched[task.token] = asyncio.create_task(self._watch(keeper, task, request))
+
+    async def _watch(self, keeper: Keeper, task: ClaimedTask, request: Request) -> None:
+        """Acknowledges a member when it ends, or abandons its lease if it is interrupted."""
+        try:
+            should_acknowledge = await self._members.watch(task, request)
+            if not should_acknowledge:
+                self._abandoned = True
+                keeper.forget(task.token)
+            elif keeper.report(completed(task)):
+                answer: asyncio.Future[Answer] = asyncio.Future()
+                self._answers[task.token] = answer
+                if not isinstance(await answer, TaskqError):
+                    await self._members.unmark(task)
+        finally:
+            del self._watched[task.token]
+
+    def receive_answer(self, token: int, answer: Answer) -> None:
+        """Passes the cluster's reply to `_watch`, if the lease belongs to a member."""
+        waiter = self._answers.pop(token, None)
+        if waiter is not None:
+            waiter.set_result(answer)
+
+    async def wait(self, seconds: float) -> None:
+        """Waits up to `seconds` for the running members to end."""
+        if self._watched:
+            await asyncio.wait(self._watched.values(), timeout=seconds)
+
+    async def close_keeper(self, keeper: Keeper) -> None:
+        """Releases all tasks except the members, and stops the keeper after the last member.
+
+        `Keeper.close` would also release the members, as if they had never started.
+        """
+        for holding in keeper.held.unfinished():
+            if holding.task.token not in self._watched:
+                keeper.report(Nack(holding.task.task_id, holding.task.token))
+        await keeper.flush(TIMEOUT_SECONDS)
+        self._closing = asyncio.create_task(self._abandon_after_members(keeper))
+
+    async def _abandon_after_members(self, keeper: Keeper) -> None:
+        await asyncio.gather(*self._watched.values(), return_exceptions=True)
+        await keeper.abandon()
 
 
 class _HeldAcks:

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import logging
 import sys
-from typing import Any
+from typing import TYPE_CHECKING
 
 from celery import current_app, states
 from celery.exceptions import InvalidTaskError, WorkerLostError
@@ -26,6 +26,10 @@ from taskq.contrib.celery.location import WORKER_TIMEOUT_SECONDS, Location, wait
 from taskq.errors import TaskqError
 from taskq.results import ClaimedTask
 
+if TYPE_CHECKING:
+    from celery.worker.request import Request
+    from kombu import Message
+
 # The TTL of a mark, in case its worker fails to delete it.
 MARK_SECONDS = 7 * 86_400
 # How often to check whether a member has ended. Celery's main process has no signal for that.
@@ -34,7 +38,7 @@ POLL_SECONDS = 0.1
 _log = logging.getLogger("taskq.celery")
 
 
-def running_member(celery_id: str) -> Any:
+def running_member(celery_id: str) -> Request | None:
     """Returns Celery's request for a task whose acknowledgement must be delayed, or None.
 
     Such a task is running in this worker, belongs to a chord, and does not have `acks_late`.
@@ -56,7 +60,7 @@ def running_member(celery_id: str) -> Any:
     return None
 
 
-def _is_active(request: Any) -> bool:
+def _is_active(request: Request) -> bool:
     return request in sys.modules["celery.worker.state"].active_requests
 
 
@@ -66,7 +70,7 @@ class Members:
     def __init__(self, location: Location) -> None:
         self._marks = location.map("started")
 
-    async def watch(self, task: ClaimedTask, request: Any) -> bool:
+    async def watch(self, task: ClaimedTask, request: Request) -> bool:
         """Marks a member as started, and waits until it ends.
 
         Returns whether to acknowledge the message. The result is False if a cold shutdown of the
@@ -89,7 +93,7 @@ class Members:
         except TaskqError as error:
             _log.debug("could not delete the mark of a chord member; it will expire: %s", error)
 
-    def report_if_lost(self, task: ClaimedTask, message: Any) -> bool:
+    def report_if_lost(self, task: ClaimedTask, message: Message) -> bool:
         """Notifies the chord if a redelivered member had already started on another worker.
 
         Returns True in that case, and the caller must not run the task.

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import chain
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 from celery import Celery
@@ -29,14 +29,17 @@ from taskq.contrib.celery.envelope import HEADER, unpack
 from taskq.errors import ErrorCode, RequestRefused, TaskqError
 from taskq.limits import FRAME_SIZE_MAX
 
+if TYPE_CHECKING:
+    from kombu import Connection, Message, Producer, Queue
+
 # The message properties that are copied. The others are specific to the source broker.
 _PROPERTIES = ("correlation_id", "reply_to", "delivery_mode")
 
 # Yields each message together with a function that removes it from the source.
-Messages = Iterator[tuple[Any, Callable[[], Any]]]
+Messages = Iterator[tuple["Message", Callable[[], object]]]
 
 
-def move_queue(source: Any, target: Any, queue: Any, stop: threading.Event) -> int:
+def move_queue(source: Connection, target: Connection, queue: Queue, stop: threading.Event) -> int:
     """Moves the current messages of a queue, and returns how many were moved.
 
     `source` and `target` are kombu connections, and `queue` is a `kombu.Queue`. Setting `stop` ends
@@ -68,7 +71,7 @@ def move_queue(source: Any, target: Any, queue: Any, stop: threading.Event) -> i
     return count
 
 
-def _publish(producer: Any, message: Any, queue: str) -> None:
+def _publish(producer: Producer, message: Message, queue: str) -> None:
     properties = message.properties
     headers = dict(message.headers)
     # kombu has decompressed the body, so it must be compressed again. If decompression failed, the
@@ -87,7 +90,7 @@ def _publish(producer: Any, message: Any, queue: str) -> None:
     )
 
 
-def _ready(source: Any, queue: Any) -> Messages:
+def _ready(source: Connection, queue: Queue) -> Messages:
     """Yields the messages that are ready for a consumer."""
     bound = queue(source.default_channel)
     for _ in range(bound.queue_declare().message_count):
@@ -96,7 +99,7 @@ def _ready(source: Any, queue: Any) -> Messages:
         yield message, message.ack
 
 
-def _delayed(source: Any, queue: Any) -> Messages:
+def _delayed(source: Connection, queue: Queue) -> Messages:
     """Yields the delayed tasks of a taskq queue. Other brokers do not store those separately.
 
     A delayed task cannot be consumed yet. It is read with a query, and removed by cancelling it.
@@ -116,7 +119,7 @@ def _delayed(source: Any, queue: Any) -> Messages:
                 yield channel.Message(fields, channel=channel), partial(client.cancel, task.id)
 
 
-def _count_remaining(source: Any, queues: list[Any]) -> int:
+def _count_remaining(source: Connection, queues: list[Queue]) -> int:
     """Counts the tasks that remain in the source, such as new tasks and those held by workers."""
     kind = source.transport.driver_type
     if kind == "taskq":
@@ -137,7 +140,7 @@ def _count_remaining(source: Any, queues: list[Any]) -> int:
     return int(held + sum(queue(channel).queue_declare().message_count for queue in queues))
 
 
-def _other_queues(source: Any, queues: list[Any]) -> list[str]:
+def _other_queues(source: Connection, queues: list[Queue]) -> list[str]:
     """Returns the names of the source's other queues that have tasks.
 
     They may belong to another app. The result is empty for RabbitMQ, whose queues kombu cannot
@@ -171,7 +174,7 @@ def _other_queues(source: Any, queues: list[Any]) -> list[str]:
     return sorted(name for name in bound - names if channel._size(name))
 
 
-def _restore_unacknowledged(source: Any) -> None:
+def _restore_unacknowledged(source: Connection) -> None:
     """Requeues the tasks that killed workers held, without waiting for the visibility timeout."""
     if source.transport.driver_type != "redis":
         raise click.UsageError("--unacked applies only to Redis; other brokers requeue such tasks")
@@ -180,7 +183,7 @@ def _restore_unacknowledged(source: Any) -> None:
     channel.qos.restore_visible(num=1 << 31, interval=1)  # `num` is effectively unlimited
 
 
-def _queues(app: Any, names: tuple[str, ...]) -> list[Any]:
+def _queues(app: Celery, names: tuple[str, ...]) -> list[Queue]:
     """Returns the named queues. The default is all queues that the app declares or routes to."""
     if names:
         return [app.amqp.queues[name] for text in names for name in text.split(",") if name]

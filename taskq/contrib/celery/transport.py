@@ -9,7 +9,7 @@ from __future__ import annotations
 import atexit
 import time
 from importlib.metadata import version
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
 from kombu.transport import virtual
@@ -36,6 +36,10 @@ from taskq.contrib.celery.session import Session
 from taskq.errors import ErrorCode, RequestRefused, Unavailable
 from taskq.primitives.tracebacks import hides_variables
 
+if TYPE_CHECKING:
+    from kombu import Connection
+    from kombu.asynchronous import Hub
+
 # The pause between two pings while the cluster has no leader.
 _LEADER_PAUSE_SECONDS = 0.1
 
@@ -61,7 +65,7 @@ class Transport(virtual.Transport):
     )
 
     @hides_variables
-    def __init__(self, client: Any, **kwargs: Any) -> None:
+    def __init__(self, client: Connection, **kwargs: Any) -> None:
         super().__init__(client, **kwargs)
         _normalise(client)
         settings = client.transport_options
@@ -71,7 +75,7 @@ class Transport(virtual.Transport):
             raise ValueError("broker_use_ssl: use a taskqs:// URL with ?ca_file=FILE instead")
         options = read_options({**settings, **location.options})
         self.session = Session(location, options, client.connect_timeout)
-        self._hub: Any = None  # kombu's event loop, if the transport is registered with one
+        self._hub: Hub | None = None  # kombu's event loop, if the transport is registered with one
         self._turn = 0  # the position in the round-robin order of `_deliver_one`
         self._is_closed = False
         if internals.is_service():
@@ -87,10 +91,10 @@ class Transport(virtual.Transport):
         url = with_key(self.client.hostname, self.client.password)
         return url if include_password else masked(url)
 
-    def verify_connection(self, connection: Any) -> bool:
+    def verify_connection(self, connection: Transport) -> bool:
         return not self.session.is_inherited
 
-    def establish_connection(self) -> Any:
+    def establish_connection(self) -> Transport:
         # A web server may have forked after it used the connection.
         if self.session.is_inherited or self._is_closed:
             self.channels.clear()
@@ -107,14 +111,14 @@ class Transport(virtual.Transport):
         _open.add(self)
         return self
 
-    def close_connection(self, connection: Any) -> None:
+    def close_connection(self, connection: Transport) -> None:
         _open.discard(self)
         self.unregister_from_event_loop(connection, self._hub)
         super().close_connection(connection)
         self._is_closed = True
         self.session.close(min(CLOSE_SECONDS, self.session.seconds()))
 
-    def drain_events(self, connection: Any, timeout: float | None = None) -> None:
+    def drain_events(self, connection: Transport, timeout: float | None = None) -> None:
         """Waits for one message and delivers it. Raises `TimeoutError` if none arrives in time.
 
         Returning after each message lets a worker react to a shutdown signal before the next one.
@@ -138,12 +142,12 @@ class Transport(virtual.Transport):
         if self._hub is not None:
             self.session.wake()  # `sleep` may have consumed a wake-up meant for the event loop
 
-    def register_with_event_loop(self, connection: Any, loop: Any) -> None:
+    def register_with_event_loop(self, connection: Transport, loop: Hub) -> None:
         self._hub = loop
         loop.add_reader(self.session.alarm(), self._on_alarm)
         self.session.wake()
 
-    def unregister_from_event_loop(self, connection: Any, loop: Any) -> None:
+    def unregister_from_event_loop(self, connection: Transport, loop: Hub) -> None:
         hub = self._hub
         self._hub = None
         if hub is not None and not self.session.is_inherited:
@@ -180,7 +184,7 @@ class Transport(virtual.Transport):
         return False
 
 
-def _normalise(connection: Any) -> None:
+def _normalise(connection: Connection) -> None:
     """Rewrites a kombu connection so that `hostname` is a single URL that lists all nodes.
 
     The API key is moved to `password`, because Celery reveals every other field to Flower and to

@@ -154,6 +154,7 @@ class Upkeep:
             await woken.wait()
 
     async def _unlist(self, queue: str) -> None:
+        """Deletes a queue's `expiring` key, so that other connections stop checking the queue."""
         self._listed.discard((self._location.client.channel.cluster_id, queue))
         await self._location.map("upkeep").delete(_EXPIRING + self._location.name(queue))
 
@@ -172,7 +173,11 @@ class Upkeep:
         for key, value in entries.items():
             if key.startswith(_EXPIRING):
                 self._start("expire", value.decode(), self._expire_messages(value.decode()))
-        if _SWEEP not in entries and await table.set(_SWEEP, b"", ttl=SWEEP_SECONDS, if_version=0):
+        if _SWEEP in entries:
+            return
+        # With `if_version=0`, the write succeeds only if the key does not exist.
+        has_lock = await table.set(_SWEEP, b"", ttl=SWEEP_SECONDS, if_version=0)
+        if has_lock:
             records = QueueRecords(self._location, TIMEOUT_SECONDS)
             for queue in await records.due():
                 await records.current(queue)  # deletes the queue
@@ -259,11 +264,13 @@ class DeadLetters:
 
     async def _now(self, name: str, seconds: float) -> int:
         """Returns the cluster's time in milliseconds, taken from a query about the queue `name`."""
-        return int((await self._location.client.send(ExplainQueues([name]), seconds)).wall_ms)
+        reply = await self._location.client.send(ExplainQueues([name]), seconds)
+        return int(reply.wall_ms)
 
     async def _send(
         self, record: QueueRecord, payload: bytes, reason: str, task_id: bytes, seconds: float
     ) -> bool:
+        """Publishes a message to the dead-letter exchange. Returns whether a queue received it."""
         exchange = record.properties.dead_letter_exchange
         key = record.properties.dead_letter_routing_key
         if exchange is None:

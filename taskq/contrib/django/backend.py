@@ -11,7 +11,7 @@ import contextlib
 import functools
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from django.core import checks
@@ -50,6 +50,9 @@ from taskq.outbox.table import RowState
 from taskq.primitives.tracebacks import hides_variables
 from taskq.results import TaskState
 from taskq.typed.codec import JSON
+
+if TYPE_CHECKING:
+    from django.db.backends.base.base import BaseDatabaseWrapper
 
 # For arguments larger than this, `enqueue` connects to the cluster to learn its size limit. For
 # smaller arguments, that is not worth delaying the transaction.
@@ -93,7 +96,7 @@ class Backend(BaseTaskBackend):
         options = self.configured
         return _shared_app(options.url, options.request_timeout, options.codec)
 
-    def check(self, **kwargs: Any) -> Iterator[Any]:
+    def check(self, **kwargs: Any) -> Iterator[checks.CheckMessage]:
         """Validates the URL for `manage.py check`, without connecting to the cluster."""
         try:
             Client(self.configured.url).close()
@@ -231,8 +234,9 @@ class Backend(BaseTaskBackend):
             task = discovery.find_task(entry.name, self.configured.include)
             if task:
                 task = results.as_enqueued(task, self.alias, entry.queue, entry.headers)
+                # Decryption needs to know what the data was encrypted for.
                 place = place_of_payload(entry.name, entry.headers)
-                payload = opened(self.configured.codec, entry.payload, *place)  # decrypts it
+                payload = opened(self.configured.codec, entry.payload, *place)
                 call = JSON.decode(payload or b"{}")
                 args = call.get("args", ())
                 kwargs = call.get("kwargs", {})
@@ -273,7 +277,7 @@ class Backend(BaseTaskBackend):
         return opened(keys, payload, *place_of_payload(status.name, status.headers))
 
 
-def _is_in_transaction(connection: Any) -> bool:
+def _is_in_transaction(connection: BaseDatabaseWrapper) -> bool:
     """Returns whether a database connection is in an atomic block or has autocommit turned off."""
     if connection.in_atomic_block:
         return True

@@ -8,10 +8,13 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING
 
 from django.db import connections
 from django.db.transaction import TransactionManagementError
+
+if TYPE_CHECKING:
+    from django.db.backends.base.base import BaseDatabaseWrapper
 
 
 def after_commit(action: Callable[[], None]) -> None:
@@ -25,9 +28,9 @@ def after_commit(action: Callable[[], None]) -> None:
     therefore does not wait for the test's transactions in the other databases.
     """
     # The `on_commit` callback of each connection that has not committed yet.
-    waiting: dict[Any, Callable[[], None]] = {}
+    waiting: dict[BaseDatabaseWrapper, Callable[[], None]] = {}
 
-    def committed(connection: Any) -> None:
+    def committed(connection: BaseDatabaseWrapper) -> None:
         if waiting.pop(connection, None) is None:
             return
         if all(_is_pending_in_test(other, callback) for other, callback in waiting.items()):
@@ -42,7 +45,7 @@ def after_commit(action: Callable[[], None]) -> None:
         action()
 
 
-def open_blocks() -> dict[Any, int]:
+def open_blocks() -> dict[BaseDatabaseWrapper, int]:
     """Returns the number of open `atomic` blocks on each of this thread's connections."""
     return {
         connection: len(connection.atomic_blocks)
@@ -50,7 +53,7 @@ def open_blocks() -> dict[Any, int]:
     }
 
 
-def roll_back_to(before: dict[Any, int]) -> TransactionManagementError | None:
+def roll_back_to(before: dict[BaseDatabaseWrapper, int]) -> TransactionManagementError | None:
     """Rolls back the `atomic` blocks that were opened since `open_blocks` returned `before`.
 
     Returns an error that describes the rollback, or None if there was nothing to roll back.
@@ -67,7 +70,7 @@ def roll_back_to(before: dict[Any, int]) -> TransactionManagementError | None:
     return error
 
 
-def _is_pending_in_test(connection: Any, callback: Callable[[], None]) -> bool:
+def _is_pending_in_test(connection: BaseDatabaseWrapper, callback: Callable[[], None]) -> bool:
     """Returns whether a `TestCase` holds the transaction, and `callback` is still registered.
 
     A rollback would have removed the callback.

@@ -126,7 +126,7 @@ def payload_of(result: TaskResult[Any]) -> bytes:
     return JSON.encode({"args": result.args, "kwargs": result.kwargs})
 
 
-def result_to_store(result: TaskResult[Any], value: Any) -> dict[str, Any]:
+def result_to_store(result: TaskResult[Any], value: object) -> dict[str, Any]:
     """Returns the result to store for a task that returned `value`.
 
     Dictionary keys become strings, as in Django's database backend. Raises `ValueError` if the

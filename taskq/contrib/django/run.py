@@ -23,7 +23,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextvars import copy_context
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from asgiref.sync import sync_to_async
 from django.db import close_old_connections
@@ -50,6 +50,9 @@ from taskq.functions.function import PayloadError, failed
 from taskq.functions.hooks.around import is_coroutine
 from taskq.functions.rules import NoRetry, Retry
 from taskq.results import TaskState
+
+if TYPE_CHECKING:
+    from django.db.backends.base.base import BaseDatabaseWrapper
 
 # How long to wait for a task's status, or for pending signals, before continuing without them.
 STATUS_TIMEOUT_SECS = 5.0
@@ -143,7 +146,7 @@ class DjangoRun:
         self._result = results.new_result(self._task, str(self._run.id), args, kwargs)
         # For each database connection, the number of `atomic` blocks that the worker's hooks had
         # opened before the task started.
-        self._blocks: dict[Any, int] = {}
+        self._blocks: dict[BaseDatabaseWrapper, int] = {}
 
     def begin(self) -> list[TaskContext]:
         """Sends `task_started`.
@@ -169,7 +172,7 @@ class DjangoRun:
         _send("task_started", self._backend, self._result)
         return [TaskContext(task_result=self._result)] if self._task.takes_context else []
 
-    def succeed(self, value: Any) -> dict[str, Any]:
+    def succeed(self, value: object) -> dict[str, Any]:
         """Handles the function's return value, and returns the result for the cluster to store.
 
         Raises `PayloadError` if the value cannot be stored as JSON. That error is not retried,
@@ -196,7 +199,7 @@ class DjangoRun:
         commit.roll_back_to(self._blocks)
         self._end(error, value=None)
 
-    def _end(self, error: BaseException | None, value: Any) -> None:
+    def _end(self, error: BaseException | None, value: object) -> None:
         """Arranges for `task_finished` to be sent, unless the task will run again."""
         send = functools.partial(self._send, error, value)
         # A failure is always signalled in the background. Django's logging may send an email about
@@ -207,7 +210,7 @@ class DjangoRun:
             # Only Django's logging receives the signal, which does not justify a request.
             send(status=None)
 
-    def _send(self, error: BaseException | None, value: Any, status: TaskStatus | None) -> None:
+    def _send(self, error: BaseException | None, value: object, status: TaskStatus | None) -> None:
         """Sends `task_finished`. If `status` is None, the function's own outcome is reported."""
         # Change a copy, because a receiver of `task_started` may still hold the original.
         result = replace(self._result)
@@ -283,6 +286,7 @@ def wait_for_signals() -> None:
 
 
 def _watch(client: Client, run: AttemptContext, send: Callable[[TaskStatus | None], None]) -> None:
+    """Does the work of `_when_stored` in the background thread."""
     try:
         status = _poll_until_ended(client, run)
         if status is None or (status.finished and status.attempt == run.attempt):

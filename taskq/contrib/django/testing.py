@@ -184,7 +184,7 @@ def _commit() -> bool:
 class _RunInTest(DjangoRun):
     """A task attempt that sends `task_finished` in the test's thread, not in the background."""
 
-    def _end(self, error: BaseException | None, value: Any) -> None:
+    def _end(self, error: BaseException | None, value: object) -> None:
         self._send(error, value, status=None)
 
 

@@ -9,6 +9,7 @@ call waits for a person's decision.
 The package imports only public names from Pydantic AI. See `docs/agents.md`.
 """
 
+# This import only checks the version. Older releases of Pydantic AI lack the class.
 try:
     from pydantic_ai.durable_exec import ExternalEventWaiter as _  # noqa: F401
 except ImportError as error:

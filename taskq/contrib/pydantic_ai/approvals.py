@@ -215,7 +215,7 @@ class Approvals(AbstractCapability[AgentDepsT], Asker):
 
 
 async def _notify(
-    run: Run, agent: Any, notify: Callable[[PendingCall], object], call: PendingCall
+    run: Run, agent: object, notify: Callable[[PendingCall], object], call: PendingCall
 ) -> Data:
     """Calls the user's `notify` function. A coroutine runs on the agent's event loop."""
     if is_coroutine(notify):

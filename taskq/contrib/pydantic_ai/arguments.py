@@ -26,12 +26,12 @@ from taskq.typed.reading import parts_of
 _MISMATCH = object()
 
 
-def data_of(value: Any) -> Any:
+def data_of(value: object) -> Any:
     """Converts a value to the JSON data that is stored and shown to the approver."""
     return to_jsonable_python(value, serialize_unknown=True, bytes_mode="base64")
 
 
-def holds_iterator(value: Any, ancestor_ids: tuple[int, ...] = ()) -> bool:
+def holds_iterator(value: object, ancestor_ids: tuple[int, ...] = ()) -> bool:
     """Returns whether a value is or contains an iterator, which `data_of` would exhaust.
 
     pydantic creates an iterator for an `Iterable` field. `ancestor_ids` guards against cycles.
@@ -111,7 +111,7 @@ def _patched(value: Any, data: Any) -> Any:
     return _MISMATCH
 
 
-def _is_opaque(value: Any) -> bool:
+def _is_opaque(value: object) -> bool:
     """Returns whether a value has no JSON form, so that `data_of` falls back to `str`.
 
     Such strings cannot be compared, because they may contain a memory address.
@@ -123,7 +123,7 @@ def _is_opaque(value: Any) -> bool:
     return False
 
 
-def _fields_of(value: Any) -> dict[str, tuple[str, Any]]:
+def _fields_of(value: object) -> dict[str, tuple[str, Any]]:
     """Returns the name and annotation of each field of a model or dataclass, by its JSON key."""
     if fields := getattr(type(value), "__pydantic_fields__", None):
         by_key: dict[str, tuple[str, Any]] = {}
@@ -139,7 +139,7 @@ def _fields_of(value: Any) -> dict[str, tuple[str, Any]]:
 
 
 def _restored_record(
-    value: Any,
+    value: object,
     fields: dict[str, tuple[str, Any]],
     current: dict[str, Any] | None,
     data: dict[str, Any],
@@ -148,8 +148,8 @@ def _restored_record(
 
     `current` is the value's present JSON form, or None if the value contains an iterator.
 
-    Fields that were added to or removed from the class since `data` was stored are ignored. So are
-    computed fields, because they are code, like any other property.
+    Fields that were added to or removed from the class since `data` was stored are ignored.
+    Computed fields are ignored too, because their values come from the current code.
     """
     decorators = getattr(value, "__pydantic_decorators__", None)
     computed = decorators.computed_fields if decorators else {}

@@ -130,9 +130,9 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
         agent_run = agents.of(self._backend.agent, ctx)
         partial_response: ModelResponse | None = None
         while True:
-            # If a cancellation interrupts a request, the next iteration raises `CancelRequested`.
-            # But another asyncio task may have received that exception instead. If the workflow
-            # then continues, the next iteration repeats the request.
+            # The loop repeats only if a cancellation interrupted a model request. The next step
+            # then normally raises `CancelRequested`. If another asyncio task has already handled
+            # the cancellation, the next step sends the request again.
             try:
                 result, is_stopped = await self._step(run, agent_run, params, ctx)
             except CancelRequested as cancellation:
@@ -225,7 +225,9 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
         if may_change_loop and is_shared(run, ctx.agent):
             handler = partial(on_shared_loop, run, handler)
         if is_tool:
-            handler = partial(_call_to_its_end, run, agent_run, handler, is_in_thread=is_in_thread)
+            handler = partial(
+                _call_and_await_end, run, agent_run, handler, is_in_thread=is_in_thread
+            )
         token = is_in_request.set(self._is_request)
         try:
             with durable_unit_scope():
@@ -346,7 +348,8 @@ async def _request_until_cancel(run: Run, handler: Handler) -> tuple[Any, bool]:
     running = running_step()
     assert running is not None
     # A request may finish if the workflow's code has already received the cancellation, for example
-    # during its clean-up. In that state, the cancellation has a number but is no longer due.
+    # during its clean-up. `number` is set once the workflow is cancelled, and `due_number` is set
+    # until its code receives the cancellation.
     was_delivered = bool(run.cancel.number and not run.cancel.due_number)
     may_finish = running.attempts.is_shielded or was_delivered
     request = asyncio.create_task(capture_async(handler))
@@ -368,7 +371,7 @@ async def _request_until_cancel(run: Run, handler: Handler) -> tuple[Any, bool]:
     return result, getattr(result, "state", None) == "interrupted"
 
 
-async def _call_to_its_end(
+async def _call_and_await_end(
     run: Run, agent_run: AgentRun, handler: Handler, *, is_in_thread: bool
 ) -> Any:
     """Calls a tool from inside a step, and waits for it to end even if the caller is cancelled.
@@ -383,6 +386,8 @@ async def _call_to_its_end(
     try:
         await asyncio.wait([call])
     except asyncio.CancelledError:
+        # A tool in a thread may finish, and so may a tool of an agent that has received the
+        # workflow's cancellation. If this whole execution is stopping, every call is cancelled.
         is_stopping = conductor.is_stopping
         lets_tool_finish = is_in_thread or agent_run.is_cancelled
         if is_stopping or not lets_tool_finish:

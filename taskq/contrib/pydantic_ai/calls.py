@@ -11,8 +11,8 @@ external result. These steps describe the call of `refund` at place 2.1:
     ask 2.1 refund    the call was deferred; without `Approvals`, a note records this instead
     model 3           the next request, whose field "refused" lists the failed calls of turn 2
 
-A call that was refused before its tool ran appears only in "refused". Until that request is stored,
-a replay may therefore still make the call.
+If a call was refused before its tool ran, the field "refused" is the only record of that. So if the
+next request has not been stored yet, a replay may still make the call.
 """
 
 from __future__ import annotations

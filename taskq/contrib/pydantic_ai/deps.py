@@ -46,7 +46,7 @@ _Path = tuple[str | _Item, ...]
 
 
 @contextmanager
-def watching_deps(deps: Any, agent: str, tool: str) -> Iterator[None]:
+def watching_deps(deps: object, agent: str, tool: str) -> Iterator[None]:
     """Logs a warning if the data in `deps` changes inside the block, once for each tool."""
     before = _snapshot(deps)
     try:
@@ -75,7 +75,7 @@ class _Snapshot(NamedTuple):
     is_complete: bool
 
 
-def _snapshot(deps: Any) -> _Snapshot:
+def _snapshot(deps: object) -> _Snapshot:
     """Records the values in `deps` without copying them."""
     values: dict[_Path, Any] = {}
     resources: set[_Path] = set()
@@ -104,13 +104,13 @@ def _snapshot(deps: Any) -> _Snapshot:
     return _Snapshot(values, resources, is_complete=capacity > 0)
 
 
-def _is_resource(value: Any) -> bool:
+def _is_resource(value: object) -> bool:
     if isinstance(value, _SCALARS):
         return False
     return any(callable(getattr(type(value), name, None)) for name in _RESOURCE_METHODS)
 
 
-def _parts_of(value: Any, *, is_root: bool) -> Iterable[tuple[str | _Item, Any]] | None:
+def _parts_of(value: object, *, is_root: bool) -> Iterable[tuple[str | _Item, Any]] | None:
     """Returns the items or public fields of a value, or None if it is compared as a whole."""
     if isinstance(value, dict):
         return ((_Item(key), item) for key, item in value.items())
@@ -126,7 +126,7 @@ def _parts_of(value: Any, *, is_root: bool) -> Iterable[tuple[str | _Item, Any]]
     return [(name, getattr(value, name, None)) for name in names if _is_state(value, name)]
 
 
-def _is_state(owner: Any, name: str) -> bool:
+def _is_state(owner: object, name: str) -> bool:
     """Returns whether an attribute is public and is not a cached property."""
     is_cache = isinstance(getattr(type(owner), name, None), cached_property)
     return not (name.startswith("_") or is_cache)
@@ -149,7 +149,7 @@ def _first_change(before: _Snapshot, after: _Snapshot) -> _Path | None:
     return None
 
 
-def _is_same(before: Any, after: Any) -> bool:
+def _is_same(before: object, after: object) -> bool:
     if before is after:
         return True
     return isinstance(before, _SCALARS) and isinstance(after, _SCALARS) and before == after

@@ -106,8 +106,9 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
         unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
         cancellation_error_types=(CancelRequested,),
         control_flow_error_types=(Suspended,),
-        # In taskq, only repeats of the same operation are identified by their order. The flag also
-        # makes Pydantic AI refuse background work, which a suspended workflow would lose.
+        # taskq identifies steps by name, and uses their order only for repeats of one operation.
+        # This flag also makes Pydantic AI refuse background work, which would be lost when the
+        # workflow is suspended.
         steps_identified_by_start_order=True,
     )
 

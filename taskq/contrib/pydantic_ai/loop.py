@@ -42,7 +42,7 @@ _shared: WeakValueDictionary[int, Any] = WeakValueDictionary()
 _decisions: WeakKeyDictionary[Run, dict[int, bool]] = WeakKeyDictionary()
 
 
-def is_shared(run: Run, agent: Any) -> bool:
+def is_shared(run: Run, agent: object) -> bool:
     """Returns whether an agent's calls belong on the shared loop.
 
     They do if an async workflow has run the agent in this process, or refers to it by a variable.
@@ -59,7 +59,7 @@ def is_shared(run: Run, agent: Any) -> bool:
     return decisions[id(agent)]
 
 
-def _refers_to(function: Any, agent: Any) -> bool:
+def _refers_to(function: Callable[..., object], agent: object) -> bool:
     """Returns whether a function refers to the agent through a global or closure variable."""
     try:
         variables = inspect.getclosurevars(inspect.unwrap(function))
@@ -106,7 +106,7 @@ async def on_shared_loop(run: Run, function: Callable[[], Awaitable[T]]) -> T:
     return value
 
 
-def is_data(deps: Any, depth: int = 0) -> bool:
+def is_data(deps: object, depth: int = 0) -> bool:
     """Returns whether an agent's `deps` hold only plain data, which is safe on any event loop."""
     if isinstance(deps, dict):
         parts = list(deps.values())
@@ -121,7 +121,7 @@ def is_data(deps: Any, depth: int = 0) -> bool:
     return depth < _DEPTH_MAX and all(is_data(part, depth + 1) for part in parts)
 
 
-def opens_resources(tool: Any) -> bool:
+def opens_resources(tool: object) -> bool:
     """Returns whether a function tool's toolset overrides `__aenter__`.
 
     Such a toolset may open connections on the workflow's own loop, so its tools must run there.

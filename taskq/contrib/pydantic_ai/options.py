@@ -60,7 +60,7 @@ def storable(tool: ToolDefinition) -> ToolDefinition:
     return replace(tool, metadata={**(tool.metadata or {}), _KEY: converted})
 
 
-def _as_list(value: Any) -> list[Any]:
+def _as_list(value: object) -> list[Any]:
     return list(value) if isinstance(value, tuple | list) else [value]
 
 

@@ -93,6 +93,7 @@ class OutputReplay(Companion):
             return await handler(output)
         agent_run = current_execution().agents.of(self.agent, ctx)
         acceptance = read_note(agent_run, _subject(ctx))
+        # Prepare the note before the handler runs, because it may modify `output` in place.
         note: Data = {"is_same": True}
         needs_note = not acceptance and _may_vary(ctx, output_context)
         if needs_note and not (isinstance(output, str) or holds_iterator(output)):

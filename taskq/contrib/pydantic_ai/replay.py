@@ -16,6 +16,7 @@ changing approved arguments, and from changing which of these outcomes a call ha
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
@@ -129,7 +130,7 @@ class CallReplay(Companion):
                 raise
             validated = getattr(error, "validated_args", None) or shown or call.args_as_dict()
         if was_valid:
-            # Only the first validation happened before a deferral.
+            # A deferred call is validated again after its approval. Leave that step for later.
             validations = stored.validations[:1] if is_deferred else stored.validations
             await _catch_up(agent_run, ctx, validations)
             with suppress(ValueError):
@@ -152,12 +153,14 @@ class CallReplay(Companion):
         if agent_run is None or stored is None:
             return await handler(args)
         if stored.deferral is not None and stored.is_deferred(ctx):
+            # The call was deferred originally, so defer it again.
             if stored.has_deferred_itself:
                 await _call_and_discard(handler, args)
                 await _catch_up(agent_run, ctx, stored.attempts[:1])
             raise deferral_error(stored.deferral)
         refusal = stored.refusal
         if refusal and (stored.is_finished(ctx) or not stored.final_step):
+            # The call was refused originally, so repeat the refusal.
             cause = refusal.retry.cause if refusal.retry else None
             if refusal.outcome != "denied" and cause not in _EARLY_CAUSES:
                 # The tool may run as workflow code instead of a step, and must then be replayed.
@@ -383,7 +386,7 @@ async def _catch_up(agent_run: AgentRun, ctx: RunContext[Any], names: list[str])
             await _call_and_discard(replay_step, agent_run, name, ctx)
 
 
-async def _call_and_discard(function: Any, *args: Any) -> None:
+async def _call_and_discard(function: Callable[..., Awaitable[object]], *args: object) -> None:
     """Awaits a call, and discards its result and any error except a cancellation."""
     try:
         await function(*args)

@@ -70,6 +70,7 @@ async def step(
     finally:
         # Record how far the replay has progressed. `names.py` uses that to identify agent runs.
         agents.reach(0 if earlier is None else earlier.number)
+    # Parts that were written just now are taken from `new_parts`, and others from the history.
     return unpacked(stored, lambda part: new_parts.get(part) or _value(run, part))
 
 
@@ -113,6 +114,7 @@ def _note_name(agent_run: AgentRun, subject: str) -> str:
 
 
 def _value(run: Run, name: str) -> Any:
+    """Returns a step's value in its stored form, which may be compressed."""
     return run.steps.value(run.history.steps[name], Schema(run.codec.plain))
 
 
@@ -183,10 +185,11 @@ class ResultCodec(DurabilityCodec):
 
 @cache
 def _for_models() -> TypeAdapter[Any]:
+    """Returns the serializer for tool results. It writes bytes as base64."""
     return TypeAdapter(CallToolResult, config=ConfigDict(ser_json_bytes="base64"))
 
 
-def returned_by(stored: Any) -> Any:
+def returned_by(stored: Data) -> Any:
     """Returns a tool's stored return value, or raises its stored error."""
     outcome = JSON_CODEC.load(CallToolResult, stored)
     if outcome.kind == "tool_return_with_raw_content":

@@ -65,8 +65,10 @@ async def test_another_node_at_the_address_is_not_read(
     cluster: LiveCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As if n2 advertised the address of n1."""
-    places = fetching._places
-    monkeypatch.setattr(fetching, "_places", lambda status, _, url: places(status, "n1", url))
+    places = fetching._addresses_to_try
+    monkeypatch.setattr(
+        fetching, "_addresses_to_try", lambda status, _, url: places(status, "n1", url)
+    )
     with pytest.raises(ValueError, match=r"n2 advertises 127\S+:\d+, but n1 answers there"):
         await open_backup(cluster.url, node="n2", stale=True)
 

@@ -109,7 +109,7 @@ def test_a_member_that_runs_twice_counts_once(app: Any, connection: Any) -> None
     assert bodies(connection) == [[0, 2, 10]]
 
 
-@pytest.mark.parametrize("step", ["backend.Backend._values", "backend._Chord.forget"])
+@pytest.mark.parametrize("step", ["backend.Backend._body_arguments", "backend._Chord.forget"])
 def test_the_body_is_sent_once_if_the_last_member_dies_before_or_after_sending_it(
     app: Any, connection: Any, client: Client, prefix: str, step: str
 ) -> None:

@@ -260,13 +260,13 @@ def test_a_frequent_key_is_left_to_the_relay(shop, url, monkeypatch):
 
 
 async def test_many_handles_ask_in_turns_and_all_hear_of_their_tasks(shop, db, url, monkeypatch):
-    async def is_there(self, channel, ask=outbox.handle.InOutbox._is_there):
+    async def is_there(self, channel, ask=outbox.handle.InOutbox._is_in_cluster):
         asked.append(time.monotonic())
         return await ask(self, channel)
 
     asked, handles = [], [outbox.add(db, shop.ship.spec(number)) for number in range(20)]
     db.commit()
-    monkeypatch.setattr(outbox.handle.InOutbox, "_is_there", is_there)
+    monkeypatch.setattr(outbox.handle.InOutbox, "_is_in_cluster", is_there)
     monkeypatch.setattr(outbox.handle, "_turns", lambda _, one=asyncio.Semaphore(1): one)  # noqa: B008
     monkeypatch.setattr(outbox.handle, "_PAUSE_SECS_MIN", 0.05)
     monkeypatch.setattr(outbox.handle, "_PAUSE_SECS_MAX", 0.05)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 import sys
-from typing import Any
 
 from django.conf import settings
 from django.core.management.base import BaseCommand, CommandError
@@ -36,7 +35,7 @@ class Command(BaseCommand):
             help="The action's options. --database takes an alias in the setting DATABASES.",
         )
 
-    def handle(self, *_: str, backend: str, action: str, words: list[str], **__: Any) -> None:
+    def handle(self, *_: str, backend: str, action: str, words: list[str], **__: object) -> None:
         """Runs the action, and exits with its code."""
         parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
         parser.add_argument("--database", action="append")

@@ -91,8 +91,8 @@ class Command(BaseCommand):
 def _is_from_command_line() -> bool:
     """Returns whether the process was started as a management command, such as by `manage.py`.
 
-    That command may be this one, or one that calls it. The result is False for any other program
-    that uses `call_command`. Child processes must not run such a program again.
+    That includes another management command that calls this one. The result is False for an
+    ordinary script that uses `call_command`, because child processes must not run it again.
     """
     entry = BaseCommand.run_from_argv.__code__
     return any(frame.f_code is entry for frame, _ in traceback.walk_stack(None))
