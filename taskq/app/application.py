@@ -312,6 +312,11 @@ class App:
     def workflow(self, function: Callable[..., Any] | None = None, /, **options: Any) -> Any:
         """Registers a function as a [workflow](workflows.md), and returns the `Task`.
 
+            @app.workflow
+            def trial(user_id):
+                taskq.sleep("trial", timedelta(days=14))
+                taskq.step("remind", send_reminder, user_id)
+
         A workflow is a task that can run steps, submit child tasks, sleep, and wait for signals.
 
         The options and errors are the same as for `task`, except that `batch` is not allowed. The
@@ -353,7 +358,7 @@ class App:
             previous = self._tasks.get(name)
             if previous is not None:
                 has_warned = task._registration.replace_task(previous._registration, name)
-                if has_warned:
+                if has_warned:  # The definitions differ, so the old task may still be in use.
                     self._replaced_queues.append(previous.queue)
             self._tasks[name] = task
             note_own_code(innermost(function))
@@ -395,6 +400,10 @@ class App:
     def around_submit(self, hook: Hook) -> Hook:
         """Registers a hook that wraps each submit, and returns the hook.
 
+            @app.around_submit
+            def add_origin(submission, call_next):
+                return call_next(submission.options(headers={"origin": "shop"}))
+
         - `hook`: a function `hook(submission, call_next)`, or a context manager that takes the
           submission. `submission` is a `PendingSubmit`.
 
@@ -405,6 +414,11 @@ class App:
 
     def around_run(self, hook: Hook) -> Hook:
         """Registers a hook that wraps each run of a task, and returns the hook.
+
+            @app.around_run
+            def log_start(run, call_next):
+                logger.info("Starting %s", run.name)
+                return call_next()
 
         - `hook`: a function `hook(run, call_next)`, or a context manager that takes the run. `run`
           is a `TaskContext`.
@@ -460,6 +474,8 @@ class App:
     def by_name(self, name: str) -> Submission[..., Any]:
         """Returns the task with this name, on which you can call `options` and `submit`.
 
+            app.by_name("billing.charge").options(queue="billing").submit(order_id=17)
+
         - `name`: the task's name. Its function may be defined in another program. In that case the
           task gets this app's queue and the default options.
 
@@ -473,11 +489,11 @@ class App:
         arguments = Arguments(name, _UNKNOWN_TYPES, self._codec, encryption=self.encryption)
         return Submission(self, name, arguments, GivenOptions({"queue": self._queue}))
 
-    def submit(self, name: str, /, *args: Any, **kwargs: Any) -> Handle:
+    def submit(self, name: str, /, *args: object, **kwargs: object) -> Handle:
         """Submits a task by its name. This is short for `app.by_name(name).submit(...)`."""
         return self.by_name(name).submit(*args, **kwargs)
 
-    async def submit_async(self, name: str, /, *args: Any, **kwargs: Any) -> AsyncHandle:
+    async def submit_async(self, name: str, /, *args: object, **kwargs: object) -> AsyncHandle:
         """The async version of `submit`."""
         return await self.by_name(name).submit_async(*args, **kwargs)
 
@@ -508,6 +524,10 @@ class App:
 
     def pipeline(self, *, timeout: Duration | None = None, retry_full: bool = False) -> Pipeline:
         """Returns a context manager in which submits do not wait for the cluster's reply.
+
+            with app.pipeline():
+                for path in paths:
+                    resize.submit(path, 200)
 
         All tasks are on disk when the `with` block ends. `Client.pipeline` describes `timeout`,
         `retry_full` and the errors.

@@ -67,7 +67,7 @@ class Arguments:
         self._signature = types.signature
         self.parameters = dict(types.signature.parameters) if types.signature else {}
 
-    def pack(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+    def pack(self, args: Sequence[object], kwargs: Mapping[str, object]) -> bytes:
         """Returns the payload for a call.
 
         Raises TypeError if the arguments do not match the function or cannot be serialized. Raises
@@ -99,12 +99,12 @@ class Arguments:
             # `self.data` has already rejected every unsupported value except placeholders.
             raise HasPlaceholders(self._title, body) from None
 
-    def data(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> CallArguments:
+    def data(self, args: Sequence[object], kwargs: Mapping[str, object]) -> CallArguments:
         """Converts arguments to plain data. Raises TypeError for an unsupported value."""
         call_shape = self._types.shape(self.codec.key_types)
 
-        def write(label: str, shape: Shape, value: Any) -> Any:
-            # `codec.flaw` describes why a value cannot be encoded, if there is a reason.
+        def write(label: str, shape: Shape, value: object) -> Any:
+            # `codec.flaw` returns an error message if the value cannot be encoded.
             if shape is UNTYPED and not self.codec.flaw(value, label):
                 return value
             try:
@@ -122,7 +122,7 @@ class Arguments:
         reading = Reading(checks_time=False)
         return reading(call_shape.each, write, args, kwargs)
 
-    def with_defaults(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> CallArguments:
+    def with_defaults(self, args: Sequence[object], kwargs: Mapping[str, object]) -> CallArguments:
         """Returns the arguments of a valid call, with defaults added for the omitted ones."""
         passed = self.by_name(args, kwargs)
         args = list(args)
@@ -140,7 +140,7 @@ class Arguments:
                     args.append(parameter.default)
         return args, kwargs
 
-    def normalized(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> CallArguments:
+    def normalized(self, args: Sequence[object], kwargs: Mapping[str, object]) -> CallArguments:
         """Returns a call in which as many arguments as possible are positional.
 
         This makes `f(17)` and `f(number=17)` equal. An invalid call is returned unchanged.
@@ -151,7 +151,7 @@ class Arguments:
                 return list(bound.args), bound.kwargs
         return list(args), dict(kwargs)
 
-    def received(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> CallArguments:
+    def received(self, args: Sequence[object], kwargs: Mapping[str, object]) -> CallArguments:
         """Converts plain data to the values that the function would receive on a worker.
 
         If the conversion fails, the data is returned unchanged. The task reports the error when it
@@ -167,7 +167,7 @@ class Arguments:
         kinds = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
         return [parameter for parameter in self.parameters.values() if parameter.kind in kinds]
 
-    def _warn_of_shifted_arguments(self, args: Sequence[Any]) -> None:
+    def _warn_of_shifted_arguments(self, args: Sequence[object]) -> None:
         """Warns about values that may lose their type because of a decorator.
 
         A decorator that inserts an argument shifts the caller's values to later parameters. A value
@@ -187,14 +187,19 @@ class Arguments:
                     f"argument {name} is {kind_of(value)}, but has no annotation{self._hint()}",
                 )
 
-    def is_certain(
-        self, option: str, names: Sequence[str], args: Sequence[Any], kwargs: Mapping[str, Any]
+    def are_arguments_unambiguous(
+        self,
+        option: str,
+        names: Sequence[str],
+        args: Sequence[object],
+        kwargs: Mapping[str, object],
     ) -> bool:
-        """Returns whether this call leaves no doubt about the values of the parameters `names`.
+        """Returns whether it is clear which values the parameters `names` receive in this call.
 
-        Take `f(session, user=None)`, submitted with one positional argument. `user` appears to have
-        its default. But if a decorator supplies `session`, then `user` receives the argument. In
-        such a case, this method logs a warning about `option` and returns False.
+        For example, consider `f(session, user=None)`, submitted with one positional argument.
+        `user` appears to have its default. But if a decorator supplies `session`, then `user`
+        receives the argument. In such a case, this method logs a warning about `option` and returns
+        False.
         """
         parameters = self._positional_parameters()
         may_be_shifted = self._types.doubt and 0 < len(args) < len(parameters)
@@ -225,13 +230,13 @@ class Arguments:
         )
 
     def call(
-        self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
+        self, function: Callable[..., Any], args: Sequence[object], kwargs: Mapping[str, object]
     ) -> Any:
         """Calls a callback, such as the function in `unique=`, with the arguments of a submit.
 
-        If the callback's parameters are named like parameters of the task, it receives these
-        arguments by keyword. Otherwise it is called exactly like the task's function. In both
-        cases, omitted arguments get the task's defaults.
+        If each parameter of the callback has the name of one of the task's parameters, the callback
+        receives those arguments by keyword. Otherwise it is called exactly like the task's
+        function. In both cases, omitted arguments get the task's defaults.
         """
         if self._signature is None:
             return function(*args, **kwargs)
@@ -281,11 +286,11 @@ class Arguments:
         """Decodes a stored result into the function's return value."""
         return data if self.raw else self.result_of(self.codec.decode_result(data))
 
-    def result_of(self, data: Any) -> Any:
+    def result_of(self, data: object) -> Any:
         """Converts a result from plain data to the function's return type."""
         return data if self.raw else self._types.shape(self.codec.key_types).read_result(data)
 
-    def by_name(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+    def by_name(self, args: Sequence[object], kwargs: Mapping[str, object]) -> dict[str, Any]:
         """Returns the arguments of a call by parameter name.
 
         The value of `*args` is a tuple, and the value of `**kwargs` is a dict. Raises TypeError if
@@ -310,7 +315,7 @@ def read_result(data: bytes, codec: Codec, types: Types) -> Any:
 class HasPlaceholders(TypeError):
     """Raised when a call contains placeholders. `body` is the payload before encoding."""
 
-    def __init__(self, title: str, body: Any) -> None:
+    def __init__(self, title: str, body: object) -> None:
         super().__init__(
             f"{title}: an argument is the placeholder of a part; pass .spec(...) to graph.add"
         )
@@ -323,12 +328,12 @@ class OpenSpec(TaskSpec[Any]):
 
     # The payload before encoding, including the placeholders.
     body: Any
-    # None, unless the unique key, lane or tags depend on the arguments. In that case they must be
-    # computed later, and this holds the related options that differ from the task's decorator.
+    # Set if the unique key, lane or tags can only be computed once the placeholders are filled in.
+    # It then holds the options for that computation which override the task's decorator.
     keys: dict[str, Any] | None
 
     @staticmethod
-    def of(spec: TaskSpec, body: Any, keys: dict[str, Any] | None) -> OpenSpec:
+    def of(spec: TaskSpec, body: object, keys: dict[str, Any] | None) -> OpenSpec:
         """Returns an `OpenSpec` that copies its other fields from `spec`."""
         values = {field.name: getattr(spec, field.name) for field in fields(spec)}
         return OpenSpec(**values, body=body, keys=keys)

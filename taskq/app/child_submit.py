@@ -87,7 +87,7 @@ async def _submit_through_hooks(
 
 
 def _reserve_step_name(
-    submission: Submission[..., Any], run: Run, args: Sequence[Any], kwargs: Mapping[str, Any]
+    submission: Submission[..., Any], run: Run, args: Sequence[object], kwargs: Mapping[str, object]
 ) -> str:
     """Reserves and returns the step name for a child with these arguments."""
     name = submission._step
@@ -117,9 +117,9 @@ class _ChildSubmit:
         handle_class: type[Handle | AsyncHandle],
     ) -> None:
         stored = run.steps.use(name, CHILD, is_checked=True)
-        child = (submission._name, submission._settings.is_delayed)
+        name_and_delay = (submission._name, submission._settings.is_delayed)
         # Whether the child continues if the workflow is cancelled.
-        self._is_shielded = run.cancel.spares_children(name, [child])
+        self._is_shielded = run.cancel.shields_children(name, [name_and_delay])
         self._run = run
         self._name = name
         self._submission = submission
@@ -139,8 +139,9 @@ class _ChildSubmit:
             run = self._run
             (task_id,) = start(run, {self._name: spec}, is_shielded=self._is_shielded)
             if self._name in run.history.dropped:
-                # The step belonged to a child that failed permanently. The cluster may resume that
-                # child instead of creating a new one, and only the next run learns the right id.
+                # An earlier child of this name has failed permanently. The cluster may revive that
+                # child instead of creating a new one, so `task_id` may be wrong. Start a new run,
+                # which reads the actual id.
                 run.start_again()
             self._make_handle(task_id)
         return self.handle

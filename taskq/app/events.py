@@ -13,8 +13,8 @@ id, because every connection begins with their latest state. The cluster's HTTP 
 same format, but sends no values.
 
 A web server waits for its open responses before it stops. A response therefore ends early when the
-server gets a stop signal, and the browser resumes with a new request. A healthy response never ends
-early for another reason, because not every reader can resume.
+server gets a stop signal, and the browser resumes with a new request. Apart from errors, nothing
+else ends a response early, because some clients cannot resume.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ import logging
 import math
 from collections.abc import AsyncGenerator, Iterable
 from http import HTTPStatus
+from types import UnionType
 from typing import Any
 from uuid import UUID
 
@@ -109,7 +110,9 @@ def server_sent_events(
     return _EventStream(addressee, names).events(last_event_id or "0")
 
 
-def _check_type(argument: str, value: object, expected_type: Any, requirement: str) -> None:
+def _check_type(
+    argument: str, value: object, expected_type: type | UnionType, requirement: str
+) -> None:
     if not isinstance(value, expected_type):
         raise TypeError(f"{argument}: must {requirement}, not {type(value).__name__}")
 
@@ -144,7 +147,7 @@ class _EventStream:
                 while "output" in self._reads or not self._follower.is_over:
                     yield await self._next(stopped)
                     if stopped.done():
-                        yield self._hand_over()
+                        yield self._early_end()
                         return
             last_values = await self._last_values()
             yield last_values + _RETRY_TOMORROW + end_event(self._follower)
@@ -178,7 +181,7 @@ class _EventStream:
         # Some clients forget the last id unless the new response repeats it.
         return f"id: {cursor}\n\n".encode()
 
-    def _hand_over(self) -> bytes:
+    def _early_end(self) -> bytes:
         """Returns the last chunk of a response that ends before its task does."""
         # Finished reads have already advanced the cursor, so their events must be sent now.
         chunk = self._take_events() + _RETRY_SOON
@@ -245,11 +248,11 @@ class _EventStream:
     async def _find_task(self) -> bytes:
         """Returns the id of the task to stream, preferring the task of the previous response."""
         previous = self._previous_task
-        if previous is not None and await self._has_the_key(previous):
+        if previous is not None and await self._has_unique_key(previous):
             return previous.bytes
         return await self._addressee.task_id(self._client, TimeLimit(None))
 
-    async def _has_the_key(self, task_id: UUID) -> bool:
+    async def _has_unique_key(self, task_id: UUID) -> bool:
         """Returns whether a task was submitted with the spec's queue and unique key.
 
         The id comes from the browser, which must not be able to read the output of other tasks.
@@ -258,7 +261,8 @@ class _EventStream:
             details: TaskDetails = await self._client.call(DescribeTask(task_id.bytes))
         except NotFound:
             return False
-        return (details.tasks[0].queue, details.terms.get("unique")) == self._addressee.to
+        queue_and_key = (details.tasks[0].queue, details.terms.get("unique"))
+        return queue_and_key == self._addressee.to
 
     def _text(self, data: bytes, content_type: str) -> str | None:
         """Decrypts and decodes one piece of output."""

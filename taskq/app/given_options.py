@@ -6,6 +6,9 @@ unchanged. Three can be computed from the arguments of each call (see `keys.py`)
 - `unique`: a key that only one task in a queue can hold at a time.
 - `lane`: the tenant to which the task belongs within its queue.
 - `tags`: labels by which the task can be found.
+
+The option `until_end` makes a task keep its concurrency slot in its lane and limits through retries
+and waits.
 """
 
 from __future__ import annotations
@@ -213,10 +216,13 @@ class GivenOptions:
         )
 
     def key_changes(self, defined: GivenOptions | None, title: str) -> dict[str, Any]:
-        """Returns the options for keys and tags that differ from the decorator's (`defined`).
+        """Returns the options for keys and tags that override those of the task's decorator.
+
+        `defined` holds the decorator's options, or is None if this program does not define the
+        task.
 
         A graph stores these differences, so that a worker can compute the keys and tags once the
-        arguments are known. Raises TypeError if the task has no definition here, or if a changed
+        arguments are known. Raises TypeError if `defined` is None, or if a changed
         option is a function, which cannot be sent to the worker.
         """
         if defined is not None:
@@ -303,7 +309,7 @@ class GivenOptions:
                     setattr(spec, name, self._values.get(name, OPTIONS[name].default))
 
 
-def _as_data(value: Any, option: str) -> Any:
+def _as_data(value: object, option: str) -> object:
     """Converts the value of an option to JSON data."""
     if isinstance(value, LaneArgument):
         return {"argument": value.argument}

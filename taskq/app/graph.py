@@ -6,6 +6,8 @@ Each task or nested graph in a graph is a *part*. A task is given as a *spec*, t
 Building a graph does not contact the cluster. On submit, the graph is flattened into a list of
 tasks called a *plan* (see `taskq/workflows/plan.py`). The plan is the payload of a built-in
 workflow, which submits the tasks (see `graph_run.py`).
+
+In the plan, a part that uses another part's result refers to that part by its index.
 """
 
 from __future__ import annotations
@@ -65,14 +67,14 @@ class Part(Generic[Result]):
 
     def __init__(
         self,
-        work: Any,
+        work: object,
         after: Iterable[Part[Any]] = (),
         name: str | None = None,
         fed: Part[Any] | None = None,
     ) -> None:
         if isinstance(work, Graph):
             # Copy the graph, so that later additions to it do not affect this part.
-            work = work._with(_parts=list(work._parts))
+            work = work._copy_with(_parts=list(work._parts))
         elif not (isinstance(work, TaskSpec | Submission) or callable(work)):
             kind = type(work).__name__
             raise TypeError(f"a part of a graph must be task.spec(...) or a graph, not {kind}")
@@ -161,14 +163,14 @@ class Graph(Generic[Result]):
         # Reject unknown options now. The options are applied when the graph is submitted.
         checked = {name: value for name, value in options.items() if name != "step"}
         GivenOptions({"queue": ""}).changed(checked, GRAPH_NAME)
-        return self._with(_options=(*self._options, options))
+        return self._copy_with(_options=(*self._options, options))
 
     @overload
     def submit(self, /) -> Handle[Result]: ...
     @overload
     def submit(self, last: TaskSpec[A] | Graph[A] | Part[A], /) -> Handle[A]: ...
 
-    def submit(self, last: Any = None, /) -> Handle:
+    def submit(self, last: TaskSpec | Graph | Part | None = None, /) -> Handle:
         """Submits the graph, and returns its handle. Inside a workflow, the graph becomes a child.
 
         - `last`: the part whose result becomes the graph's result. It may be an existing part, or a
@@ -185,7 +187,7 @@ class Graph(Generic[Result]):
     @overload
     async def submit_async(self, last: TaskSpec[A] | Graph[A] | Part[A], /) -> AsyncHandle[A]: ...
 
-    async def submit_async(self, last: Any = None, /) -> AsyncHandle:
+    async def submit_async(self, last: TaskSpec | Graph | Part | None = None, /) -> AsyncHandle:
         """The async version of `submit`."""
         submission, plan = _PlanWriter(self._ending_with(last)).submission()
         with oversize_as_value_error():
@@ -196,7 +198,7 @@ class Graph(Generic[Result]):
     @overload
     def spec(self, last: TaskSpec[A] | Graph[A] | Part[A], /) -> TaskSpec[A]: ...
 
-    def spec(self, last: Any = None, /) -> TaskSpec:
+    def spec(self, last: TaskSpec | Graph | Part | None = None, /) -> TaskSpec:
         """Returns the graph as one spec, for `gather`, `App.submit_many` or another graph.
 
         `last` and the errors are the same as for `submit`.
@@ -209,16 +211,16 @@ class Graph(Generic[Result]):
         submission, plan = _PlanWriter(self._ending_with(last), is_bare=True).submission()
         return submission.s(**plan)
 
-    def _ending_with(self, last: Any) -> Graph[Any]:
+    def _ending_with(self, last: TaskSpec | Graph | Part | None) -> Graph[Any]:
         """Returns a copy whose result comes from `last`. Without `last`, returns this graph."""
         if last is None:
             return self
         if isinstance(last, Part):
-            return self._with(_result=last.value)
+            return self._copy_with(_result=last.value)
         part: Part[Any] = Part(last)
-        return self._with(_parts=[*self._parts, part], _result=part.value)
+        return self._copy_with(_parts=[*self._parts, part], _result=part.value)
 
-    def _with(self, **changes: Any) -> Graph[Any]:
+    def _copy_with(self, **changes: object) -> Graph[Any]:
         """Returns a shallow copy with some attributes replaced."""
         other = copy(self)
         vars(other).update(changes)
@@ -277,7 +279,7 @@ def chain(first: _TakesOne[Any, Any], /, *links: Any) -> Graph[Any]: ...
 def chain(links: Iterable[Any] = (), /) -> Graph[Any]: ...
 
 
-def chain(*links: Any) -> Graph[Any]:
+def chain(*links: object) -> Graph[Any]:
     """Returns a graph whose parts run one after the other. Its result is the last part's result.
 
         chain(fetch.spec(url), lambda image: thumb.spec(image, 64), store).submit()
@@ -310,7 +312,7 @@ def group(*members: _First[A]) -> Graph[list[A]]: ...
 def group(*members: _Link[Any, A]) -> Graph[list[A]]: ...
 
 
-def group(*members: Any) -> Graph[list[Any]]:
+def group(*members: object) -> Graph[list[Any]]:
     """Returns a graph whose parts run in parallel. Its result lists their results in order.
 
         group(fetch.spec(url) for url in urls).submit()
@@ -326,7 +328,7 @@ def group(*members: Any) -> Graph[list[Any]]:
     return graph
 
 
-def _listed(args: tuple[Any, ...]) -> Iterable[Any]:
+def _listed(args: tuple[object, ...]) -> Iterable[object]:
     """Returns the items that were passed either as separate arguments or as one iterable."""
     if len(args) == 1 and isinstance(args[0], Iterable) and not isinstance(args[0], str):
         return args[0]
@@ -337,7 +339,7 @@ def _listed(args: tuple[Any, ...]) -> Iterable[Any]:
 
 # Where a result comes from. It is the index of a task in the plan, a list of origins (for a group),
 # or None if there is no result.
-_Origin = Any
+_Origin = int | list["_Origin"] | None
 
 
 class _WrittenPart(NamedTuple):
@@ -426,7 +428,7 @@ class _PlanWriter:
         return app
 
     def _any_app(self) -> App:
-        """Returns an app for a chain or group whose tasks belong to no app."""
+        """Returns a default app, for a graph whose tasks are not defined in this process."""
         try:
             return app_for(None)
         except TypeError:
@@ -569,7 +571,7 @@ class _PlanWriter:
         return body
 
 
-def _reference_to(origin: _Origin, indices: set[int] | None = None) -> Any:
+def _reference_to(origin: _Origin, indices: set[int] | None = None) -> object:
     """Returns the plan's notation for a result, and adds the indices that it uses to `indices`."""
     if isinstance(origin, list):
         return [_reference_to(member, indices) for member in origin]

@@ -4,9 +4,9 @@ Its payload is a *plan*, which lists the graph's tasks (its *parts*) and their d
 workflow submits each part as a child task. The cluster records each child as a named *step*, and
 gives the step a nonzero `number` when the child ends.
 
-Each time the workflow runs, it starts all parts whose dependencies have completed. It then suspends
-until enough children have ended that another part might be able to start. So the workflow resumes
-once for a group of parallel parts, and not once for each part.
+Each time the workflow runs, it starts all parts whose dependencies have completed. It then
+calculates how many children must end before another part can start, and suspends until that many
+have ended. So the workflow resumes once for a group of parallel parts, and not once for each part.
 """
 
 from __future__ import annotations
@@ -217,14 +217,14 @@ class _Progress:
             self._ready = {}
             self._ready_size = 0
 
-    def _filled(self, data: Any, value_of: Callable[[Planned], Any]) -> Any:
+    def _with_results(self, data: object, value_of: Callable[[Planned], object]) -> Any:
         """Returns `data` with each placeholder for a part's result replaced by `value_of(part)`.
 
         Raises ValueError as soon as the results are too large to be sent in one request.
         """
         bytes_left = FRAME_SIZE_MAX
 
-        def result_at(index: int) -> Any:
+        def result_at(index: int) -> object:
             nonlocal bytes_left
             part = self._plan.parts[index]
             bytes_left -= len(self._run.history.steps[part.step].value or b"")
@@ -238,7 +238,9 @@ class _Progress:
         """Builds the task to submit for a part whose dependencies have completed."""
         body = part.body
         if part.has_placeholders:
-            body = self._filled(body, lambda other: self._argument(other, part.codec))
+            body = self._with_results(
+                body, lambda other: self._result_as_argument(other, part.codec)
+            )
         payload = body
         if part.codec is not None and not isinstance(part.body, bytes):
             payload = _encoded(body, part.codec, "payload", is_plain=not part.has_placeholders)
@@ -265,7 +267,7 @@ class _Progress:
             raise ValueError("only an encrypted graph can have encrypted parts")
         return key
 
-    def _add_keys(self, spec: TaskSpec, part: Planned, body: Any) -> None:
+    def _add_keys(self, spec: TaskSpec, part: Planned, body: object) -> None:
         """Computes a part's unique key, lane and tags, now that its arguments are known."""
         task = find_task(app_of(self._run), part.name)
         if task is None:
@@ -279,7 +281,7 @@ class _Progress:
         for name in KEY_OPTIONS:
             setattr(spec, name, getattr(spec_with_keys, name))
 
-    def _data(self, part: Planned, codec: Codec | None) -> Any:
+    def _result_data(self, part: Planned, codec: Codec | None) -> Any:
         """Returns the decoded result of a part, which the caller will encode with `codec`."""
         run = self._run
         encryption = run.codec.encryption if part.is_encrypted else None
@@ -293,7 +295,7 @@ class _Progress:
             pass  # a worker in another language may return any bytes
         return _BASE64.write(value) if codec is JSON else value
 
-    def _argument(self, part: Planned, codec: Codec | None) -> Any:
+    def _result_as_argument(self, part: Planned, codec: Codec | None) -> object:
         """Returns the result of a part as an argument for another part, which uses `codec`.
 
         Codecs represent bytes and dict keys differently. If the two parts use different codecs, the
@@ -302,7 +304,7 @@ class _Progress:
         A result is *marked* if it did not match its annotation when it was stored. Such a result is
         checked again, and raises ValueError if it still does not match.
         """
-        data = self._data(part, codec)
+        data = self._result_data(part, codec)
         if part.codec is None or (part.codec is codec and not is_marked(data)):
             return data
         task = find_task(app_of(self._run), part.name)
@@ -341,27 +343,32 @@ class _Progress:
                 failed[step.name] = error
         if failed:
             name, error = next(iter(failed.items()))
-            more = f" and {len(failed) - 1:,} more have" if len(failed) > 1 else " has"
-            text = f"the part {name!r}{more} failed: {error.message}"
+            if len(failed) > 1:
+                subject = f"the part {name!r} and {len(failed) - 1:,} more have"
+            else:
+                subject = f"the part {name!r} has"
+            text = f"{subject} failed: {error.message}"
             raise run.final(TaskFailed(error.task_id, text), list(failed))
         if self._problems:
             name, problem = next(iter(self._problems.items()))
             raise PayloadError(f"The part {name!r} cannot be submitted: {problem}")
         try:
-            result = self._filled(self._plan.result, lambda part: self._data(part, codec))
+            result = self._with_results(
+                self._plan.result, lambda part: self._result_data(part, codec)
+            )
             return _encoded(result, codec, "its result")
         except ValueError as error:
             raise PayloadError(f"The graph cannot end: {error}") from None
 
 
-def _call_in(body: Any) -> CallArguments:
+def _call_in(body: object) -> CallArguments:
     """Returns the `args` and `kwargs` in a decoded payload. Raw bytes are a single argument."""
     if isinstance(body, dict):
         return body.get("args", []), body.get("kwargs", {})
     return [body], {}
 
 
-def _encoded(data: Any, codec: Codec, title: str, *, is_plain: bool = False) -> bytes:
+def _encoded(data: object, codec: Codec, title: str, *, is_plain: bool = False) -> bytes:
     """Encodes data, or raises ValueError. `is_plain` skips the check for unsupported values."""
     if not is_plain:
         flaw = codec.flaw(data, title)

@@ -58,7 +58,7 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
     def _client(self) -> Client:
         """The client for requests about the task.
 
-        For a workflow's child, the client is looked up only when needed. Replaying a workflow
+        For a workflow's child, the client is looked up lazily, because replaying a workflow
         creates many handles that never send a request.
         """
         return self._given_client or cast("App", self._app).client
@@ -107,6 +107,10 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
         self, after: After = 0, *, progress: bool = False, timeout: Duration | None = None
     ) -> OutputStream:
         """Returns the task's output as a live stream, for use with `for` or `async for`.
+
+            for piece in handle.stream():
+                if isinstance(piece, str):
+                    print(piece, end="")
 
         Each piece of output is a `str`. An `Again` item means that the task or one of its steps has
         run again. A `Gap` item means that pieces are missing.

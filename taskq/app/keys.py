@@ -19,8 +19,8 @@ The option `tags` accepts three kinds of item:
     "team:billing"            any other text                team:billing
     lambda order: order.id    a function of the arguments   the function's result
 
-The limits on tags never make a submit fail because of an argument's value. A long tag is shortened,
-and excess tags are dropped with a warning.
+Tags that come from arguments never make a submit fail by their length or number. A long tag is
+shortened, and excess tags are dropped with a warning.
 """
 
 from __future__ import annotations
@@ -54,8 +54,9 @@ Tag = str | int | Callable[..., Any]
 Tags = Tag | Sequence[Tag]
 
 # One `name=value` item of a unique key, as (name, label, value). See `_label` for the label.
-_KeyItem = tuple[str, str, Any]
-# Names with at least this `difflib` similarity count as misspellings: one wrong letter in four.
+_KeyItem = tuple[str, str, object]
+# The `difflib` similarity from which a name counts as a misspelling of another name. It corresponds
+# to one wrong letter in four.
 _MISSPELT_SIMILARITY = 0.75
 
 
@@ -101,8 +102,8 @@ class CallKeys:
         self,
         name: str,
         arguments: Arguments,
-        args: Sequence[Any],
-        kwargs: Mapping[str, Any],
+        args: Sequence[object],
+        kwargs: Mapping[str, object],
         carried: Mapping[str, Any],
     ) -> None:
         self.name = name
@@ -161,13 +162,13 @@ class CallKeys:
         argument = self._find(lane.argument)
         if argument is None:
             return None
-        return _lane_text(_pick(self._plain(), argument))
+        return _lane_text(_pick(self._data_by_name(), argument))
 
     def argument(self, option: str, name: str) -> Any:
         """Returns an argument in serializable form, or None if the call omits it."""
         # This logs a warning if a decorator makes the argument's value uncertain.
-        self._arguments.is_certain(option, [name], self._args, self._kwargs)
-        data = self._plain()
+        self._arguments.are_arguments_unambiguous(option, [name], self._args, self._kwargs)
+        data = self._data_by_name()
         if name in data:
             return data[name]
         return data.get(self._kwargs_name, {}).get(name)
@@ -176,7 +177,7 @@ class CallKeys:
         """Calls `function` with the task's arguments, and returns its result."""
         return self._arguments.call(function, self._args, self._kwargs)
 
-    def _plain(self) -> dict[str, Any]:
+    def _data_by_name(self) -> dict[str, Any]:
         """Returns the arguments and defaults in serializable form, by parameter name."""
         if self._data is None:
             arguments = self._arguments
@@ -189,10 +190,10 @@ class CallKeys:
                 self._data = arguments.by_name(*self._serialized_call)
         return self._data
 
-    def _value(self, argument: _Argument) -> Any:
+    def _value(self, argument: _Argument) -> object:
         """Returns an argument's value for the key, with the members of sets in a stable order."""
         arguments = self._arguments
-        data = _pick(self._plain(), argument)
+        data = _pick(self._data_by_name(), argument)
         if not isinstance(data, list | tuple | dict):
             return data
         if self._received is None:
@@ -204,12 +205,12 @@ class CallKeys:
         """Returns the arguments that the function's `**kwargs` receives."""
         if not self._kwargs_name:
             return {}
-        keywords: Mapping[str, Any] = self._plain().get(self._kwargs_name, {})
+        keywords: Mapping[str, Any] = self._data_by_name().get(self._kwargs_name, {})
         return keywords
 
     def _all_items(self) -> list[_KeyItem]:
         """Returns a key item for every argument. Each entry of `**kwargs` gets its own item."""
-        named = list(self._plain())
+        named = list(self._data_by_name())
         if self._kwargs_name and self._kwargs_name in named:
             named.remove(self._kwargs_name)
         items = [(name, _label(name), self._value(_Argument(name))) for name in named]
@@ -235,7 +236,7 @@ class CallKeys:
 
     def _find(self, name: str) -> _Argument | None:
         """Returns the location of the named argument, or None if the call omits it."""
-        data = self._plain()
+        data = self._data_by_name()
         if name in data:
             return _Argument(name)
         if name in self._extra_keywords() and name not in self._arguments.parameters:
@@ -245,11 +246,11 @@ class CallKeys:
     def _check_names(self, option: str, names: Sequence[str]) -> bool:
         """Returns whether the argument names in an option can be trusted for this call.
 
-        A function with `**kwargs` accepts any name, so a wrong name only shows in a call. A missing
-        argument is fine if the caller has simply omitted it. If it looks like a mistake, this
-        method logs a warning and returns False.
+        A function with `**kwargs` accepts any name, so a wrong name can only be detected in a call.
+        A missing argument is fine if the caller has simply omitted it. If it looks like a mistake,
+        this method logs a warning and returns False.
         """
-        data = self._plain()
+        data = self._data_by_name()
         known = [*self._arguments.parameters, *self._extra_keywords()]
         missing = [name for name in names if name not in known]
         others = [name for name in known if name not in names]
@@ -267,7 +268,7 @@ class CallKeys:
                     "pass the argument by keyword, or add it to the function's parameters",
                 )
                 return False
-        return self._arguments.is_certain(option, names, self._args, self._kwargs)
+        return self._arguments.are_arguments_unambiguous(option, names, self._args, self._kwargs)
 
 
 def _pick(arguments: Mapping[str, Any], argument: _Argument) -> Any:
@@ -290,7 +291,7 @@ def _format_items(items: list[_KeyItem]) -> str:
     return ", ".join(f"{label}={text_of(data)}" for _, label, data in items)
 
 
-def _lane_text(value: Any) -> str | None:
+def _lane_text(value: object) -> str | None:
     """Converts a value to a lane's name. Raises TypeError if its type is not allowed."""
     data = json_data(value, "lane: its value")
     if not isinstance(data, str | int | None) or isinstance(data, bool):
@@ -313,7 +314,7 @@ class TaggedCall(Protocol):
         """Calls `function` with the task's arguments, and returns its result."""
 
 
-def as_list(tags: Any) -> list[Any]:
+def as_list(tags: object) -> list[Any]:
     """Converts an option that is None, a single item or a collection to a list."""
     if isinstance(tags, set | frozenset):
         return sorted(tags, key=str)
@@ -322,7 +323,7 @@ def as_list(tags: Any) -> list[Any]:
     return [] if tags is None else [tags]
 
 
-def check_names(tags: Any, arguments: Arguments) -> list[Any]:
+def check_names(tags: object, arguments: Arguments) -> list[Any]:
     """Validates the `tags` of a decorator, and returns them with the argument names marked.
 
     In a decorator, a string without a colon must be the name of an argument. An unknown name
@@ -347,7 +348,7 @@ class _ArgumentName(str):
     __slots__ = ()
 
 
-def is_name(tag: Any, arguments: Arguments) -> bool:
+def is_name(tag: object, arguments: Arguments) -> bool:
     """Returns whether an item of the option `tags` is the name of an argument."""
     return isinstance(tag, _ArgumentName) or (isinstance(tag, str) and tag in arguments.parameters)
 
@@ -393,7 +394,7 @@ def tags_of_call(items: Sequence[Any], arguments: Arguments, call: TaggedCall) -
     return list(tags)
 
 
-def _texts(data: Any) -> Iterator[str]:
+def _texts(data: object) -> Iterator[str]:
     """Yields a value as text, or each member if the value is a list. Skips None."""
     values = data if isinstance(data, list | tuple) else [data]
     for value in values:

@@ -205,6 +205,7 @@ def _describe_default(
         data = default
         if not is_scalar(default) or shape.converts:
             data = shape.write(default)
+        # A list is published if its type has a form in which it can appear in a unique key.
         is_list_for_keys = type(data) is list and shape.key_form()
         is_simple = is_scalar(data) or data in ([], {}) or is_list_for_keys
         is_public = not _may_be_secret(task, parameter)
@@ -258,14 +259,16 @@ def _signals_and_values(task: Task[..., Any], definitions: Definitions) -> dict[
     return schemas
 
 
-def _reached_from(start: Any) -> Iterator[Any]:
+def _reached_from(start: object) -> Iterator[Any]:
     """Yields the `Signal` and `Value` objects that the function `start` refers to.
 
     The search continues into the functions of the same package that `start` refers to. It avoids
     `isinstance` and attribute access on other objects, because that could evaluate a lazy proxy.
     """
-    start = getattr(start, "__func__", start)
-    functions = [start] if type(start) is FunctionType else []
+    start = getattr(start, "__func__", start)  # Unwrap a bound method.
+    if type(start) is not FunctionType:
+        return
+    functions = [start]
     seen = {id(start)}
     for function in functions:  # The list grows during the loop.
         for referent in _named_by(function):

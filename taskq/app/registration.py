@@ -6,7 +6,8 @@ For a task, the outcome depends on the second definition:
 - New code from a module reload or a notebook cell silently replaces the first.
 - A function with a different qualified name raises ValueError.
 - The same code bound to different data, such as one method of two objects, raises ValueError if
-  both are registered during import. If it were allowed, submitting the first would run the second.
+  both are registered during import. Otherwise, submitting the first task would run the second
+  task's function.
 - Anything else, such as different options, replaces the first with a warning.
 
 Python creates a new code object each time it executes a module. Comparing these code objects
@@ -35,7 +36,7 @@ _log = logging.getLogger("taskq.client")
 class Registration:
     """Records a function, its options, and the module that was executing when it was registered."""
 
-    def __init__(self, function: Callable[..., Any], options: Mapping[str, Any]) -> None:
+    def __init__(self, function: Callable[..., Any], options: Mapping[str, object]) -> None:
         self._function = function
         self._options = options
         self._code = _code_of(function)
@@ -140,7 +141,7 @@ class Registration:
         return module == previous_module and self._is_rerun_of(previous)
 
 
-def place_of(function: Callable[..., Any]) -> tuple[Any, ...]:
+def place_of(function: Callable[..., Any]) -> tuple[str, str] | tuple[int]:
     """Returns a function's module and qualified name, which identify it across reloads.
 
     Different lambdas and inner functions can share a name. For these, and for callables without a
@@ -158,10 +159,11 @@ def _code_of(function: Callable[..., Any]) -> CodeType | None:
     function = innermost(function)
     if isinstance(function, partial):
         return _code_of(function.func)
-    return getattr(function, "__code__", getattr(type(function).__call__, "__code__", None))
+    call_method_code = getattr(type(function).__call__, "__code__", None)
+    return getattr(function, "__code__", call_method_code)
 
 
-def _differ(first: Any, second: Any, depth: int = 4) -> bool:
+def _differ(first: object, second: object, depth: int = 4) -> bool:
     """Returns whether two objects certainly differ in their types or in the data that they hold.
 
     The comparison descends at most `depth` levels.
@@ -180,7 +182,7 @@ def _differ(first: Any, second: Any, depth: int = 4) -> bool:
     return any(_differ(left, right, depth - 1) for left, right in pairs)
 
 
-def _contents(value: Any) -> list[Any]:
+def _contents(value: object) -> list[object]:
     """Returns the objects that a container, a callable or an instance holds."""
     if isinstance(value, dict):
         return [*value, *value.values()]
@@ -206,9 +208,9 @@ def _lines(code: CodeType) -> list[int]:
 def _running_module() -> tuple[str, CodeType | None, bool]:
     """Finds the innermost module whose top-level code is executing.
 
-    Returns the module's name, its code, and whether the registration is part of an import. In the
-    main program, only top-level statements count as its import. Functions that it calls, such as
-    test fixtures, do not.
+    Returns the module's name, its code, and whether the registration happens at import time. In the
+    main program, only top-level statements count as import time. Code in its functions, such as
+    test fixtures, does not.
     """
     frame: FrameType | None = sys._getframe(1)
     is_top_level = True
@@ -223,7 +225,7 @@ def _running_module() -> tuple[str, CodeType | None, bool]:
     return "", None, False
 
 
-def _are_same(first: Any, second: Any) -> bool:
+def _are_same(first: object, second: object) -> bool:
     """Returns whether two values are equal, or are functions with equal code and data."""
     try:
         return bool(first == second or _parts(first) == _parts(second))
@@ -231,7 +233,7 @@ def _are_same(first: Any, second: Any) -> bool:
         return False
 
 
-def _parts(value: Any) -> Any:
+def _parts(value: object) -> object:
     """Returns the code and data that determine how a function or a bound method behaves."""
     if inspect.ismethod(value):
         owner = value.__self__

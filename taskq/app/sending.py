@@ -38,7 +38,7 @@ from taskq.messages.mailbox import Answer, Deliver, DeliverFromRun, ReadAnswer
 from taskq.messages.steps import FindReceiver, SendSignal, Signalled, Timer
 from taskq.telemetry.points import sending
 from taskq.workflows.children import ChildOfRun
-from taskq.workflows.runs.refused_sends import is_given_up, is_sent_again
+from taskq.workflows.runs.refused_sends import has_ask_timed_out, is_sent_again
 from taskq.workflows.runs.run import Run, running_step
 
 if TYPE_CHECKING:
@@ -199,8 +199,9 @@ class SignalSpec:
     async def _keep_key(self, client: AsyncClient, command: Deliver, error: Exception) -> None:
         """Makes the cluster remember the generated signal key of an unanswered ask.
 
-        `error` tells the user to repeat the ask with that key. The cluster keeps a generated key
-        for long only if it has seen a duplicate, so this method sends the signal a second time.
+        `error` tells the user to repeat the ask with that key. The cluster may forget a generated
+        key early, unless it has received that key twice. So this method sends the signal a second
+        time.
         """
         try:
             await self._deliver(client, command, _KEEP_SECONDS)
@@ -223,13 +224,14 @@ class SignalSpec:
         run = None
         if step is not None and not step.run.is_direct:
             run = step.run
-        if step is not None and ask is not None and is_given_up(step.run, step.name, ask):
+        if step is not None and ask is not None and has_ask_timed_out(step.run, step.name, ask):
             return False  # The ask has timed out before the cluster accepted it.
         if run is not None and ask is not None:
             return await self._send_by_lease(client, run, key, ask)
         is_denied = False
         if run is not None and client.channel not in _producer_only_channels:
-            # The lease tells the cluster that a workflow in progress depends on the receiver.
+            # Prefer the lease, because it tells the cluster that a running workflow depends on the
+            # receiver.
             try:
                 return await self._send_by_lease(client, run, key)
             except RequestRefused as error:

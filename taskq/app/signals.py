@@ -106,7 +106,7 @@ class Signal(Generic[Sent, Reply]):
     @overload
     def __init__(self, name: str, type: object = ..., *, answer: object = ...) -> None: ...
 
-    def __init__(self, name: str, type: Any = Any, *, answer: Any = UNSET) -> None:
+    def __init__(self, name: str, type: object = Any, *, answer: object = UNSET) -> None:
         check_text(name, "name")
         if SEPARATOR in name:
             raise ValueError(f"name: must not contain {SEPARATOR!r}, as {name!r} does")
@@ -175,7 +175,7 @@ class Signal(Generic[Sent, Reply]):
     ) -> Any:
         """The async version of `wait`."""
         conductor = conductor_of("wait_async")
-        await conductor.check()
+        await conductor.stop_if_halted()
         children = named(conductor.run, handles)
         kind, value = await conductor.wait(self._choice(conductor.run, children, timeout, name))
         if kind == SIGNAL:
@@ -196,6 +196,9 @@ class Signal(Generic[Sent, Reply]):
 
     def each(self, *, idle: Duration | None = None) -> SignalLoop[Sent]:
         """Iterates in a workflow over the values of all signals of this kind, in order.
+
+            for item in added.each(idle=3600):
+                cart.append(item)
 
         Use it with `for` or `async for`. The steps that record the waits are named automatically.
 
@@ -243,7 +246,8 @@ class Signal(Generic[Sent, Reply]):
           key or a spec selects the task that holds that unique key.
         - `value`: the value to send.
         - `key`: identifies this signal. Later signals with the same key are ignored.
-        - `start`: submit the spec `to` if no task with its unique key accepts the signal.
+        - `start`: start the workflow if no task with its unique key can receive the signal. `to`
+          must then be a spec.
         - `queue`: the task's queue, if `to` is a unique key.
         - `app`: selects the cluster, if `to` is not a handle and the program uses several clusters.
 
@@ -299,7 +303,7 @@ class Signal(Generic[Sent, Reply]):
     def _build_spec(
         self,
         to: Target,
-        value: Any,
+        value: object,
         key: str | None,
         start: bool,
         queue: str | None,
@@ -333,6 +337,9 @@ class Signal(Generic[Sent, Reply]):
         app: App | None = None,
     ) -> Reply:
         """Sends the signal, waits for the workflow's answer, and returns it.
+
+            add = taskq.Signal("add", str, answer=int)
+            item_count = add.ask(cart_handle, "tea", timeout=5)
 
         - `timeout`: how long to wait for the answer. By default there is no limit.
 
@@ -375,7 +382,7 @@ class Signal(Generic[Sent, Reply]):
             answer = await ask.outside_workflow(ask.signal.addressee.async_core())
         else:
             conductor = conductor_of("ask_async")
-            await conductor.check()
+            await conductor.stop_if_halted()
             name, timer, waitable = ask.prepare(conductor.run, to)
             await send_step_async(name, ask.signal.awaited, timer)
             answer = ask.result(conductor.run, name, await conductor.wait(waitable))
@@ -446,8 +453,8 @@ class _Ask:
 
         Asks with the same `base_name` are numbered in the order in which they are made. If that
         order changed between runs, they would get each other's answers. To detect this, the key is
-        stored with a checksum of the value. A changed value is allowed. But if an ask has the value
-        that an earlier ask used to have, the workflow fails.
+        stored with a checksum of the value. A value may change between runs. But if its old
+        checksum then reappears in a later ask, the order has changed, and the workflow fails.
         """
         checksum = f"{crc32(self.signal.value):08x}"
         # The stored checksums of the asks whose value has changed in this run.
@@ -497,7 +504,7 @@ class DeclaredType:
     `title` is the prefix of error messages.
     """
 
-    def __init__(self, title: str, annotation: Any) -> None:
+    def __init__(self, title: str, annotation: object) -> None:
         self._title = title
         self.annotation = annotation
         self._schema: Schema | None = None
@@ -509,7 +516,7 @@ class DeclaredType:
             self._schema = schema_of_type(JSON, self.annotation)
         return self._schema
 
-    def packed(self, value: Any) -> bytes:
+    def packed(self, value: object) -> bytes:
         """Returns a value as JSON. Raises TypeError if it does not match the type."""
         schema = self.schema
         try:
@@ -526,7 +533,7 @@ class DeclaredType:
         if size > size_max:
             raise too_large(f"{self._title} has {size:,} bytes, and may have {size_max:,}")
 
-    def write(self, value: Any) -> bytes:
+    def write(self, value: object) -> bytes:
         """Like `packed`, but an error fails the calling workflow without a retry."""
         try:
             return self.packed(value)

@@ -86,7 +86,7 @@ class SourceTree:
                     yield from ((root, file) for file in _files_below(path))
 
     def unloaded(self) -> list[str]:
-        """Returns the modules that might define schedules of which this process is unaware.
+        """Returns the modules that might define further schedules, unknown to this process.
 
         These are the project's modules that were not imported, and all installed packages outside
         the tree. Returns ["*"] if there are too many. See `DeclareRelease` for how they are used.

@@ -168,8 +168,8 @@ class Submission(Generic[P, Result]):
 
     def bare_spec(
         self,
-        args: Sequence[Any],
-        kwargs: Mapping[str, Any],
+        args: Sequence[object],
+        kwargs: Mapping[str, object],
         carried: Mapping[str, str] | None = None,
         nonce: bytes | None = None,
     ) -> TaskSpec:
@@ -203,8 +203,8 @@ class Submission(Generic[P, Result]):
             spec.tags = tags_of_call(self._settings.tags, self._arguments, keys)
         return spec
 
-    def _open_spec(self, body: Any) -> OpenSpec:
-        """Builds a spec for a graph, from arguments that stand for other tasks' future results."""
+    def _open_spec(self, body: object) -> OpenSpec:
+        """Builds a spec for a graph, whose arguments contain placeholders for future results."""
         key_options = None
         if self._settings.depends_on_arguments(self._arguments):
             task = self._app._tasks.get(self._name)
@@ -213,7 +213,7 @@ class Submission(Generic[P, Result]):
         spec = self._settings.spec(self._name, payload=b"", headers=self._arguments.headers)
         return OpenSpec.of(spec, body, key_options)
 
-    def spec_of_data(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskSpec:
+    def spec_of_data(self, args: Sequence[object], kwargs: Mapping[str, object]) -> TaskSpec:
         """Like `spec`, but takes the arguments as JSON data.
 
         If `unique`, `lane` or `tags` has a function, the arguments are first converted to their

@@ -1,4 +1,4 @@
-"""Determines how large a value `taskq.Value.set` may publish.
+"""Determines the size limit for the values that a task publishes with `taskq.Value.set`.
 
 The limit depends on the cluster's settings and on its *feature level*, a number that rises when all
 nodes have been upgraded. Values up to `TEXT_SIZE_MAX` are always allowed.

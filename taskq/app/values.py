@@ -52,7 +52,7 @@ class Value(Generic[Sent]):
     @overload
     def __init__(self, name: str, type: object = ...) -> None: ...
 
-    def __init__(self, name: str, type: Any = Any) -> None:
+    def __init__(self, name: str, type: object = Any) -> None:
         check_text(name, "name")
         self.name = name
         self._type = DeclaredType(f"value {name}: it", type)
@@ -135,6 +135,9 @@ class Value(Generic[Sent]):
         app: App | None = None,
     ) -> ValueWatch[Sent]:
         """Returns an iterator over a task's current and later values. It supports `async for`.
+
+            for current in stage.watch(handle):
+                print(current)
 
         The iteration ends when the task ends. If the value changes faster than it is read,
         intermediate values are skipped.

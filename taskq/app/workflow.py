@@ -47,7 +47,7 @@ class Workflow(Task[P, R]):
         """The app that defines the workflow."""
         return self._app
 
-    def payload(self, codec: Codec, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+    def payload(self, codec: Codec, args: Sequence[object], kwargs: Mapping[str, object]) -> bytes:
         """Serializes arguments for this workflow with `codec` instead of its default codec."""
         arguments = Arguments(self._name, self.rules.types, codec, raw=self._arguments.raw)
         return arguments.pack(args, kwargs)
@@ -68,8 +68,8 @@ class Workflow(Task[P, R]):
     def has_replaced(self, new: str, old: str) -> bool:
         """Returns whether the task `old` may have been renamed to `new`.
 
-        That is the case if the app of `new` has no task `old`, or has the same function under both
-        names.
+        This looks at the app that defines `new`. The result is true if that app no longer defines
+        `old`, or if both names refer to the same function.
         """
         new_task = self.find_task(new)
         if new_task is None:

@@ -12,7 +12,7 @@
 A "run" is one execution of a task's function. It occupies one of the worker's concurrency slots,
 under a lease that the worker keeps extending. A workflow is a task that does its work in named
 steps. When it resumes, its function is replayed from the start, and finished steps return their
-stored results.
+stored results. To "redrive" a task is to run it again after it has failed permanently.
 """
 
 from __future__ import annotations
@@ -119,8 +119,8 @@ class RunState:
         self.key: Key | None = None
         # Whether workflow code has read `attempt` or `retries_left` outside a step.
         self.uses_attempt = False
-        # The value of `KEY_HEADER`, in hex. A workflow sets it to control its child's idempotency
-        # key, which is the child's id XOR this value.
+        # The value of `KEY_HEADER`, in hex. The task's idempotency key is its id XOR this value.
+        # A workflow sets the header in order to choose the key of a child.
         self.key_header = "0"
 
     @property
@@ -270,8 +270,10 @@ class TaskContext:
         only after an error that is never retried.
         """
         step = current_step.get(None)
-        is_own_step = step is not None and step.run.context is self
-        retries_left = step.retries_left if step and is_own_step else self.retries_left
+        if step is not None and step.run.context is self:
+            retries_left = step.retries_left
+        else:
+            retries_left = self.retries_left
         if retries_left is None and self._state.host is not None:
             warn_once(_log, "is_last_try does not count retries on nodes before taskq 0.4.0.")
         return retries_left == 0
@@ -398,6 +400,8 @@ class TaskContext:
     def progress(self, done: float, of: float | None = None) -> None:
         """Reports the task's progress. Only the latest report is kept.
 
+            current_task().progress(3, of=10)
+
         - `done`: the amount of work that is done.
         - `of`: the total amount of work, if it is known.
 
@@ -496,7 +500,7 @@ class TaskContext:
         concurrency = terms.get("lane_concurrency") if is_own_lane else None
         own_limits = self.headers.get(LIMITS_HEADER, "")
         new_limits = terms.get("limits", "")
-        shares_limit = True
+        shares_limit = True  # A shared lane with a concurrency limit counts as a shared limit.
         if not concurrency:
             shares_limit = not set(limit_names(own_limits)).isdisjoint(limit_names(new_limits))
         # A shared limit may allow both tasks to run, so it counts only after a timeout.
@@ -546,11 +550,11 @@ def state_of(context: TaskContext) -> RunState:
     return context._state
 
 
-def give_retry_back(context: TaskContext) -> None:
-    """Updates `retries_left` after a workflow has stored a result, which resets its retries.
+def restore_retry(context: TaskContext) -> None:
+    """Updates `retries_left` after a workflow has stored a step's result.
 
-    The exact count is unknown until the cluster replies. But a task that was retried before must
-    allow at least one retry.
+    Storing a result gives the task all its retries back, but their number is unknown until the
+    cluster replies. If this is not the first attempt, the number must be at least 1.
     """
     if context._retries_left == 0 and context._attempt > 1:
         context._retries_left = 1

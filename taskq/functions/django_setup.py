@@ -89,7 +89,7 @@ def _run_until_setup(django: Any, name: str, file: str, arguments: list[str], fo
     """
     setup = django.setup
 
-    def setup_and_abort(*args: Any, **kwargs: Any) -> None:
+    def setup_and_abort(*args: object, **kwargs: object) -> None:
         django.setup = setup
         setup(*args, **kwargs)
         raise _IsSetUp

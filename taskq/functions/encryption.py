@@ -28,7 +28,7 @@ import os
 import re
 from collections.abc import Iterable, Mapping
 from copy import copy
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgpack
 
@@ -37,6 +37,9 @@ from taskq.errors import TaskqError
 from taskq.messages import sealed
 from taskq.primitives.tracebacks import hides_variables
 from taskq.typed.codec import CONTENT_TYPE_HEADER, CONTENT_TYPE_JSON, codec_named
+
+if TYPE_CHECKING:
+    from cryptography.hazmat.primitives.ciphers.aead import AESSIV
 
 # This prefix lets people and secret scanners recognize a key.
 KEY_PREFIX = "tqe_"
@@ -72,7 +75,7 @@ class Key:
 
     __slots__ = ("_cipher", "_head", "id")
 
-    def __init__(self, key_id: str, cipher: Any) -> None:
+    def __init__(self, key_id: str, cipher: AESSIV) -> None:
         self.id = key_id
         self._cipher = cipher
         # The prefix of every value that this key encrypts.
@@ -172,8 +175,9 @@ def _parse_keys(keys: object) -> list[Key]:
         match = _KEY.fullmatch(text)
         if match is None:
             raise ValueError(f"keys[{index}]: {_problem_of(text)}")
+        digits = match[1] or match[2]  # `_KEY` has one group for each of its two forms.
         try:
-            parsed_keys.append(_derive_key(base64.urlsafe_b64decode(f"{match[1] or match[2]}=")))
+            parsed_keys.append(_derive_key(base64.urlsafe_b64decode(f"{digits}=")))
         except ImportError:
             install = 'pip install "taskq-cluster[encryption]"'
             raise ImportError(f"Encrypted needs the package cryptography: {install}") from None

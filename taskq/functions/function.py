@@ -85,8 +85,9 @@ class Ended(NamedTuple):
     limit: str = ""
     # If set, this delay before the retry replaces the task's backoff.
     retry_ms: int | None = None
-    # For a workflow that has not finished, the code and fields of the command that ends this run.
-    # `ok` and `error` then only tell telemetry whether a step failed during the run.
+    # Set if a workflow's run ends with a special command, for example to suspend the workflow. It
+    # holds the command's message code and its fields. `ok` and `error` are then used only for
+    # telemetry, and say whether a step failed during the run.
     report: Sequence[Any] | None = None
 
 
@@ -227,16 +228,16 @@ class FunctionCall:
         except DecryptionError as error:
             raise PayloadError(f"taskq.DecryptionError: {error}") from None
 
-    def within_hooks(self, function: Callable[[Any], Any]) -> Any:
+    def within_hooks(self, function: Callable[[TaskContext], Any]) -> Any:
         """Calls `function(run)` inside the `around_run` hooks."""
         hooks = self.rules.hooks
         return around(hooks.around_run, self.run, function, hooks.loop)
 
-    def within_hooks_async(self, function: Callable[[Any], Any]) -> Awaitable[Any]:
+    def within_hooks_async(self, function: Callable[[TaskContext], Any]) -> Awaitable[Any]:
         """Returns an awaitable that runs the async `function(run)` inside the same hooks."""
         return around_async(self.rules.hooks.around_run, self.run, function)
 
-    def returned(self, value: Any) -> Ended:
+    def returned(self, value: object) -> Ended:
         """Returns the outcome for a return value. Raises PayloadError if it cannot be encoded."""
         key = self.run._state.key if self._is_encrypted else None
         if not is_raw(self.function):
@@ -261,7 +262,7 @@ class FunctionCall:
             raise PayloadError(text)
         return Ended(ok=True, result=packed)
 
-    def _write(self, value: Any) -> bytes:
+    def _write(self, value: object) -> bytes:
         """Encodes a result, after converting it to plain data if that is necessary."""
         codec = self._codec
         shape = self.rules.types.shape(codec.key_types)
@@ -323,7 +324,7 @@ def run(
         return observed(ended)
 
 
-def _call(call: FunctionCall, interruption: Interruption | None) -> Any:
+def _call(call: FunctionCall, interruption: Interruption | None) -> object:
     """Calls a synchronous function with its hooks and soft timeout, and returns its value."""
     hooks = call.rules.hooks
     limit_ms = _prepare_run(call)
@@ -344,8 +345,9 @@ def _call(call: FunctionCall, interruption: Interruption | None) -> Any:
             value = call_within(limit_ms, bound, interruption)
         else:
             value = bound()
-        is_coroutine = type(value) is CoroutineType
-        return finish(value, call.run, limit_ms, hooks.loop()) if is_coroutine else value
+        if type(value) is CoroutineType:
+            return finish(value, call.run, limit_ms, hooks.loop())
+        return value
 
     return call.within_hooks(innermost)
 
@@ -391,7 +393,7 @@ async def run_coroutine(
         return observed(ended)
 
 
-def _awaitable(call: FunctionCall) -> Any:
+def _awaitable(call: FunctionCall) -> Awaitable[object]:
     """Returns an awaitable that calls an async function with its hooks and soft timeout."""
     hooks = call.rules.hooks
     limit_ms = _prepare_run(call)
@@ -410,7 +412,7 @@ def _awaitable(call: FunctionCall) -> Any:
     return call.within_hooks_async(innermost)
 
 
-async def _awaited(coroutine: Any) -> Any:
+async def _awaited(coroutine: Awaitable[object]) -> object:
     """Awaits a coroutine, and then its result if that is a coroutine too.
 
     This supports async decorators that return the inner coroutine without awaiting it.

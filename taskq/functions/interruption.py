@@ -22,9 +22,11 @@ import sys
 import threading
 import types
 from collections.abc import Callable, Coroutine, Generator, Mapping
-from typing import Any
+from typing import Any, TypeVar
 
 from taskq.limits import DURATION_MS_MAX
+
+T = TypeVar("T")
 
 # The messages of RunStopped for a task that is stopped through no fault of its own.
 CANCELLED_REASON = "cancelled while it was running"
@@ -210,7 +212,7 @@ def soft_limit_ms(headers: Mapping[str, str], default_ms: int) -> int:
     return min(int(text), DURATION_MS_MAX) if text.isdecimal() else default_ms
 
 
-def call_within(limit_ms: int, call: Callable[[], Any], interruption: Interruption) -> Any:
+def call_within(limit_ms: int, call: Callable[[], T], interruption: Interruption) -> T:
     """Calls a synchronous function, and raises SoftTimeout in it if it exceeds `limit_ms`."""
     # The watcher gets one item when the call starts, and another when it ends. `threading.Timer`
     # is not safe here, because the exception could interrupt its Python code while it holds a lock.
@@ -233,7 +235,7 @@ def call_within(limit_ms: int, call: Callable[[], Any], interruption: Interrupti
         watcher.join()
 
 
-async def await_within(limit_ms: int, coroutine: Coroutine[Any, Any, Any]) -> Any:
+async def await_within(limit_ms: int, coroutine: Coroutine[Any, Any, T]) -> T:
     """Awaits a coroutine, and raises SoftTimeout in it if it exceeds `limit_ms`.
 
     A timer cancels the current asyncio task. The resulting CancelledError is then replaced before
@@ -286,15 +288,16 @@ def _patch_task_groups() -> None:
 
 @types.coroutine
 def _replacing(
-    coroutine: Coroutine[Any, Any, Any], replace: Callable[[BaseException], BaseException]
-) -> Generator[Any, Any, Any]:
+    coroutine: Coroutine[Any, Any, T], replace: Callable[[BaseException], BaseException]
+) -> Generator[Any, Any, T]:
     """Awaits a coroutine, applying `replace` to each exception that the loop throws into it."""
     thrown: BaseException | None = None
     while True:
         try:
             awaited = coroutine.send(None) if thrown is None else coroutine.throw(thrown)
         except StopIteration as end:
-            return end.value
+            result: T = end.value
+            return result
         try:
             thrown = None
             yield awaited

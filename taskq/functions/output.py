@@ -65,7 +65,7 @@ class Outlet(Protocol):
     # The id of the process that owns the outlet.
     process: int
 
-    def put(self, token: int, kind: int, step: str, value: Any) -> None:
+    def put(self, token: int, kind: int, step: str, value: object) -> None:
         """Sends an item for the run whose lease has this `token`."""
 
     def when_stored(self, token: int, done: Callable[[], None]) -> None:
@@ -200,7 +200,8 @@ class RunOutput:
     def release(self, step_count: int) -> None:
         """Logs the lines that were suppressed at `step_count`, and drops the other ones.
 
-        Call this when a replay meets an error. The lines since the last step may then be new.
+        Call this when an error occurs during a replay. Earlier runs may not have logged the lines
+        since the last step, and those lines may explain the error.
         """
         while self._withheld:
             emit, line_step_count = self._withheld.popleft()

@@ -28,6 +28,8 @@ Exceptions = tuple[type[BaseException], ...]
 class NoRetry(Exception):
     """Raise this in a task's function to fail the task permanently.
 
+        raise taskq.NoRetry("the card has expired")
+
     The task becomes a dead letter immediately, even if it has retries left. The exception's message
     is stored as the reason. Subclasses have the same effect.
     """
@@ -71,6 +73,8 @@ class Retry(Exception):
 
 class Pause(Retry):
     """Raise this in a task's function to pause all tasks that share a limit, on every worker.
+
+        raise taskq.Pause("mail-api", response.headers["Retry-After"])
 
     This task runs again after the pause, without using up a retry. Tasks that are already running
     continue.
@@ -158,7 +162,7 @@ class Rules(NamedTuple):
         return self.retry_on is None or isinstance(error, self.retry_on)
 
 
-def exceptions(name: str, value: Any) -> Exceptions:
+def exceptions(name: str, value: object) -> Exceptions:
     """Returns one or more exception classes as a tuple.
 
     Raises TypeError for any other value. `name` is the option's name in the error message.

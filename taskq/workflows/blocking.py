@@ -25,9 +25,11 @@ from taskq.workflows.runs.waits import Waitable
 def blocking_run(caller: str, instead: str = "") -> Run:
     """Returns the current run for a function that may block.
 
-    Raises RuntimeError unless it is called in the thread of a plain workflow. That error names the
-    function `caller`. In a coroutine, it recommends `instead`, or else the async version of
-    `caller`.
+    Raises RuntimeError unless it is called in the thread of a plain workflow. The parameters are
+    only used in the error message:
+
+    - `caller`: the name of the public function that the user has called.
+    - `instead`: the alternative to recommend in a coroutine. The default is `caller` + "_async".
     """
     run = running_workflow()
     if run is not None and run.thread_id == get_ident():

@@ -70,7 +70,8 @@ class WorkflowCall(FunctionCall):
         self._last_run: Run | None = None
         # The errors of retried steps in the runs before `_last_run`.
         self._retried_errors: list[BaseException] = []
-        # The task's key in the worker's cache of steps. None if the task has not begun its steps.
+        # The task's key in the worker's cache of steps. None if no earlier run has stored any
+        # steps.
         self._history_key = None
         if RESUMED_HEADER in headers:
             self._history_key = state_of(self.run).task_id, headers[RESUMED_HEADER]
@@ -90,7 +91,7 @@ class WorkflowCall(FunctionCall):
             self._decoded = args.copy(), kwargs.copy()
         return args, kwargs
 
-    def _call(self, run: Run, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+    def _call(self, run: Run, args: Sequence[object], kwargs: Mapping[str, object]) -> Any:
         """Calls the function, or runs its undos if it has ended in an earlier run.
 
         The run has already read its stored steps.
@@ -98,9 +99,9 @@ class WorkflowCall(FunctionCall):
         if run.undos.log.ending:
             return settle(run) if run.conductor is None else _settle_async(run)
         if self._reading.is_timed:
-            # Mark the task as begun, so that even a retry of its first step skips time-dependent
-            # checks of the arguments.
-            run.exchange.wait_in_place()
+            # The arguments have checks that depend on the time. Mark the task as begun, so that all
+            # later runs skip those checks, even if the first step fails.
+            run.exchange.ensure_begun()
         if self._reading.defaults or self._reading.unstable:
             args, kwargs = self._with_first_defaults(run, args, kwargs)
             self.run.args = args
@@ -108,7 +109,7 @@ class WorkflowCall(FunctionCall):
         return self._workflow_function(*args, **kwargs)
 
     def _with_first_defaults(
-        self, run: Run, args: Sequence[Any], kwargs: Mapping[str, Any]
+        self, run: Run, args: Sequence[object], kwargs: Mapping[str, object]
     ) -> tuple[Sequence[Any], Mapping[str, Any]]:
         """Returns the arguments with the generated defaults that they had in the first run."""
         name, defaults = stored_defaults(run, ARGUMENTS, self._codec)
@@ -160,7 +161,7 @@ class WorkflowCall(FunctionCall):
     def _last_failures(self) -> list[BaseException]:
         return [] if self._last_run is None else self._last_run.steps.failures
 
-    def returned(self, value: Any) -> Ended:
+    def returned(self, value: object) -> Ended:
         """Returns the outcome of a call that has returned `value`. A report takes precedence."""
         if reported := self._outcome_of_report():
             return reported
@@ -191,9 +192,11 @@ class WorkflowCall(FunctionCall):
     def _is_last_try(self, error: BaseException) -> bool:
         """Returns whether the cluster must be told not to retry the task after this error.
 
-        That is so if a retry would only repeat the error. It is also so if a workflow with pending
-        undos has used up its retries. The cluster would then grant one spare run, which is meant
-        only for a step that has crashed or timed out.
+        There are two such cases:
+
+        - A retry would only repeat the error.
+        - The workflow has pending undos and no retries left. The cluster grants such a workflow one
+          extra run, but that run is meant only for a crash or a timeout.
         """
         run = self._last_run
         if run is not None and run.is_final(error):
@@ -230,5 +233,5 @@ async def _settle_async(run: Run) -> Any:
     return settle(run)
 
 
-def _values(args: list[Any], kwargs: dict[str, Any]) -> list[Any]:
+def _values(args: list[object], kwargs: dict[str, object]) -> list[object]:
     return [*args, *kwargs.values()]

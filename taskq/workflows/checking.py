@@ -132,7 +132,7 @@ class Replay(Host):
 
 
 class _CheckedNames(StepNames):
-    """Records the names that the code has chosen. They tell sleeps from internal timers."""
+    """Records the names that the code has chosen, to distinguish sleeps from internal timers."""
 
     def __init__(self, run: Run) -> None:
         super().__init__(run)
@@ -182,7 +182,11 @@ class _CheckedSteps(RunSteps):
         return stored
 
     def _is_new(self, name: str, kind: str) -> bool:
-        """Returns whether a missing step is neither an internal timer nor dropped by a redrive."""
+        """Returns whether a step that is not stored counts as new.
+
+        An internal timer does not count. Neither does a failed step that was dropped so that it can
+        run again.
+        """
         is_internal_timer = kind == TIMER and name not in self._names.taken
         return not is_internal_timer and name not in self._history.dropped
 
@@ -239,7 +243,7 @@ class CheckedCall(WorkflowCall):
 
     _RUN: Callable[..., Run] = _CheckedRun
 
-    def _call(self, run: Run, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+    def _call(self, run: Run, args: Sequence[object], kwargs: Mapping[str, object]) -> Any:
         if run.undos.log.ending:  # Only a worker can read the stored compensation tasks.
             run.start_again()
             raise Suspended
@@ -315,8 +319,8 @@ def _check_undos(run: Run, *, is_suspended: bool) -> Finding | None:
 def _unknown_undo(run: Run) -> Finding | None:
     """Looks for a pending undo that the app does not define.
 
-    The task may belong to another program. It is therefore a definite problem only if the code no
-    longer declares the undo.
+    The undo's task may be defined in another program. So a missing task is a definite problem only
+    if the code no longer declares the undo.
     """
     for undo in run.undos.log.pending.values():
         child = run.history.steps.get(undo.step_name)
@@ -416,9 +420,11 @@ def _starting_steps(run: _CheckedRun, replay: Replay, ahead: list[Step]) -> list
 
 
 def _departure(starting: list[_NewStep], ahead: list[Step]) -> _Departure | None:
-    """Finds the first step in `ahead` that a new step precedes.
+    """Returns the first place where the code departs from its history, or None.
 
-    If several new steps precede it, the departure names the closest of them.
+    `starting` lists the new steps, and `ahead` lists the stored steps that the code has not
+    reached. The result pairs the first stored step that follows a new step with the closest new
+    step before it.
     """
     if not starting:
         return None

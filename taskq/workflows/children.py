@@ -84,8 +84,9 @@ def start(
 ) -> list[bytes]:
     """Creates children, and returns their ids. They are submitted with the run's next command.
 
-    `specs` is keyed by step names that the run has already reserved. A child's idempotency key is
-    derived from its step name, unless `key_names` maps that to another name.
+    `specs` is keyed by step names that the run has already reserved. Each child has an idempotency
+    key, by which other systems detect repeated work. The key is derived from the step name, or from
+    that name's entry in `key_names`.
     """
     # Check that the code has followed the path of earlier runs. With several asyncio tasks, that
     # cannot be decided yet.
@@ -127,14 +128,17 @@ def submit_children(run: Run, children: Sequence[Child]) -> None:
 
 
 def with_key(run: Run, task: NewTask, step: str, name: str) -> NewTask:
-    """Returns the task of the child `step` with an idempotency key that is derived from `name`.
+    """Returns a child's task with a header that sets its idempotency key.
+
+    `step` is the child's step name. The key is derived from `name`.
 
     The child's id cannot serve as its key, because a workflow that is restored from a backup
     generates a new id. The header holds the XOR of the key and the id.
     """
     if step in run.history.dropped and run.definition.is_workflow(task.name):
-        # A dead child is normally redriven, and keeps its key. If it has been deleted, this task
-        # starts from scratch instead. It must not reuse the keys of work that was compensated.
+        # This step repeats a child workflow that has failed permanently. Normally the cluster
+        # resumes that child, which keeps its old key. But if the child was deleted, it starts from
+        # scratch. It then needs a new key, because its earlier work may have been compensated.
         name = f"{name} in generation {run.history.generation}"
     difference = run.key_of(name).int ^ int.from_bytes(task.id or b"")
     return _with_header(task, KEY_HEADER, f"{difference:032x}")
@@ -167,7 +171,7 @@ def step_of(run: Run, task: str) -> str:
 
 
 def _has_moved(run: Run, old: str, new: str, is_here: bool = True) -> bool:
-    """Returns whether the task `new` is the task `old` in another module.
+    """Returns whether a deploy has moved the task `old` to another module, where it is `new`.
 
     `is_here` says whether the old child was submitted at this place in the workflow. Logs a warning
     whenever the two functions have the same name.
@@ -314,7 +318,7 @@ class _Gathering:
         stored = run.steps.use(name, GATHER, is_checked=True)
         delays_of = attrgetter(*DELAYS)
         children = ((spec.name, any(delays_of(spec))) for spec in self.specs)
-        is_shielded = run.cancel.spares_children(name, children)
+        is_shielded = run.cancel.shields_children(name, children)
         count = len(self.specs)
         digests = self._digests if count > 1 else []
         positions: Sequence[int] = range(count)
@@ -394,7 +398,7 @@ class _Gathering:
 
 
 def identify_call(run: Run, spec: TaskSpec[Any]) -> str:
-    """Returns a text that is the same for the same call in every run.
+    """Returns a text that identifies a task and its arguments, and is the same in every run.
 
     Fields with generated defaults are ignored, and so are fields that a deploy has added.
     """
@@ -461,6 +465,8 @@ def _stored_positions(run: Run, name: str, digests: list[bytes]) -> list[int] | 
 def first(name: str, *handles: H, timeout: Duration | datetime | None = None) -> H:
     """Waits until one of several children has ended, successfully or not. The others continue.
 
+        winner = taskq.first("quote", fetch.submit(url), fetch.submit(mirror_url))
+
     A coroutine may call this function as long as it has no asyncio tasks of its own.
 
     - `name`: the name of this step.
@@ -484,7 +490,7 @@ def first(name: str, *handles: H, timeout: Duration | datetime | None = None) ->
 async def first_async(name: str, *handles: H, timeout: Duration | datetime | None = None) -> H:
     """The async version of `first`, with the same parameters, result and errors."""
     conductor = conductor_of("first_async")
-    await conductor.check()
+    await conductor.stop_if_halted()
     run = conductor.run
     by_name = named(run, handles, at_least=1)
     _, winner = await conductor.wait(Choice(run, name, FIRST, list(by_name), timeout))
@@ -598,7 +604,7 @@ class ChildOfRun(Source):
         """Does the same as `value` for a parent that is a coroutine."""
         conductor = conductor_of("result_async")
         run = conductor.run
-        await conductor.check()
+        await conductor.stop_if_halted()
         race, end = self.waitables(timeout)
         if race is not None:
             await conductor.wait(race)

@@ -62,7 +62,10 @@ def undo(spec: TaskSpec[Any], *, always: bool = False) -> None:
 
 
 def commit() -> AbstractContextManager[None]:
-    """`with taskq.commit():` marks one irreversible step or child, such as a shipment.
+    """Returns a context manager that marks one step or child as irreversible.
+
+        with taskq.commit():
+            taskq.step("ship", ship, order_id)
 
     A cancellation does not interrupt the block. If the block succeeds, all earlier undos are
     dropped, except those declared with `always`. This also works in coroutines.
@@ -83,7 +86,7 @@ def commit() -> AbstractContextManager[None]:
     return run.undos.commit
 
 
-def rollback(value: Any = None) -> NoReturn:
+def rollback(value: object = None) -> NoReturn:
     """Cancels the workflow's unfinished children, runs its undos, and then completes it.
 
     This function does not return. It also works in coroutines.
@@ -94,8 +97,9 @@ def rollback(value: Any = None) -> NoReturn:
     """
     run = _run_with_undos("rollback")
     conductor = conductor_for(run)
-    branches = conductor.branches.values() if conductor else ()
-    other_branches = set(branches) - {run.cancel.caller()}
+    other_branches = set()
+    if conductor is not None:
+        other_branches = set(conductor.branches.values()) - {run.cancel.caller()}
     if any(branch.shield is Shield.ALL for branch in other_branches):
         text = (
             "rollback() would interrupt the shielded work of another asyncio task. Await that "

@@ -2,13 +2,17 @@
 
 Steps and children run in the caller's process, and nothing is stored or retried. The workflow's
 code is driven as in a worker, but `DirectRun` answers the requests itself. It runs each child as
-soon as that is submitted. When nothing else can happen, it fires the next timer without waiting.
+soon as the child is submitted. When nothing else can happen, it fires the next timer without
+waiting.
+
+A *run* is one call of the workflow's function. *Undos* are the compensation tasks that the workflow
+has declared.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from contextvars import copy_context
@@ -95,7 +99,7 @@ class DirectRun(Run):
         with _outside_workflow():
             for child in self._undo_children():
                 ended = self._run_child(child)
-                if iscoroutine(ended):
+                if not isinstance(ended, Ended):
                     ended = await asyncio.create_task(ended)
                 self._record_outcome(child, ended)
 
@@ -113,7 +117,7 @@ class DirectRun(Run):
         conductor = conductor_for(self)
         if isinstance(command, LoadSteps):
             done(self._page_after(command.after))
-        elif conductor and conductor.is_asking:  # The caller awaits the reply.
+        elif conductor and conductor.is_awaiting_reply:  # The caller awaits the reply.
             with _outside_workflow():
                 self._serving = asyncio.create_task(self._serve(command, done))
         else:  # The caller blocks until it has the reply.
@@ -150,7 +154,7 @@ class DirectRun(Run):
         try:
             for child in command.children:
                 ended = self._run_child(child)
-                if iscoroutine(ended):
+                if not isinstance(ended, Ended):
                     ended = await ended
                 self._record_outcome(child, ended)
         except BaseException as error:  # noqa: BLE001 - raised in the caller
@@ -158,7 +162,7 @@ class DirectRun(Run):
         else:
             done(self._apply(command))
 
-    def _run_child(self, child: Child) -> Any:
+    def _run_child(self, child: Child) -> Ended | Coroutine[Any, Any, Ended]:
         """Runs a child, and returns its `Ended`. For an async child, returns a coroutine."""
         spec = child.task
         task = self.definition.find_task(spec.name)
@@ -240,7 +244,7 @@ def _returned(call: FunctionCall, value: Any) -> Ended:
     return call.returned(value)
 
 
-async def _awaited(call: FunctionCall, coroutine: Any) -> Ended:
+async def _awaited(call: FunctionCall, coroutine: Awaitable[object]) -> Ended:
     direct_child.set(call.run)  # in the asyncio task that serves the children
     try:
         return _returned(call, await coroutine)
@@ -248,15 +252,16 @@ async def _awaited(call: FunctionCall, coroutine: Any) -> Ended:
         return failed(error)
 
 
-def _run_to_end(ended: Any) -> Any:
+def _run_to_end(ended: Ended | Coroutine[Any, Any, Ended]) -> Ended:
     """Returns the outcome of a child, running it first if it is a coroutine.
 
     A coroutine gets a new thread, because the caller's thread may already have an event loop.
     """
-    if not iscoroutine(ended):
+    if isinstance(ended, Ended):
         return ended
     with ThreadPoolExecutor(max_workers=1, thread_name_prefix="taskq-child") as thread:
-        return thread.submit(copy_context().run, asyncio.run, ended).result()
+        outcome: Ended = thread.submit(copy_context().run, asyncio.run, ended).result()
+        return outcome
 
 
 @contextmanager
@@ -272,7 +277,10 @@ def _outside_workflow() -> Iterator[None]:
 
 
 def call_directly(
-    new_run: Callable[[], DirectRun], function: Callable[..., Any], args: Any, kwargs: Any
+    new_run: Callable[[], DirectRun],
+    function: Callable[..., Any],
+    args: Sequence[object],
+    kwargs: Mapping[str, object],
 ) -> Any:
     """Runs a workflow to its end, including restarts and compensation, and returns its result.
 
@@ -293,7 +301,10 @@ def call_directly(
 
 
 async def _call_async(
-    new_run: Callable[[], DirectRun], function: Callable[..., Any], args: Any, kwargs: Any
+    new_run: Callable[[], DirectRun],
+    function: Callable[..., Any],
+    args: Sequence[object],
+    kwargs: Mapping[str, object],
 ) -> Any:
     while True:
         run = new_run()
@@ -313,7 +324,9 @@ def _outcome_of(ending: Ending) -> Any:
     return ending.outcome
 
 
-def _new_arguments(run: Run, function: Callable[..., Any], restart: Restart) -> tuple[Any, Any]:
+def _new_arguments(
+    run: Run, function: Callable[..., Any], restart: Restart
+) -> tuple[list[object], dict[str, object]]:
     """Decodes the positional and keyword arguments that were passed to `taskq.restart`."""
     headers = {CONTENT_TYPE_HEADER: run.codec.plain.content_type}
     rules = run.definition.rules._replace(encryption=None)

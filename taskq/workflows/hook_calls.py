@@ -53,13 +53,13 @@ class HookCalls:
             _raise_if_stopped(await capture_async(call_hooks, partial(_raise_async, error)))
         return outcome.unwrap()
 
-    def _run_function(self, subject: Any) -> Any:
-        return self._hand_over(capture(self._function, subject))
+    def _run_function(self, subject: object) -> Any:
+        return self._pass_to_hooks(capture(self._function, subject))
 
-    async def _run_function_async(self, subject: Any) -> Any:
-        return self._hand_over(await capture_async(self._function, subject))
+    async def _run_function_async(self, subject: object) -> Any:
+        return self._pass_to_hooks(await capture_async(self._function, subject))
 
-    def _hand_over(self, outcome: CallOutcome) -> Any:
+    def _pass_to_hooks(self, outcome: CallOutcome) -> Any:
         """Returns or raises the function's outcome. A step's error replaces a suspension."""
         is_suspended = isinstance(outcome.error, Suspended)
         if not is_suspended:
@@ -72,11 +72,11 @@ class HookCalls:
         return outcome.unwrap()
 
 
-def _raise(error: Exception, _subject: Any) -> NoReturn:
+def _raise(error: Exception, _subject: object) -> NoReturn:
     raise error
 
 
-async def _raise_async(error: Exception, _subject: Any) -> NoReturn:
+async def _raise_async(error: Exception, _subject: object) -> NoReturn:
     raise error
 
 

@@ -29,10 +29,12 @@ from taskq.text.duration import parse_duration
 from taskq.typed.codec import CONTENT_TYPE_HEADER, Codec, codec_of
 from taskq.typed.placeholder import Placeholder
 
-# Three steps are reserved: for the outline, a cancellation, and the place where that was raised.
+# Each part is stored as one step of the workflow. Three more steps are needed: one for the outline
+# (see below), and two to record a cancellation.
 PART_COUNT_MAX = STEP_COUNT_MAX - 3
-# A graph stores its outline as a step, because a payload is dropped when its task completes. The
-# value is JSON: [step name, task name, indices of the parts that it needs] for each part.
+# The *outline* describes a graph's structure for display. It is stored as a step, because a payload
+# is dropped when its task completes. The value is JSON: [step name, task name, indices of the parts
+# that it needs] for each part.
 OUTLINE_STEP = "(plan)"
 OUTLINE_KIND = "graph"
 # An object with only this key refers to a result. To use the key literally, prefix another `$`.
@@ -81,7 +83,7 @@ class GraphPlan(NamedTuple):
         return json.dumps(rows, ensure_ascii=False, separators=(",", ":")).encode()
 
 
-def filled(data: Any, value_of: Callable[[Any], Any], *, escapes: bool = False) -> Any:
+def filled(data: object, value_of: Callable[[Any], Any], *, escapes: bool = False) -> Any:
     """Returns a copy of plain data, with `value_of(source)` in place of each placeholder.
 
     With `escapes`, a key that would be mistaken for `RESULT_KEY` is prefixed with another `$`.
@@ -259,7 +261,7 @@ class _PlanParser:
             raise ValueError(f"{min(body_fields)}: needs the content type of JSON or msgpack")
         return body
 
-    def data(self, value: Any, inputs: dict[int, None], field: str) -> Any:
+    def data(self, value: object, inputs: dict[int, None], field: str) -> Any:
         """Returns a copy of `value` with a placeholder for each reference to a result.
 
         The indices of the referenced parts are added to `inputs`. Errors name `field`.
@@ -277,7 +279,7 @@ class _PlanParser:
             value = {key[1:]: value[key]}
         return {key: self.data(item, inputs, field) for key, item in value.items()}
 
-    def _index(self, reference: Any, field: str) -> int:
+    def _index(self, reference: object, field: str) -> int:
         """Returns the index of an earlier part, given its step name or its index."""
         index = self._indices.get(reference) if isinstance(reference, str) else reference
         if type(index) is not int or not 0 <= index < len(self.parts):
@@ -286,7 +288,7 @@ class _PlanParser:
             )
         return index
 
-    def _step(self, explicit: Any, name: str) -> str:
+    def _step(self, explicit: object, name: str) -> str:
         """Returns the explicit step name, or else generates a unique one from the task's name."""
         if explicit is not None:
             check_step(explicit, self._indices)
@@ -298,7 +300,7 @@ class _PlanParser:
                 return step
 
 
-def check_step(name: Any, taken: Mapping[str, Any]) -> None:
+def check_step(name: object, taken: Mapping[str, object]) -> None:
     """Raises ValueError unless a part may be given this name."""
     if not (isinstance(name, str) and is_name(name)):
         raise ValueError(f"step: must be 1 to {NAME_SIZE_MAX} printable characters")

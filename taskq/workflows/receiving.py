@@ -1,4 +1,4 @@
-"""Implements two waits of a workflow: for its next signal in `each`, and for the answer to an ask.
+"""Implements a workflow's loops over signals (`each`), and its waits for answers.
 
 A *signal* is a named value that is sent to a workflow. An *ask* is a signal whose sender waits for
 an answer. The cluster numbers signals in order of arrival, along with all other results.
@@ -21,7 +21,7 @@ from taskq.text.wait_notes import answer_note
 from taskq.workflows.blocking import blocking_run, wait
 from taskq.workflows.coroutines.conductor import conductor_of
 from taskq.workflows.inferred.shields import Shield
-from taskq.workflows.runs.history import CLOSE, TIMER, WAIT, note_of, read_of
+from taskq.workflows.runs.history import CLOSE, TIMER, WAIT, note_of, read_step_name
 from taskq.workflows.runs.mailbox import SignalKind
 from taskq.workflows.runs.results import signal_value
 from taskq.workflows.runs.run import Run
@@ -68,7 +68,7 @@ class SignalLoop(Generic[Item]):
 
     async def __anext__(self) -> Item:
         conductor = conductor_of("each")
-        await conductor.check()
+        await conductor.stop_if_halted()
         received = None
         if conductor.has_no_order:  # No other asyncio task or timer could come first.
             received = self._replayed(conductor.run)
@@ -91,7 +91,7 @@ class SignalLoop(Generic[Item]):
         if found is None:
             return None
         signal, kind = found
-        name = read_of(signal)
+        name = read_step_name(signal)
         page = run.exchange.page
         if steps.awaited and page and run.history.steps[name].ended_wall_ms > page.waited_wall_ms:
             return None  # The task may have been suspended at this very wait.
@@ -130,7 +130,7 @@ def _next_replayed(run: Run, kinds: Sequence[SignalKind]) -> tuple[Step, SignalK
         if signal:
             found.append((signal, kind))
     if len(found) > 1:
-        found.sort(key=lambda pair: run.history.steps[read_of(pair[0])].number)
+        found.sort(key=lambda pair: run.history.steps[read_step_name(pair[0])].number)
     return found[0] if found else None
 
 
@@ -161,11 +161,12 @@ class _NextSignal(Waitable):
             run.exchange.is_behind = True
 
     def decision(self, run: Run) -> Step | None:
+        """Returns the step with which an earlier run ended this wait, or None."""
         found = self._oldest(run)
         if found is None:
             return self._closing_step(run)
         signal, _ = found
-        return run.history.steps.get(read_of(signal))
+        return run.history.steps.get(read_step_name(signal))
 
     def _oldest(self, run: Run) -> tuple[Step, SignalKind] | None:
         """Returns the signal that would end this wait now, with its kind.
@@ -186,8 +187,9 @@ class _NextSignal(Waitable):
         """Returns the step that has ended the loop by closing its signals, if there is one."""
         steps = {kind.name: run.history.steps.get(close_name(kind.name)) for kind in self._kinds}
         closes = {name: step for name, step in steps.items() if step}
-        # If a deploy has added a kind to a loop that had already ended, that kind is still open.
-        # The loop must end in a replay nevertheless.
+        # Normally the loop ends when all its kinds of signal are closed. But a deploy may have
+        # added a kind after the loop ended. That kind was never closed, yet the replay must end the
+        # loop at the same place.
         newly_closed = closes.keys() - run.mailbox.closed
         was_closed_here = newly_closed and not run.steps.has_had_branches
         if not (was_closed_here or len(closes) == len(steps)):
@@ -195,28 +197,31 @@ class _NextSignal(Waitable):
         return max(closes.values(), key=lambda step: step.number)
 
     def number(self, run: Run) -> int:
+        """Returns the number of the signal or closing step that ends the wait, or else 0."""
         found = self._oldest(run)
         step = found[0] if found else self._closing_step(run)
         return 0 if step is None else step.number
 
     def take(self, run: Run) -> Received | None:
+        """Marks the next signal as read, and returns it. Returns None if the loop has ended."""
         found = self._oldest(run)
         if found is None:
             run.mailbox.closed.update(kind.name for kind in self._kinds)
             return None
         signal, kind = found
-        name = read_of(signal)
+        name = read_step_name(signal)
         if name not in run.history.steps:
             run.mailbox.check_replayed([other.name for other in self._kinds])
         if run.steps.use(name, WAIT, is_checked=True) is None:
             # A missing encryption key halts the run. Other unreadable signals were skipped.
-            if run.codec.lack_of_key(signal, kind.schema):
+            if run.codec.missing_key_text(signal, kind.schema):
                 run.mailbox.check(signal, kind, "each")
             run.mailbox.take(signal, name, self.timer)
         run.mailbox.taken.add(signal.name)
         return signal, kind, signal_value(run, name, signal, kind.schema)
 
     def arm(self, run: Run) -> None:
+        """Starts the idle timer, or asks to close the signals if that timer has fired."""
         run.mailbox.check_replayed([kind.name for kind in self._kinds])
         if self._idle_ms is None or run.is_halted or self._oldest(run):
             return
@@ -264,7 +269,8 @@ class AnswerWait(Waitable):
         self._signal = signal
         self.timer = timer if has_timeout else ""
 
-    def is_covered(self, run: Run) -> bool:
+    def would_be_shielded(self, run: Run) -> bool:
+        """Returns whether the wait is protected from cancellation. It is treated like a step."""
         return run.cancel.shield() >= Shield.STEPS
 
     def number(self, run: Run) -> int:

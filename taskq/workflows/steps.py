@@ -5,11 +5,13 @@ A *step* is a named piece of work whose result is stored. Later runs *replay* th
 stored result instead of repeating the work. A cancellation does not interrupt a *shielded* step.
 
 Start reading at `_step`. `coroutines/stepping.py` has its counterpart for coroutines.
+
+*Undos* are the compensation tasks that a workflow declares with `taskq.undo`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from datetime import datetime
 from functools import partial
@@ -30,7 +32,7 @@ from taskq.workflows.coroutines.stepping import awaited_within, step_in_branch
 from taskq.workflows.runs.attempts import OF_SEND, OF_WORKFLOW, Attempts, StepKeywords, StepOptions
 from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.history import NOTE, PATCHED, STEP
-from taskq.workflows.runs.refused_sends import pass_failed_send
+from taskq.workflows.runs.refused_sends import skip_failed_send
 from taskq.workflows.runs.results import schema_of_step, step_value
 from taskq.workflows.runs.run import Run, running_step, workflow_run
 from taskq.workflows.runs.send_attempts import SendAttempts
@@ -121,19 +123,24 @@ def _as_async_step(public: Function) -> AsyncStepFunction:
 
 
 def _step(
-    name: str, function: Function, args: Any, kwargs: Any, returns: Any, options: StepOptions
+    name: str,
+    function: Function,
+    args: Sequence[object],
+    kwargs: Mapping[str, object],
+    returns: object,
+    options: StepOptions,
 ) -> Any:
     """Returns the stored result of a step. If there is none, runs the step first."""
     run = blocking_run("step")
     name = run.names.take(name, run.names.calls.describe(function, args, kwargs))
     if options.is_send:
-        name = pass_failed_send(run, name)
+        name = skip_failed_send(run, name)
     stored = run.steps.use(name, STEP, is_checked=True)
     schema = schema_of_step(run, function, returns)
     is_shielded = False
     # Whether a replayed step is shielded matters only if the workflow has been cancelled.
     if stored is None or run.cancel.number > 0:
-        is_shielded = run.cancel.spares(name)
+        is_shielded = run.cancel.shields_step(name)
     if stored is None:
         attempts_class = SendAttempts if options.is_send else Attempts
         is_strict = returns is not UNSET
@@ -173,7 +180,7 @@ def step(name: str, function: Function, /, *args: Any, returns: Any = UNSET, **k
     return _step(name, function, args, kwargs, returns, OF_WORKFLOW)
 
 
-def send_step(name: str, send: Callable[..., bool], *args: Any) -> bool:
+def send_step(name: str, send: Callable[..., bool], *args: object) -> bool:
     """Runs a step that sends a signal. Returns whether the signal was new to its receiver."""
     is_new: bool = _step(name, send, args, {}, UNSET, OF_SEND)
     return is_new
@@ -191,7 +198,7 @@ async def step_on_own_loop(
     name = run.names.take(name, run.names.calls.describe(function, (), {}))
     stored = run.steps.use(name, STEP, is_checked=True)
     schema = schema_of_step(run, function, UNSET)
-    is_shielded = run.cancel.spares(name)
+    is_shielded = run.cancel.shields_step(name)
     if stored is None:
         attempts = Attempts(run, name, options, schema, is_shielded)
         while stored is None:
@@ -212,8 +219,8 @@ def _begin(run: Run, attempts: Attempts) -> None:
     if run.cancel.number:
         run.exchange.wants_read = run.exchange.is_behind
         exchange(run)
-        is_spared = attempts.is_shielded or run.cancel.follows_lost_run
-        run.cancel.check(attempts.name, is_shielded=is_spared)
+        must_run = attempts.is_shielded or run.cancel.follows_lost_run
+        run.cancel.check(attempts.name, is_shielded=must_run)
 
 
 def _end(run: Run, attempts: Attempts) -> Step | None:
@@ -222,7 +229,7 @@ def _end(run: Run, attempts: Attempts) -> Step | None:
     attempts.store()
     exchange(run)
     stored = None if attempts.backoff else attempts.stored()
-    exchange(run)  # With `Host.replays`, the run has just halted, and this raises Suspended.
+    exchange(run)  # Raises Suspended in a test that replays the workflow after each step.
     return stored
 
 
@@ -240,7 +247,7 @@ async def step_async(
     return await step_in_branch(name, function, args, kwargs, returns, OF_WORKFLOW)
 
 
-async def send_step_async(name: str, send: Callable[..., Awaitable[bool]], *args: Any) -> bool:
+async def send_step_async(name: str, send: Callable[..., Awaitable[bool]], *args: object) -> bool:
     """Does the same as `send_step` in a coroutine."""
     is_new: bool = await step_in_branch(name, send, args, {}, UNSET, OF_SEND)
     return is_new
@@ -256,11 +263,11 @@ async def cancel_requested() -> None:
     run = running.run
     while running.attempts.is_shielded or not run.cancel.due_number:
         await real_sleep_async(POLL_SECS_MAX)
-        run.exchange.wait_in_place()
+        run.exchange.ensure_begun()
         run.exchange.wants_flush = True
         run.exchange.wants_read = True
         if conductor := conductor_for(run):
-            await conductor.answers()
+            await conductor.wait_for_replies()
         else:
             send_all(run)
 
@@ -269,9 +276,9 @@ async def cancel_requested() -> None:
 
 
 def now(name: str) -> datetime:
-    """Returns the current date and time in UTC, and stores it so that every run gets the same.
+    """Returns the current date and time in UTC, and stores it for later runs.
 
-    This also works in coroutines.
+    Every run of the workflow gets the same value. This also works in coroutines.
 
     - `name`: the name of the step that stores the time.
     """
@@ -280,9 +287,9 @@ def now(name: str) -> datetime:
 
 
 def uuid(name: str) -> UUID:
-    """Returns a random UUID, and stores it so that every run gets the same.
+    """Returns a random UUID, and stores it for later runs.
 
-    This also works in coroutines.
+    Every run of the workflow gets the same value. This also works in coroutines.
 
     - `name`: the name of the step that stores the UUID.
     """
@@ -327,7 +334,7 @@ def sleep(name: str, duration: Duration | datetime) -> None:
 async def sleep_async(name: str, duration: Duration | datetime) -> None:
     """The async version of `sleep`, with the same parameters and errors."""
     conductor = conductor_of("sleep_async")
-    await conductor.check()
+    await conductor.stop_if_halted()
     await conductor.wait(Sleep(conductor.run, name, duration))
 
 
@@ -357,14 +364,19 @@ def patched(name: str) -> bool:
 
 
 def shield() -> AbstractContextManager[None]:
-    """`with taskq.shield():` defers a [cancellation](workflows.md#cancelling) until the block ends.
+    """Returns a context manager that defers a [cancellation](workflows.md#cancelling).
 
-    Children that are submitted in the block are not cancelled. This also works in coroutines.
+        with taskq.shield():
+            taskq.step("debit", debit, source, amount)
+            taskq.step("credit", credit, target, amount)
+
+    The cancellation is raised only after the block has ended. Children that are submitted in the
+    block are not cancelled. This also works in coroutines.
     """
     return workflow_run("shield").cancel.shielded()
 
 
-def restart(*args: Any, **kwargs: Any) -> NoReturn:
+def restart(*args: object, **kwargs: object) -> NoReturn:
     """Discards the workflow's steps, and starts it again with new arguments. Does not return.
 
     The workflow keeps its id, its output, and its unread signals. Unfinished children continue.

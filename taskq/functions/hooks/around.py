@@ -44,7 +44,7 @@ def is_coroutine(function: Function) -> bool:
     )
 
 
-def around(hooks: list[Function], subject: Any, call: Function, loop: FindLoop) -> Any:
+def around(hooks: list[Function], subject: object, call: Function, loop: FindLoop) -> Any:
     """Runs `call(subject)` inside the hooks, and returns the result. The first hook is outermost.
 
     A hook may pass a different subject to `call_next`. `loop()` returns the event loop for async
@@ -64,7 +64,7 @@ def around(hooks: list[Function], subject: Any, call: Function, loop: FindLoop) 
     return result
 
 
-async def around_async(hooks: list[Function], subject: Any, call: Function) -> Any:
+async def around_async(hooks: list[Function], subject: object, call: Function) -> Any:
     """Awaits `call(subject)` inside the hooks, and returns the result. See `around`."""
     if not hooks:
         return await call(subject)
@@ -109,7 +109,7 @@ class CallOutcome(NamedTuple):
         return self.value
 
 
-def capture(function: Function, *arguments: Any) -> CallOutcome:
+def capture(function: Function, *arguments: object) -> CallOutcome:
     """Calls a function, and returns its value or exception as a `CallOutcome`."""
     try:
         return CallOutcome(function(*arguments))
@@ -117,7 +117,7 @@ def capture(function: Function, *arguments: Any) -> CallOutcome:
         return CallOutcome(error=error)
 
 
-async def capture_async(function: Function, *arguments: Any) -> CallOutcome:
+async def capture_async(function: Function, *arguments: object) -> CallOutcome:
     """Awaits an async function, and returns its value or exception as a `CallOutcome`."""
     try:
         return CallOutcome(await function(*arguments))
@@ -128,7 +128,9 @@ async def capture_async(function: Function, *arguments: Any) -> CallOutcome:
 class _Request:
     """A request to run `call_next`, from a hook in another thread. `answer` gets the outcome."""
 
-    def __init__(self, arguments: tuple[Any, ...], answer: Callable[[CallOutcome], object]) -> None:
+    def __init__(
+        self, arguments: tuple[object, ...], answer: Callable[[CallOutcome], object]
+    ) -> None:
         self._arguments = arguments
         self._context = copy_context()
         self._answer = answer

@@ -117,7 +117,7 @@ def _listed(option: str, variables: _Variables) -> list[ContextVar[Any]]:
     return listed
 
 
-def _decode(text: str) -> Any:
+def _decode(text: str) -> object:
     try:
         return json.loads(text)
     except ValueError:  # the header is plain text, not JSON
@@ -133,11 +133,11 @@ def _default_of(variable: ContextVar[Any]) -> list[Any]:
         return []
 
 
-def _is_default(variable: ContextVar[Any], value: Any) -> bool:
+def _is_default(variable: ContextVar[Any], value: object) -> bool:
     return json.dumps(_default_of(variable), sort_keys=True) == json.dumps([value], sort_keys=True)
 
 
-def _encode(name: str, value: Any) -> str:
+def _encode(name: str, value: object) -> str:
     packed = JSON.encode(json_data(value, f"carry: {name}"))
     if len(packed) > HEADER_SIZE_MAX:
         raise ValueError(f"carry: {name} has {len(packed)} bytes; at most {HEADER_SIZE_MAX}")

@@ -3,8 +3,9 @@
 To "renew" a connection is to close it if it is broken or too old. Django reconnects on its next
 use. This module does nothing unless the program uses Django, and never imports Django itself.
 
-Connections belong to threads, and a run (one execution of a task) can use two threads. One runs the
-task's function. The other is the "query thread", where Django executes the queries of async code.
+Connections belong to threads. One execution of a task, called a "run", can use two threads. The
+first calls the task's function. The second is the "query thread", where Django executes the queries
+of async code.
 
 By default, a process has a single query thread. Closing its connection could break another run's
 transaction or cursor. Each run therefore gets its own query thread, as each request does under

@@ -98,7 +98,9 @@ class ProcessHooks:
             result.__enter__()
             self._cleanups.append((hook, lambda: result.__exit__(None, None, None)))
 
-    def _hold(self, hook: Function, manager: Any) -> None:
+    def _hold(
+        self, hook: Function, manager: contextlib.AbstractAsyncContextManager[object]
+    ) -> None:
         """Enters an async context manager, and keeps it open until `stop`.
 
         A single asyncio task both enters and exits it, because task groups require that.
@@ -133,14 +135,17 @@ class ProcessHooks:
             with _logged(hook):
                 self._call(end)
 
-    def failed(self, run: Any, error: BaseException) -> None:
-        """Reports a failure to Sentry and the `on_failure` hooks. Their errors are only logged."""
+    def failed(self, run: object, error: BaseException) -> None:
+        """Reports a failure to Sentry and the `on_failure` hooks. Their errors are only logged.
+
+        `run` is the task's `TaskContext`. Importing that class here would be circular.
+        """
         sentry.report(run, error)
         for hook in self._hooks.on_failure:
             with _logged(hook), connections_of_run():
                 self._call(hook, run, error)
 
-    async def failed_async(self, run: Any, error: BaseException) -> None:
+    async def failed_async(self, run: object, error: BaseException) -> None:
         """Reports a failure from an event loop. Synchronous hooks run in a thread."""
         sentry.report(run, error)
         for hook in self._hooks.on_failure:
@@ -152,7 +157,7 @@ class ProcessHooks:
                     if inspect.iscoroutine(result):
                         await result
 
-    def _call(self, hook: Function, *arguments: Any) -> None:
+    def _call(self, hook: Function, *arguments: object) -> None:
         """Calls a synchronous or async hook, and blocks until it has finished."""
         result = hook(*arguments)
         # Test the result rather than the hook. A synchronous decorator may wrap an async hook.
@@ -237,7 +242,7 @@ def around_hook(hook: Function, subject: str) -> Function:
     return awaited
 
 
-def _as_manager(value: Any) -> Any:
+def _as_manager(value: object) -> Any:
     """Converts a generator to a context manager. Returns any other value unchanged."""
     if inspect.isgenerator(value):
         return contextlib.contextmanager(lambda: value)()
@@ -266,7 +271,7 @@ def _manager_as_function(hook: Function) -> Function:
     return functools.update_wrapper(awaited if is_async else plain, hook, updated=())
 
 
-def _next_subject(yielded: Any, subject: Any) -> Any:
+def _next_subject(yielded: object, subject: object) -> object:
     """Returns the subject to pass to `call_next`.
 
     A hook can replace the subject by yielding an object of the same type. Any other yielded value,

@@ -36,7 +36,9 @@ class WaitKind(Enum):
     OTHER = auto()  # Anything else, such as a socket. Also used for a coroutine that is ready.
 
 
-def kind_of_wait(coroutine: Any, awaited: Any, known: Container[Any]) -> WaitKind:
+def kind_of_wait(
+    coroutine: object, awaited: asyncio.Future[Any] | None, known: Container[object]
+) -> WaitKind:
     """Classifies the wait of a coroutine that has yielded the future `awaited`.
 
     `known` holds the futures and tasks that belong to the workflow.
@@ -72,8 +74,12 @@ def _is_agent_event(frames: list[FrameType], awaited: Any) -> bool:
     return bool(callers) and callers[-1].startswith(("pydantic_ai.", "pydantic_graph."))
 
 
-def _is_among(future: Any, known: Container[Any]) -> bool:
-    """Returns whether a future is in `known`, gathers only such futures, or is a `shield`."""
+def _is_among(future: object, known: Container[object]) -> bool:
+    """Returns whether a future belongs to the workflow.
+
+    This is true for a future in `known`, for an `asyncio.gather` of such futures, and for any
+    `asyncio.shield`.
+    """
     if future in known:
         return True
     members = getattr(future, "_children", None)  # Only the future of a `gather` has this.
@@ -83,7 +89,7 @@ def _is_among(future: Any, known: Container[Any]) -> bool:
     return _has_callback(future, "shield.")
 
 
-def is_made_by_gather(task: Any) -> bool:
+def is_made_by_gather(task: asyncio.Task[Any] | None) -> bool:
     """Returns whether `asyncio.gather` created this task, so that no other code refers to it."""
     # `gather` clears this flag on the tasks that it creates.
     return not getattr(task, "_log_destroy_pending", True)
@@ -104,7 +110,7 @@ def is_gathered(task: asyncio.Task[Any] | None) -> bool:
     return _has_callback(task, "gather.") or is_in_group(task)
 
 
-def _has_callback(future: Any, prefix: str | tuple[str, ...]) -> bool:
+def _has_callback(future: object, prefix: str | tuple[str, ...]) -> bool:
     """Returns whether a future has a callback whose qualified name begins with `prefix`."""
     callbacks = getattr(future, "_callbacks", None) or ()
     return any(
@@ -128,12 +134,12 @@ def chain_of(coroutine: Any) -> list[Any]:
             return chain
 
 
-def frames_of(coroutine: Any) -> list[FrameType]:
+def frames_of(coroutine: object) -> list[FrameType]:
     """Returns the frames of a suspended coroutine and of all that it awaits, outermost first."""
     return [getattr(link, "cr_frame", None) or link.ag_frame for link in chain_of(coroutine)]
 
 
-def kept_results(coroutine: Any, awaited: Any) -> list[Any]:
+def kept_results(coroutine: object, awaited: object) -> list[object]:
     """Returns the list of results that a coroutine is about to receive, as from `gather`.
 
     Returns an empty list if the result is not a list, or if the coroutine ignores it.
@@ -167,12 +173,12 @@ def _is_asyncio_frame(frame: FrameType) -> bool:
     return str(frame.f_globals.get("__name__")).startswith("asyncio.")
 
 
-def place_of(coroutine: Any) -> str:
+def place_of(coroutine: object) -> str:
     """Returns the names of the three innermost functions of a wait, for a log message."""
     return " > ".join([frame.f_code.co_qualname for frame in frames_of(coroutine)[-3:]])
 
 
-def handled_by(coroutine: Any) -> BaseException | None:
+def handled_by(coroutine: object) -> BaseException | None:
     """Returns the exception that a suspended coroutine is handling, or None.
 
     No attribute exposes that exception, but the garbage collector lists it as the last referent.
@@ -181,12 +187,12 @@ def handled_by(coroutine: Any) -> BaseException | None:
     return last if isinstance(last, BaseException) else None
 
 
-def is_sleep_callback(callback: Any) -> bool:
+def is_sleep_callback(callback: object) -> bool:
     """Returns whether a timer's callback belongs to `asyncio.sleep`."""
     return getattr(callback, "__name__", "") == "_set_result_unless_cancelled"
 
 
-def members_of_as_completed(coroutine: Any) -> list[Any]:
+def members_of_as_completed(coroutine: object) -> list[Any]:
     """Returns all coroutines that were passed to `asyncio.as_completed` with this one, in order.
 
     The task factory calls this function. The list is empty if `as_completed` is not creating the

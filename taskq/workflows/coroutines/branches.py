@@ -1,7 +1,7 @@
 """Observes the asyncio tasks of a workflow, which are called its *branches*.
 
 The workflow's function runs in the *main* branch. Each task that a branch creates is another
-branch, and the creating branch is its *maker*. A `Branch` wraps the task's coroutine, so it sees
+branch, which remembers its *creator*. A `Branch` wraps the task's coroutine, so it sees
 when the task runs, what it awaits, and how it ends.
 
 The *conductor* (`conductor.py`) resumes waiting branches in the order of their results' numbers. An
@@ -50,11 +50,13 @@ class Stepping(Enum):
 class Branch(Caller, Coroutine[Any, Any, Any]):
     """Wraps the coroutine of one asyncio task, and records the state of that task."""
 
-    maker: Branch | None
+    creator: Branch | None
 
-    def __init__(self, coroutine: Any, conductor: Conductor, maker: Branch | None) -> None:
+    def __init__(
+        self, coroutine: Coroutine[Any, Any, Any], conductor: Conductor, creator: Branch | None
+    ) -> None:
         self._conductor = conductor
-        self.maker = maker
+        self.creator = creator
 
         # The asyncio task and its coroutine. `task` is None for the main branch.
         self.task: asyncio.Task[Any] | None = None
@@ -66,19 +68,19 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         # The suspended coroutines of this branch that are handling an exception. None if unknown.
         self._handlers: list[Any] | None = None
 
-        # Inherited from the maker; see `Caller`.
-        self.shield = Shield.NOTHING if maker is None else conductor.run.cancel.shield()
+        # Inherited from the creator; see `Caller`.
+        self.shield = Shield.NOTHING if creator is None else conductor.run.cancel.shield()
         self.error_count = conductor.run.redrive.known_error_count()
         # Whether the branch was created inside `taskq.shield()`.
-        self.is_born_shielded = self.shield is Shield.ALL
-        # The signals that the maker had not yet answered when it created this branch.
+        self.was_created_shielded = self.shield is Shield.ALL
+        # The signals that the creator had not yet answered when it created this branch.
         self.owed: list[Step] = []
 
         # The name of the step that the branch is in. Empty outside of steps.
         self.step = ""
         self.stepping = Stepping.NOT_BEGUN
-        # The latest step of this branch, or else of its maker. Timers are named after that step.
-        self.last_step: str = "" if maker is None else maker.last_step
+        # The latest step of this branch, or else of its creator. Timers are named after that step.
+        self.last_step: str = "" if creator is None else creator.last_step
 
         # An ordered set of the pending timers that the branch has set outside of steps.
         self.own_timers: dict[Timer, None] = {}
@@ -98,24 +100,26 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         self.called_at = 0
         # The time of the latest failure among the tasks that this branch has created.
         self.failed_at = 0
-        # While the branch is in a submit that may have to wait, the shield of that submit.
+        # The shield of the submit that the branch is making, if that submit may be delayed.
         self.delayed = Shield.NOTHING
         # The descendants that are running a step other than an undo.
-        self.at_work: set[Branch] = set()
+        self.working_descendants: set[Branch] = set()
         # How many of the tasks that this branch has created are holding back an exception.
         self.holding_count = 0
 
-    def send(self, value: Any) -> Any:
+    def send(self, value: object) -> Any:
+        """Resumes the coroutine. Called by the asyncio task."""
         self._handlers = []
         cancel = self._conductor.run.cancel
         if cancel.number:
             # The code may receive CancelRequested as a value, as with `return_exceptions=True`.
             results = kept_results(self.coroutine, self.awaited)
             if results:
-                cancel.give(results)
+                cancel.record_received(results)
         return self._resume(self.coroutine.send, value)
 
     def throw(self, error: Any, *_: Any) -> Any:
+        """Raises an exception in the coroutine. Called by the asyncio task."""
         if self._replacement_error is not None and not self._conductor.is_stopping:
             error = self._replacement_error
             self._replacement_error = None
@@ -130,7 +134,7 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         self._replacement_error = error
         self.awaited.cancel()
 
-    def _resume(self, send_or_throw: Callable[[Any], Any], argument: Any) -> Any:
+    def _resume(self, send_or_throw: Callable[[Any], Any], argument: object) -> Any:
         """Runs the coroutine until it waits again, and returns the future that it awaits.
 
         If the coroutine fails while a sibling is in an undo, the exception is held back. The branch
@@ -158,7 +162,7 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         return self.send(None)
 
     @property
-    def heir(self) -> Branch | None:
+    def surviving_ancestor(self) -> Branch | None:
         """The nearest ancestor that is still running, if this branch has ended. Otherwise None."""
         for branch in self.lineage():
             has_ended = branch.task is not None and branch.task.done()
@@ -172,11 +176,14 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         return bool(getattr(self.task, "_log_traceback", False))
 
     def is_handling(self) -> bool:
-        """Returns whether the branch has waited inside an exception handler, and is still in it."""
+        """Returns whether the branch is inside an exception handler in which it has awaited."""
         return bool(self.handled())
 
     def handled(self) -> list[BaseException]:
-        """Returns the exceptions of the handlers that the branch has waited in and not yet left."""
+        """Returns the exceptions that the branch is handling.
+
+        Only handlers in which the branch has awaited something are detected.
+        """
         if self._handlers is None:
             self._handlers = [
                 coroutine
@@ -187,31 +194,31 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
 
     def outer_frames(self) -> list[FrameType]:
         """Returns the stack frames of the branch's ancestors."""
-        makers = self.maker.lineage() if self.maker else ()
-        return [frame for maker in makers for frame in frames_of(maker.coroutine)]
+        creators = self.creator.lineage() if self.creator else ()
+        return [frame for creator in creators for frame in frames_of(creator.coroutine)]
 
     def has_cancelled_sibling(self) -> bool:
-        """Returns whether CancelRequested has ended a sibling, and is on its way to the maker."""
+        """Returns whether a sibling has raised CancelRequested, which is still propagating."""
         return self._conductor.undoing.has_cancelled_sibling(self)
 
-    def got_cancel(self) -> None:
+    def record_cancellation(self) -> None:
         """Records that CancelRequested is raised here. That counts like the failure of a task."""
         self.failed_at = next(self._conductor.undoing.clock)
 
     @contextmanager
     def working(self) -> Iterator[None]:
-        """Lists this branch in its ancestors' `at_work` while the function of its step runs."""
+        """Marks this branch as working, in all its ancestors, while its step's function runs."""
         is_undo = self.step in self._conductor.run.cancel.undos
-        makers = []
-        if self.maker is not None and not is_undo:
-            makers = list(self.maker.lineage())
-        for maker in makers:
-            maker.at_work.add(self)
+        creators = []
+        if self.creator is not None and not is_undo:
+            creators = list(self.creator.lineage())
+        for creator in creators:
+            creator.working_descendants.add(self)
         try:
             yield
         finally:
-            for maker in makers:
-                maker.at_work.remove(self)
+            for creator in creators:
+                creator.working_descendants.remove(self)
 
     def timers(self) -> list[Timer]:
         """Returns the pending timers of this branch and its ancestors."""
@@ -238,11 +245,11 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
 
     @property
     def is_cancelled(self) -> bool:
-        """Whether this task is being cancelled, directly or through a maker that awaits it."""
-        if self.task is None or self.maker is None:
+        """Whether this task is being cancelled, directly or through a creator that awaits it."""
+        if self.task is None or self.creator is None:
             return False
-        is_awaited_by_maker = is_awaited(self.task) or is_in_group(self.task)
-        return bool(self.task.cancelling()) or (is_awaited_by_maker and self.maker.is_cancelled)
+        is_awaited_by_creator = is_awaited(self.task) or is_in_group(self.task)
+        return bool(self.task.cancelling()) or (is_awaited_by_creator and self.creator.is_cancelled)
 
     @property
     def has_failed_sibling(self) -> bool:
@@ -251,15 +258,15 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         Only failures since the branch's creation count. Its own failure counts too, because the
         tasks that it has created may still be running.
         """
-        predates_failure = self.maker is not None and self.made_at < self.maker.failed_at
+        predates_failure = self.creator is not None and self.made_at < self.creator.failed_at
         return predates_failure and (self.has_failed or is_awaited(self.task))
 
     def lineage(self) -> Iterator[Branch]:
-        """Yields this branch, its maker, and so on up to the main branch."""
+        """Yields this branch, its creator, and so on up to the main branch."""
         branch: Branch | None = self
         while branch is not None:
             yield branch
-            branch = branch.maker
+            branch = branch.creator
 
     def close(self) -> None:
         self.coroutine.close()
@@ -297,11 +304,12 @@ class InOrder(Waitable):
 
 
 class Until(InOrder):
-    """A wait for other branches, which ends when the condition `is_over` holds.
+    """A wait for other branches, and not for a result.
 
-    The branch then continues before the next result is delivered, and so at the same place in each
-    run. Unless `is_firm` is set, the wait also ends when no other branch can continue. With a
-    `number` instead of a condition, it ends at that place in the order of results.
+    - `is_over`: the condition that ends the wait. The branch then continues before the next result
+      is delivered, so it continues at the same place in every run.
+    - `number`: an alternative to `is_over`. The wait ends when the results reach this number.
+    - `is_firm`: if false, the wait also ends when no other branch can continue.
     """
 
     __slots__ = ("is_firm", "is_over")

@@ -146,8 +146,8 @@ class Clock:
         self._set_alarm(min(secs, _ALARM_SECS_MAX))
         return None
 
-    def take_with(self, timer: Timer) -> list[Timer]:
-        """Removes and returns the earliest timer and all with the same deadline, oldest first."""
+    def take_simultaneous(self, timer: Timer) -> list[Timer]:
+        """Removes and returns all timers that are due together with `timer`, the earliest timer."""
         batch = []
         first = self._first()
         while first is not None and first.due == timer.due:

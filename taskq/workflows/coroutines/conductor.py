@@ -49,14 +49,14 @@ An example
     first run    "pause" has no result. "charge" waits with LAST, and begins, since there is nothing
                  to deliver. Its result is stored as number 2, and delivered. Now one branch waits
                  for its timer, and the main branch waits for that branch. The run is suspended.
-    an hour on   The timer fires as number 3, and resumes the task.
+    1 h later    The timer fires as number 3, and resumes the task.
     second run   "pause" asks first, and its result is available. But "charge" has the lower number,
                  so it is delivered first, as in the first run. "pause" follows in the next turn.
                  Then "mail" waits with LAST, and begins.
 
 How it is driven
 ----------------
-The conductor has no asyncio task of its own. `poke` is called after any event that may need a
+The conductor has no asyncio task of its own. `notify` is called after any event that may need a
 decision, such as a ready callback, a due timer or a reply. `_advance` then runs in the next
 iteration of the event loop. It finishes the current turn, and takes the most urgent action.
 """
@@ -67,7 +67,7 @@ import asyncio
 import contextlib
 import itertools
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextvars import copy_context
 from functools import partial
 from types import CoroutineType
@@ -76,6 +76,7 @@ from typing import Any, cast
 from taskq.client.runtime.current_run import current_workflow
 from taskq.client.runtime.real_sleep import real_sleep_async
 from taskq.functions.hooks.around import CallOutcome
+from taskq.messages.steps import LoadSteps, PutSteps
 from taskq.warning import warn_once
 from taskq.workflows.coroutines.awaiting import WaitKind, kind_of_wait
 from taskq.workflows.coroutines.branches import Branch, InOrder, Stepping, Until, current_branch
@@ -140,8 +141,9 @@ class Conductor:
         self.waiters = Waiters(run, self._order)
 
         # Whether a request to the cluster is in progress.
-        self.is_asking = False
-        # The callers of `answers`. They continue when the run has no more requests to send.
+        self.is_awaiting_reply = False
+        # The callers of `wait_for_replies`. They continue when the run has no more requests to
+        # send.
         self._reply_waiters: list[Waiter] = []
 
         # Whether a call of `_advance` is scheduled.
@@ -169,8 +171,8 @@ class Conductor:
         # The context of the conductor's own callbacks, which bypass the run's ready queue.
         self._context = copy_context()
         self._context.run(current_turns.set, None)
-        self.turns = Turns(self.loop, self.poke)
-        self.ticks = Ticks(run, self.turns, self._order, self.poke)
+        self.turns = Turns(self.loop, self.notify)
+        self.ticks = Ticks(run, self.turns, self._order, self.notify)
         self.inputs = Inputs(self)
         value, error = await self._run_main_branch(function)
         if self._unwound.is_set():
@@ -183,14 +185,14 @@ class Conductor:
             if self.turns.is_inside:
                 await real_sleep_async(0)  # The caller must not continue inside the last turn.
             if self.branches or self.is_working:
-                self.poke()
+                self.notify()
                 await self._unwound.wait()  # Running steps finish first.
             if self.branches:
                 await asyncio.wait(self.branches, timeout=UNWIND_SECS)
             run.exchange.wants_flush = True
-            await self.answers()
+            await self.wait_for_replies()
             if error is not None:
-                await self.uncaught.judge(error)
+                await self.uncaught.prevent_futile_retries(error)
         finally:
             self._unwind()
             self.turns.close()
@@ -198,7 +200,7 @@ class Conductor:
         return run.outcome(value, error)
 
     async def _run_main_branch(self, function: Callable[[], Awaitable[Any]]) -> CallOutcome:
-        branch = Branch(self._call(function), self, maker=None)
+        branch = Branch(self._call(function), self, creator=None)
         self.branches[self._main] = branch
         stop_watching = branch.watch_cancellations(self._main)
         workflow_token = current_workflow.set(self.run)
@@ -227,7 +229,7 @@ class Conductor:
 
     # --- for the code of the workflow -------------------------------------------------------------
 
-    def branch(self, coroutine: Any, make: Callable[[Branch], Task]) -> Task:
+    def branch(self, coroutine: Coroutine[Any, Any, Any], make: Callable[[Branch], Task]) -> Task:
         """Wraps a coroutine in a new branch, and returns the task that `make` creates for it."""
         self.run.steps.has_had_branches = True
         self.run.cancel.awaits_point = True
@@ -254,7 +256,7 @@ class Conductor:
             task.exception()  # Keeps asyncio from logging an error that the next run repeats.
         else:
             self.undoing.ended(task)
-        self.poke()
+        self.notify()
 
     @property
     def is_stopping(self) -> bool:
@@ -283,7 +285,10 @@ class Conductor:
 
     @property
     def has_no_order(self) -> bool:
-        """Whether no other branch, timer or callback could run before the caller continues."""
+        """Whether the caller may continue at once, because there is nothing to order.
+
+        This is true if the run has no other branch, no timer and no ready callback.
+        """
         return self.is_alone and not (self.ticks.pending or self.turns.has_callbacks)
 
     @property
@@ -323,18 +328,18 @@ class Conductor:
                 return waitable.end(run, number)
         if not isinstance(waitable, InOrder):
             self.ticks.name_timeouts(waitable.place)
-        await self.check()
+        await self.stop_if_halted()
         waiter = self.loop.create_future()
         self.waiters.add(waiter, waitable)
-        self.poke()
+        self.notify()
         try:
             value, error = await waiter
         finally:
             self.waiters.remove(waiter)
         if error is not None:
             if isinstance(error, CancelRequested):
-                current_branch.get().got_cancel()
-                await self.undoing.spare_group()
+                current_branch.get().record_cancellation()
+                await self.undoing.wait_for_group_undos()
             raise error
         return value
 
@@ -355,26 +360,26 @@ class Conductor:
 
     async def exchange(self) -> None:
         """Waits until all requests are answered. Raises CancelledError if the run has halted."""
-        await self.answers()
-        await self.check()
+        await self.wait_for_replies()
+        await self.stop_if_halted()
 
-    async def answers(self) -> None:
+    async def wait_for_replies(self) -> None:
         """Waits until all requests are answered, even if the run has halted."""
         exchange = self.run.exchange
         must_store = exchange.wants_flush and exchange.pending
-        if self.is_asking or exchange.wants_read or exchange.is_announcing or must_store:
+        if self.is_awaiting_reply or exchange.wants_read or exchange.is_announcing or must_store:
             waiter = self.loop.create_future()
             self._reply_waiters.append(waiter)
-            self.poke()
+            self.notify()
             await waiter
         else:
             exchange.wants_flush = False
 
-    async def check(self) -> None:
+    async def stop_if_halted(self) -> None:
         """If the run has halted, waits until the branch is cancelled."""
         if self.run.is_halted:
             if not self._unwound.is_set():
-                self.poke()
+                self.notify()
                 await self.loop.create_future()
             raise asyncio.CancelledError
 
@@ -388,11 +393,11 @@ class Conductor:
             self._working_count -= 1
             if not self.waiters:
                 self.lookout.reset()
-            self.poke()
+            self.notify()
 
     # --- deciding ---------------------------------------------------------------------------------
 
-    def poke(self) -> None:
+    def notify(self) -> None:
         """Schedules `_advance` for the next iteration of the loop, because something changed."""
         if not self._is_scheduled:
             self._is_scheduled = True
@@ -408,11 +413,11 @@ class Conductor:
             finally:
                 self._is_scheduled = False
             if is_over and self._take_next_action():
-                self.poke()
+                self.notify()
         finally:
             turns.is_inside = False
             if turns.can_run:
-                self.poke()
+                self.notify()
 
     def _run_turn(self) -> bool:
         """Calls the run's ready callbacks, and returns whether the turn is over."""
@@ -427,11 +432,11 @@ class Conductor:
     def _take_next_action(self) -> bool:
         """Takes the most urgent action between two turns. Returns whether there is more to do.
 
-        In order of urgency, it sends a request, resumes the callers of `answers`, unwinds a halted
-        run, or delivers an input.
+        In order of urgency, it sends a request, resumes the callers of `wait_for_replies`, unwinds
+        a halted run, or delivers an input.
         """
         run = self.run
-        if self.is_asking or self._send_request():
+        if self.is_awaiting_reply or self._send_request():
             return self.inputs.tick_before_reply()
         if self._reply_waiters:
             waiters = self._reply_waiters
@@ -453,7 +458,7 @@ class Conductor:
             return self._handle_blocked()
         if self.is_working:
             return False
-        return self._wait_in_place()
+        return self._wait_in_worker()
 
     def _handle_blocked(self) -> bool:
         """Handles a run in which no wait can end now. Returns whether there is more to do.
@@ -462,13 +467,10 @@ class Conductor:
         run, or lets it wait in its worker.
         """
         run = self.run
-        waitables = list(self.waiters.waitables.values())
-        untils = [
-            waitable
-            for waitable in waitables
-            if isinstance(waitable, Until) and not waitable.is_firm
-        ]
-        waitables = [waitable for waitable in waitables if not isinstance(waitable, Until)]
+        all_waits = self.waiters.waitables.values()
+        # An `Until` is a wait for other branches. All other waits need a result.
+        untils = [wait for wait in all_waits if isinstance(wait, Until) and not wait.is_firm]
+        waitables = [wait for wait in all_waits if not isinstance(wait, Until)]
         kinds = set() if self.is_working else set(self.kinds_of_waits().values())
         # The run is idle if only a result or a lock could make any branch continue.
         is_idle = bool(kinds) and WaitKind.OTHER not in kinds and not self.ticks.next_stored()
@@ -482,20 +484,23 @@ class Conductor:
             return True
         # Another run may hold a lock for a moment, which is not worth a suspension.
         if is_idle and (WaitKind.LOCK not in kinds or self.lookout.has_polled):
-            # If no branch has reached the stored place of a cancellation, it may now be raised
-            # elsewhere. The run then continues instead of being suspended.
+            # An earlier run may have raised CancelRequested at a place that this run has not
+            # reached. In that case, continue the run so that the exception can be raised elsewhere.
             if not run.cancel.forget_point():
                 self._warn_of_timers()
                 run.suspend(waitables, has_locks=WaitKind.LOCK in kinds)
             return True
         for waitable in waitables:
             waitable.arm(run)
-        return self._wait_in_place()
+        return self._wait_in_worker()
 
     def _release_one(self, untils: list[Until], *, awaits_results: bool) -> bool:
-        """Ends the first of these waits that no undo requires. Returns whether there was one."""
-        # A branch waits for an undo for as long as that takes. But if no branch awaits a result,
-        # they are all waiting for each other.
+        """Ends one of these waits for other branches early. Returns whether it found one.
+
+        A wait that protects an unfinished undo is not ended. `awaits_results` says whether any
+        branch is waiting for a result from the cluster.
+        """
+        # If no branch awaits a result, the branches are deadlocked, so any wait may be ended.
         branches = self.branches.values()
         is_undoing = awaits_results and any(map(self.undoing.holds_back_others, branches))
         for until in untils:
@@ -505,7 +510,7 @@ class Conductor:
                 return True
         return False
 
-    def _wait_in_place(self) -> bool:
+    def _wait_in_worker(self) -> bool:
         """Lets the run wait in its worker. Returns whether there are steps to store meanwhile."""
         exchange = self.run.exchange
         self.lookout.schedule_poll()
@@ -513,7 +518,7 @@ class Conductor:
         if not (self.waiters or self.lookout.has_waited_long):
             return False
         if not self.is_working:
-            exchange.wait_in_place()
+            exchange.ensure_begun()
             self.lookout.cancel_outside()
         exchange.wants_flush = bool(exchange.pending)
         return exchange.wants_flush
@@ -532,7 +537,7 @@ class Conductor:
         waiting = (branch for branch in kinds if branch.awaited and not branch.step)
         return any(kinds[branch] is WaitKind.OTHER for branch in waiting)
 
-    def kinds_of_waits(self, more_known: Iterable[Any] = ()) -> dict[Branch, WaitKind]:
+    def kinds_of_waits(self, more_known: Iterable[object] = ()) -> dict[Branch, WaitKind]:
         """Classifies the wait of each branch. The futures in `more_known` count as the run's."""
         known = {*self.waiters.waitables, *self.branches, *more_known}
         branches = self.branches.values()
@@ -582,9 +587,9 @@ class Conductor:
         command = self.run.exchange.request()
         if command is None:
             return False
-        self.is_asking = True
+        self.is_awaiting_reply = True
 
-        def done(reply: Any) -> None:
+        def done(reply: object) -> None:
             with contextlib.suppress(RuntimeError):  # the loop was closed
                 self.loop.call_soon_threadsafe(self._on_reply, command, reply)
 
@@ -594,7 +599,7 @@ class Conductor:
             done(error)
         return True
 
-    def _on_reply(self, command: Any, reply: Any) -> None:
-        self.is_asking = False
+    def _on_reply(self, command: PutSteps | LoadSteps, reply: object) -> None:
+        self.is_awaiting_reply = False
         self.run.exchange.answered(command, reply)
-        self.poke()
+        self.notify()

@@ -7,14 +7,15 @@ A step's function or a submit hook is a *detour*. It runs in the branch's own ta
 turns, and a replay skips it. So the branch must return to the turns at a point that a replay can
 reproduce:
 
-- If a step ends, its branch returns when the step's result is delivered.
-- In a replay, a cancelled step raises CancelledError at once. To match that, the turn that cancels
-  a running step reserves a *place* in its queue of callbacks. At that place, the turn waits for a
-  grace period so that the function can raise.
-- A function may *outlast* the grace period, or swallow the cancellation. The run then stores a
-  *mark*, and the turn continues. The branch returns with its result, or with a tick if it raises
-  later.
-- A hook that has to wait also gets a mark, and its branch returns with a tick.
+- If a step ends normally, its branch returns when the step's result is delivered.
+- If the code cancels a step, a replay raises CancelledError at once. The real function needs a
+  moment to stop. So the cancelling turn reserves a *place* in its queue of callbacks, and waits
+  there for a short grace period. The branch returns at that place.
+- A function *outlasts* its cancellation if it is too slow for the grace period, or swallows the
+  CancelledError. The run then stores a *mark*, which tells replays about this, and the turn
+  continues without the branch. The branch returns when the step's result is delivered. If the
+  function raises the CancelledError late, the branch returns with a tick.
+- If a hook has to wait, the run also stores a mark. The branch returns with a tick.
 """
 
 from __future__ import annotations
@@ -104,7 +105,7 @@ class Detour:
             await self._wait_for_place()
             self._mark_outlasted()
         if self._has_outlasted:  # Store the mark now, so that it precedes the step's result.
-            self._conductor.run.steps.keep_interruptions()
+            self._conductor.run.steps.store_interruptions()
 
     async def _come_back_cancelled(self) -> None:
         """Waits for the point at which the branch may pass on the work's CancelledError."""

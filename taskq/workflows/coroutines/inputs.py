@@ -61,7 +61,8 @@ class Inputs:
             return self._repeat_tick(stored_tick.place, stored_tick.source)
         if ready is None:
             return self.tick_if_due()
-        # Between a new step and a new tick, the older goes first, so neither starves the other.
+        # If a new step and a new tick are both ready, the older one goes first. This keeps either
+        # kind from starving the other.
         is_new_step = number >= LAST
         if is_new_step and self.tick_if_due(older_than=ready.order):
             return True
@@ -107,7 +108,10 @@ class Inputs:
     # --- ticks ------------------------------------------------------------------------------------
 
     def _repeat_tick(self, place: TickPlace, source: Source) -> bool:
-        """Fires a stored tick. Returns False if it is too early, which delays later inputs too."""
+        """Fires a stored tick, and returns True.
+
+        Returns False if the tick cannot fire yet. All later inputs then have to wait, too.
+        """
         conductor = self._conductor
         clock = self._ticks.clock
         if isinstance(source, Timer):
@@ -123,11 +127,14 @@ class Inputs:
         return True
 
     def tick_if_due(self, older_than: int = LAST) -> bool:
-        """Fires a new tick. Returns whether there was one."""
+        """Fires a new tick, if one is due. Returns whether it did.
+
+        `older_than` is a position in the order of creation. A newer timer or call does not fire.
+        """
         source = self._ticks.next_new()
         if source is None or source.order > older_than:
             return False
-        self.tick(self._ticks.take_with(source))
+        self.tick(self._ticks.take_simultaneous(source))
         return True
 
     def tick(self, batch: list[Source]) -> None:

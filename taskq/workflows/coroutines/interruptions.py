@@ -98,8 +98,8 @@ async def _hold_back(conductor: Conductor, number: int) -> None:
 def _noted_timers(conductor: Conductor, stored: Interrupted, end: float) -> list[Timer]:
     """Returns the timers that match the descriptions which version 0.4.0 has stored.
 
-    If the earlier run had fired more timers by then than this run has, returns the first sleep that
-    ends before `end` instead.
+    This run may have fired fewer timers than the earlier run had at the interruption. To catch up,
+    the result is then the first sleep that ends before the time `end`.
     """
     if conductor.ticks.fired_timer_count < stored.fired_count:
         sleep = _first_sleep(conductor, end)
@@ -119,7 +119,11 @@ def _noted_timers(conductor: Conductor, stored: Interrupted, end: float) -> list
 
 
 def _next_timer(conductor: Conductor, stored: Interrupted, end: float) -> list[Timer]:
-    """Returns the first timeout around the step, or the first sleep that ends before `end`."""
+    """Guesses the timer that has caused an interruption. Returns it in a list, which may be empty.
+
+    The candidates are the first timeout around the step, and the first sleep that ends before
+    `end`.
+    """
     timeout = sorted(current_branch.get().timers(), key=_DUE)[:1]
     sleep = _first_sleep(conductor, end)
     if stored.has_ticks:

@@ -3,6 +3,9 @@
 The workflow's asyncio tasks are its *branches*. The workflow stays in its worker while a branch
 runs a step, or waits for something that taskq does not control, such as a socket. The cluster does
 not notify a running workflow, so the run has to poll.
+
+A *run* is one call of the workflow's function, and the *conductor* schedules its branches. A
+*shielded* branch or wait is protected from the workflow's cancellation.
 """
 
 from __future__ import annotations
@@ -82,7 +85,7 @@ class Lookout:
                 run.exchange.wants_read = True
             if not conductor.is_working and self._held_up_secs < HELD_UP_SECS:
                 self._count_held_up_time(secs)
-        conductor.poke()
+        conductor.notify()
 
     def _count_held_up_time(self, secs: float) -> None:
         """Counts the time if a branch waits outside of taskq, and reports it at the limit."""
@@ -105,12 +108,12 @@ class Lookout:
             _log.warning("Task %s %s %s", context.name, context.id, text)
 
     def cancel_outside(self) -> None:
-        """Raises a due cancellation in a branch that has waited outside of taskq for a second.
+        """Raises a pending cancellation in a branch that has waited outside of taskq too long.
 
         Called when no step is running, and no wait in taskq can be cancelled. A short wait is not
         interrupted, because the next step is a better place for the cancellation.
         """
-        if self.has_waited_long and self._run.cancel.ends_outside():
+        if self.has_waited_long and self._run.cancel.is_due_outside():
             kinds = self._conductor.kinds_of_waits()
             # The remaining branches may all be waiting for each other.
             is_stuck = not self._conductor.has_waits and set(kinds.values()) == {WaitKind.KNOWN}
@@ -121,7 +124,7 @@ class Lookout:
     def cancel_at_lock(self, main: Branch) -> bool:
         """Raises the cancellation in a branch that waits for a lock, an event or a queue.
 
-        This applies only if each branch that waits in taskq is in a shielded wait for a signal.
+        This applies only if the run's other waits are all for signals, and are shielded.
         Returns whether the cancellation was raised.
         """
         conductor = self._conductor
@@ -129,7 +132,7 @@ class Lookout:
             return False
         waitables = filter(None, map(conductor.waitable_of, conductor.branches.values()))
         awaits_only_signals = all(waitable.is_listening for waitable in waitables)
-        if not (awaits_only_signals and self._run.cancel.ends_outside()):
+        if not (awaits_only_signals and self._run.cancel.is_due_outside()):
             return False
         for branch, kind in conductor.kinds_of_waits().items():
             if kind is WaitKind.LOCK and self._cancel(branch):
@@ -145,7 +148,7 @@ class Lookout:
         if not is_waiting or branch.shield >= Shield.STEPS or branch.is_handling():
             return False
         with contextlib.suppress(Suspended):
-            branch.interrupt(self._run.cancel.raised(OUTSIDE, OUTSIDE))
+            branch.interrupt(self._run.cancel.error_at(OUTSIDE, OUTSIDE))
         self.reset()
-        self._conductor.poke()
+        self._conductor.notify()
         return True

@@ -84,7 +84,7 @@ class Pauses:
         is_new = name not in run.history.steps
         was_raised = run.cancel.is_raised
         if is_new:
-            run.steps.keep_interruptions(name)
+            run.steps.store_interruptions(name)
         try:
             if self._is_stored(name):
                 await self._wait_for_note(name)
@@ -113,13 +113,13 @@ class Pauses:
     async def submit(self, name: str, make: Callable[[], Awaitable[T]]) -> T:
         """Pauses if necessary, and then awaits `make`, which creates the step's children.
 
-        There is no pause on an older cluster, where a cancellation in the meantime would drop an
-        undo.
+        On an older cluster, the submit never pauses. There, the undo would be lost if the workflow
+        were cancelled during the pause.
         """
         conductor = self._conductor
         run = self._run
-        await conductor.check()
-        has_other_work = not conductor.is_alone or conductor.undoing.lingering
+        await conductor.stop_if_halted()
+        has_other_work = not conductor.is_alone or conductor.undoing.cancelled_threads
         if not has_other_work or run.lacks(SHIELDED_CHILDREN):
             return await make()
         branch = current_branch.get()

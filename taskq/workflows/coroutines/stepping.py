@@ -35,7 +35,7 @@ from taskq.workflows.coroutines.watched_threads import WatchedCall
 from taskq.workflows.runs.attempts import Attempts, StepOptions
 from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.history import LAST, STEP, Interrupted
-from taskq.workflows.runs.refused_sends import pass_failed_send
+from taskq.workflows.runs.refused_sends import skip_failed_send
 from taskq.workflows.runs.results import schema_of_step, step_value
 from taskq.workflows.runs.send_attempts import SendAttempts
 from taskq.workflows.runs.values import UNSET
@@ -47,16 +47,16 @@ class _Call(NamedTuple):
     """The function of a step, with its arguments."""
 
     function: Function
-    args: Sequence[Any]
-    kwargs: Mapping[str, Any]
+    args: Sequence[object]
+    kwargs: Mapping[str, object]
 
 
 async def step_in_branch(
     name: str,
     function: Function,
-    args: Sequence[Any],
-    kwargs: Mapping[str, Any],
-    returns: Any,
+    args: Sequence[object],
+    kwargs: Mapping[str, object],
+    returns: object,
     options: StepOptions,
 ) -> Any:
     """Implements `taskq.step_async`: returns the step's result, running the step if it is new."""
@@ -64,12 +64,12 @@ async def step_in_branch(
     run = conductor.run
     name = run.names.take(name, run.names.calls.describe(function, args, kwargs))
     if run.is_halted:
-        await conductor.check()
+        await conductor.stop_if_halted()
     if options.is_send:
-        name = pass_failed_send(run, name)
+        name = skip_failed_send(run, name)
     stored = run.steps.use(name, STEP, is_checked=True)
     schema = schema_of_step(run, function, returns)
-    is_shielded = run.cancel.spares(name)
+    is_shielded = run.cancel.shields_step(name)
     is_interrupted = name in run.history.interruptions
     branch = current_branch.get()
     branch.last_step = name
@@ -122,7 +122,7 @@ async def _new_step(conductor: Conductor, attempts: Attempts, detour: Detour, ca
             await conductor.exchange()
             if attempts.backoff is None:
                 stored = attempts.stored()
-                await conductor.check()
+                await conductor.stop_if_halted()
                 # Pending timers do not matter here, because a result always precedes a new timer.
                 if not conductor.is_alone or conductor.turns.has_callbacks:
                     await conductor.wait(InOrder(name, stored.number))
@@ -135,6 +135,7 @@ async def _new_step(conductor: Conductor, attempts: Attempts, detour: Detour, ca
 
 
 async def _await_attempt(conductor: Conductor, attempts: Attempts) -> None:
+    """Waits out any backoff, and then waits until the next attempt may begin."""
     if attempts.backoff is not None:
         current_branch.get().stepping = Stepping.BACKING_OFF
         await conductor.wait(attempts.backoff)
@@ -151,9 +152,9 @@ async def _begin(conductor: Conductor, name: str, *, is_shielded: bool) -> None:
         is_shielded = True
         branch.stepping = Stepping.BEGUN
     # At first, this is true only if an earlier run has raised the cancellation at this step.
-    is_cancellation_due = cancel.ends(name, number=0, is_shielded=True)
+    is_cancellation_due = cancel.is_due_at(name, number=0, is_shielded=True)
     while True:
-        if is_cancellation_due or not conductor.has_no_order or conductor.undoing.lingering:
+        if is_cancellation_due or not conductor.has_no_order or conductor.undoing.cancelled_threads:
             # This wait raises CancelRequested if that is due.
             await conductor.wait(InOrder(name, LAST, is_shielded=is_shielded))
             if is_undo or not is_shielded:
@@ -161,11 +162,12 @@ async def _begin(conductor: Conductor, name: str, *, is_shielded: bool) -> None:
             if is_undo and name not in cancel.undos:
                 # The workflow was cancelled meanwhile, and the step no longer counts as an undo.
                 await conductor.undoing.give_way(is_shielded=False)
-        run.steps.keep_interruptions()
+        run.steps.store_interruptions()
         run.prepare_step()
         await conductor.exchange()
         if not is_shielded and cancel.due_number:
-            # The replay is over, so no branch will reach a stored place of the cancellation.
+            # The replay is over. If an earlier run raised the cancellation elsewhere, no branch
+            # will reach that place any more.
             cancel.forget_point()
         is_cancellation_due = not is_shielded and bool(cancel.due_number)
         if not is_cancellation_due:
@@ -179,7 +181,7 @@ async def _attempt(conductor: Conductor, attempts: Attempts, detour: Detour, cal
     with conductor.working():
         await detour.perform(_call_function(conductor, attempts, call))
         if attempts.error is not None:
-            await conductor.answers()
+            await conductor.wait_for_replies()
         attempts.store()
 
 
@@ -205,7 +207,7 @@ def _call_with_limit(limit_ms: int, call: Callable[[], Any]) -> Any:
     return call_within(limit_ms, call, ThreadInterruption())
 
 
-async def awaited_within(value: Any, limit_ms: int | None) -> Any:
+async def awaited_within(value: object, limit_ms: int | None) -> Any:
     """Awaits a step function's return value within the time limit, if it needs awaiting."""
     if limit_ms and inspect.isawaitable(value):
         return await await_within(limit_ms, awaited_within(value, None))
@@ -251,13 +253,13 @@ def _track_cancelled_thread(
     undoing = conductor.undoing
     working = ExitStack()
     working.enter_context(conductor.working())
-    undoing.lingering[attempts.name] = current_branch.get()
+    undoing.cancelled_threads[attempts.name] = current_branch.get()
 
     def end(_: object = None) -> None:
         """Stops tracking the thread. Called when it ends, and when the time is up."""
         timer.cancel()
         with working, suppress(Suspended):
-            branch = undoing.lingering.pop(attempts.name, None)  # None in the second call.
+            branch = undoing.cancelled_threads.pop(attempts.name, None)  # None in the second call.
             if branch is None or conductor.is_stopping:
                 return
             if not ended.done():
@@ -265,9 +267,9 @@ def _track_cancelled_thread(
                 return
             attempts.value, error = ended.result()
             is_done = error is None and not inspect.isawaitable(attempts.value)
-            # Store finished work, so that a retry of the run does not repeat it. A test that
-            # replays
-            # after each step does not store it, because the step must time out again there.
+            # Store finished work, so that a retry of the run does not repeat it. The exception is a
+            # test that replays the workflow after each step. In that replay, the step must time out
+            # again.
             if is_done and not conductor.run.host.replays:
                 attempts.store()
 

@@ -20,6 +20,7 @@ from taskq.workflows.coroutines.branches import Branch
 from taskq.workflows.runs.run import running_workflow
 
 Task = asyncio.Task[Any]
+AnyCoroutine = Coroutine[Any, Any, Any]
 Factory = Callable[..., Task]
 
 # The loops that have our task factory.
@@ -32,11 +33,11 @@ class _Conductor(Protocol):
     loop: asyncio.AbstractEventLoop
     task_maker: TaskMaker
 
-    def branch(self, coroutine: Any, make: Callable[[Branch], Task]) -> Task: ...
+    def branch(self, coroutine: AnyCoroutine, make: Callable[[Branch], Task]) -> Task: ...
 
 
 class OrderedTask(asyncio.Task[Any]):
-    """A task that has the same place in a set in every run."""
+    """A task with a reproducible hash, so that sets of tasks have the same order in every run."""
 
     def __init__(self, branch: Branch, serial: int, **options: Any) -> None:
         self._serial = serial
@@ -55,9 +56,11 @@ class TaskMaker:
         # workflow starts at another number to avoid collisions.
         self._serials = itertools.count(int.from_bytes(task_id[-4:]) << 16)
         # The tasks that `as_completed` has yet to ask for, by their coroutines.
-        self._made_early: dict[Any, Task] = {}
+        self._made_early: dict[AnyCoroutine, Task] = {}
 
-    def make(self, coroutine: Any, other_factory: Factory | None, options: dict[str, Any]) -> Task:
+    def make(
+        self, coroutine: AnyCoroutine, other_factory: Factory | None, options: dict[str, Any]
+    ) -> Task:
         """Returns the task for a coroutine. `other_factory` is the application's task factory.
 
         `asyncio.as_completed` asks for its tasks in the order of a set. So its first request
@@ -70,7 +73,9 @@ class TaskMaker:
             return self._made_early.pop(coroutine)
         return self._make(coroutine, other_factory, options)
 
-    def _make(self, coroutine: Any, other_factory: Factory | None, options: dict[str, Any]) -> Task:
+    def _make(
+        self, coroutine: AnyCoroutine, other_factory: Factory | None, options: dict[str, Any]
+    ) -> Task:
         loop = self._conductor.loop
         if other_factory is not None:
             return self._conductor.branch(coroutine, partial(other_factory, loop, **options))
@@ -89,7 +94,7 @@ def install_task_factory(loop: asyncio.AbstractEventLoop) -> None:
     other_factory = cast("Factory | None", loop.get_task_factory())
 
     def factory(
-        own_loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, Any], **options: Any
+        own_loop: asyncio.AbstractEventLoop, coroutine: AnyCoroutine, **options: Any
     ) -> Task:
         run = running_workflow()
         conductor = cast("_Conductor | None", None if run is None else run.conductor)

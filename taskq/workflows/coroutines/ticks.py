@@ -8,7 +8,8 @@ The run stores each tick with the number of the last result before it. A replay 
 the same result, regardless of the time.
 
 A later run recognizes a source by its name. A timeout is named after the first step or wait inside
-it. Any other source is named after the last step of its branch. So a deploy may move code around.
+it. Any other source is named after the last step of its branch. Names do not depend on line
+numbers, so they stay valid if a deploy moves code.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import asyncio
 import heapq
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Executor
 from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, NamedTuple
@@ -53,20 +55,20 @@ class _TimerHandle(asyncio.TimerHandle):
 class Ticks:
     """The sources of one run.
 
-    `order` numbers the run's sources and waits. `poke` is called when a tick may be due.
+    `order` numbers the run's sources and waits. `notify` is called when a tick may be due.
     """
 
     def __init__(
-        self, run: Run, turns: Turns, order: Iterator[int], poke: Callable[[], None]
+        self, run: Run, turns: Turns, order: Iterator[int], notify: Callable[[], None]
     ) -> None:
         self._run = run
         self._turns = turns
         self._order = order
-        self._poke = poke
+        self._notify = notify
         self._hooks = turns.hooks
-        self.clock = Clock(turns.hooks, poke)
+        self.clock = Clock(turns.hooks, notify)
         # The sources that have neither fired nor been cancelled, with the futures that they set.
-        self.pending: dict[Source, Any] = {}
+        self.pending: dict[Source, asyncio.Future[Any] | None] = {}
         # An ordered set of the pending sources that were created in this turn.
         self._new: dict[Source, None] = {}
         # An ordered set of the pending sources whose work has ended.
@@ -77,7 +79,7 @@ class Ticks:
         # The number of the result that preceded the last replayed tick.
         self.position = 0
         self.fired_timer_count = 0
-        # How often each branch has read the clock in this turn since the last new timer.
+        # How often each branch has read the clock. Reset by a new timer and by the end of a turn.
         self._clock_reads: Counter[object] = Counter()
         # These methods replace those of the event loop during a turn. A step or another thread may
         # call them during that time. Such calls are passed on to the real loop.
@@ -99,14 +101,20 @@ class Ticks:
             self.clock.catch_up()  # A busy loop would never end if the time stood still.
         return self.clock.now
 
-    def _call_later(self, delay: float, callback: Any, *args: Any, **options: Any) -> Any:
+    def _call_later(
+        self, delay: float, callback: Callable[..., object], *args: Any, **options: Any
+    ) -> asyncio.TimerHandle:
         if not self._turns.is_current:
             return self._hooks.call_later(delay, callback, *args, **options)
         return self._call_at(self.clock.now + delay, callback, *args, **options)
 
     def _call_at(
-        self, when: float, callback: Any, *args: Any, context: Context | None = None
-    ) -> Any:
+        self,
+        when: float,
+        callback: Callable[..., object],
+        *args: Any,
+        context: Context | None = None,
+    ) -> asyncio.TimerHandle:
         if not self._turns.is_current:
             return self._hooks.call_at(when, callback, *args, context=context)
         self._clock_reads.clear()
@@ -130,7 +138,9 @@ class Ticks:
         self.clock.schedule(timer, self.clock.elapsed + length)
         return handle
 
-    def _run_in_executor(self, executor: Any, function: Any, *args: Any) -> Any:
+    def _run_in_executor(
+        self, executor: Executor | None, function: Callable[..., object], *args: Any
+    ) -> asyncio.Future[Any]:
         """Starts a call in a thread. Returns a future that gets the outcome at the call's tick."""
         start = partial(self._hooks.run_in_executor, executor, function, *args)
         if not self._turns.is_current or current_branch.get(None) is None:
@@ -160,20 +170,22 @@ class Ticks:
         finally:
             self._remove(source)
 
-    def _add_work(self, kind: str, future: Any, callback: Callable[[], None]) -> Source:
+    def _add_work(
+        self, kind: str, future: asyncio.Future[Any], callback: Callable[[], None]
+    ) -> Source:
         handle = asyncio.Handle(callback, (), self._turns.loop)
         source = Source(current_branch.get(), next(self._order), handle, kind)
         self._add(source, future)
         return source
 
-    def _add(self, source: Source, future: Any) -> None:
+    def _add(self, source: Source, future: asyncio.Future[Any] | None) -> None:
         self.pending[source] = future
         self._new[source] = None
 
     def _end(self, source: Source) -> None:
         if source in self.pending:
             self._ended[source] = None
-            self._poke()
+            self._notify()
 
     def has_ended(self, source: Source) -> bool:
         """Returns whether the work of a source has ended, so that its tick may fire."""
@@ -244,10 +256,10 @@ class Ticks:
         """Returns work that has ended, or else a timer that is due."""
         return next(iter(self._ended), None) or self.clock.first_due()
 
-    def take_with(self, source: Source) -> list[Source]:
+    def take_simultaneous(self, source: Source) -> list[Source]:
         """Returns the source that `next_new` has found, with any timers of the same deadline."""
         if isinstance(source, Timer):
-            return [*self.clock.take_with(source)]
+            return [*self.clock.take_simultaneous(source)]
         return [source]
 
     def record(self, batch: list[Source], after: int) -> None:

@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import Executor
 from contextvars import Context, ContextVar
 from typing import Any, Final
 
@@ -74,7 +75,7 @@ class LoopHooks:
             self._installed.clear()
             self.restore(names)
 
-    def replace(self, methods: Mapping[str, Any]) -> None:
+    def replace(self, methods: Mapping[str, object]) -> None:
         """Overrides methods of the loop, by name."""
         vars(self._loop).update(methods)
 
@@ -89,11 +90,15 @@ class LoopHooks:
             else:
                 attributes.pop(name, None)
 
-    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> asyncio.Future[Any]:
+    def run_in_executor(
+        self, executor: Executor | None, func: Callable[..., object], *args: object
+    ) -> asyncio.Future[Any]:
         """Calls the original method, and tracks the call so that compensation can wait for it."""
         return run_watched(self._run_in_executor, executor, func, *args)
 
-    def _route(self, callback: Any, *args: Any, context: Context | None = None) -> Any:
+    def _route(
+        self, callback: Callable[..., object], *args: Any, context: Context | None = None
+    ) -> asyncio.Handle:
         """Replaces `loop.call_soon`. Adds the callback to its run's queue, if it has a run."""
         turns = current_turns.get() if context is None else context.get(current_turns)
         if turns is None or turns.hooks is not self or not turns.is_open:
@@ -104,11 +109,11 @@ class LoopHooks:
 
 
 class Turns:
-    """The queue of one run's callbacks. It calls `poke` whenever callbacks become ready."""
+    """The queue of one run's callbacks. It calls `notify` whenever callbacks become ready."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, poke: Callable[[], None]) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, notify: Callable[[], None]) -> None:
         self.loop = loop
-        self._poke = poke
+        self._notify = notify
         self.hooks = LoopHooks.add_run(loop)
         self.is_open = True
         # Whether a turn is executing, so that new callbacks belong to that turn.
@@ -141,7 +146,7 @@ class Turns:
             self._ready.append(handle)
         else:
             self._arrived.append(handle)
-        self._poke()
+        self._notify()
 
     def call_next(self, callback: Callable[[], None]) -> None:
         """Puts a callback at the front of the current turn's queue."""
@@ -160,7 +165,7 @@ class Turns:
     def release(self) -> None:
         """Lets a paused turn continue."""
         self._is_held = False
-        self._poke()
+        self._notify()
 
     def run(self, methods: Mapping[str, Callable[..., Any]]) -> bool:
         """Calls the queued callbacks, and returns whether the turn is over.

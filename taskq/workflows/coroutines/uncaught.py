@@ -1,9 +1,9 @@
-"""Prevents the retries of a workflow that fails with a timeout which every retry would repeat.
+"""Prevents pointless retries of a workflow that has failed with an asyncio timeout.
 
 A timeout of asyncio *interrupts* a step by cancelling it. If the code then continues, for example
 to report the timeout, the interruption is stored, and every replay repeats it (`interruptions.py`).
-The timeout has become a stored error like `StepFailed`. If it leaves the workflow's function, the
-task dies without retries.
+A retry would therefore time out in the same way. So if the workflow does not catch such a timeout,
+its task fails permanently.
 
 `wait_for`, `asyncio.timeout` and anyio replace the CancelledError with a TimeoutError. This module
 finds the interrupted step through the `__context__` of that TimeoutError.
@@ -40,13 +40,13 @@ class UncaughtTimeouts:
     def interrupted(self, branch: Branch, error: asyncio.CancelledError) -> None:
         """Records that the workflow's code has cancelled the step of one of its asyncio tasks."""
         self._steps[error].append(branch.step)
-        for maker in branch.lineage():
+        for creator in branch.lineage():
             # A cancelled task group passes new exceptions to its tasks. So the exceptions of all
             # cancelled ancestors are linked to this step, too.
-            if maker.cancellation is not None and self._conductor.task_of(maker).cancelling():
-                self._steps[maker.cancellation].append(branch.step)
+            if creator.cancellation is not None and self._conductor.task_of(creator).cancelling():
+                self._steps[creator.cancellation].append(branch.step)
 
-    async def judge(self, error: BaseException) -> None:
+    async def prevent_futile_retries(self, error: BaseException) -> None:
         """Prevents retries if the function's exception comes from a stored interruption.
 
         In that case, the exception also gets a note with the command that repeats the step.
@@ -86,7 +86,7 @@ class UncaughtTimeouts:
         exchange = self._run.exchange
         if exchange.page is None:  # A read tells whether the task has a parent.
             exchange.wants_read = True
-            await self._conductor.answers()
+            await self._conductor.wait_for_replies()
         advice = f"in the interrupted step {name!r}; only {self._command(name)} repeats it"
         if exchange.page is not None and exchange.page.parent:
             parent = UUID(bytes=exchange.page.parent)

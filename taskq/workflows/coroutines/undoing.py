@@ -1,23 +1,28 @@
 """Keeps the asyncio tasks of a workflow from disturbing compensation in exception handlers.
 
-The tasks are called *branches*, and the branch that created a task is its *maker*. In this module,
-an *undo* is a step or child in an exception handler or under `taskq.shield()`. *The cancellation*
-is the exception CancelRequested, as opposed to asyncio's CancelledError.
+The tasks are called *branches*, and the branch that created a task is its *creator*. In this
+module, an *undo* is a step or child in an exception handler or under `taskq.shield()`. *The
+cancellation* is the exception CancelRequested, as opposed to asyncio's CancelledError.
 
 When a task in a `gather` fails, asyncio lets its siblings continue. They could then do work that
-the undo has just reversed. When a maker fails, its tasks are cut off, perhaps in the middle of an
+the undo has just reversed. When a creator fails, its tasks are cut off, perhaps in the middle of an
 undo. Three rules prevent both problems:
 
 - Rule 1: An undo waits for the steps that the other members of a failed `gather` have already
   called. It also waits for cancelled steps that are still running.
-- Rule 2: Those members begin no new work during the steps of the undo. After the cancellation, they
-  wait until the whole handler has ended. After an ordinary error they do not, because the handler
-  may need them, or expect them to finish.
+- Rule 2: Those members begin no new work while the undo's steps run. If the failure is the
+  cancellation, they also wait until the whole handler has ended. After an ordinary error they
+  continue sooner, because the handler may be waiting for them.
 - Rule 3: An exception leaves a branch only when none of its siblings is undoing.
 
-A branch is *undoing* under `taskq.shield()`, and while rule 1 delays its submit. After the
-cancellation, it is also undoing while it is in a shielded step, or waits in a handler of the
-cancellation. Any other handler may be a fallback, which must be stopped.
+A branch counts as *undoing* in these cases:
+
+- It is inside `taskq.shield()`.
+- It is submitting an undo, and rule 1 is delaying that submit.
+- The cancellation has been raised, and the branch is in a shielded step.
+- It is waiting inside a handler for the cancellation.
+
+Other exception handlers do not count. They may contain a fallback, which must be stopped.
 
 Released programs depend on these rules, so do not change them (see `taskq/workflows/inferred/`).
 """
@@ -58,7 +63,7 @@ OVERTAKE_SECS = 15.0
 
 _log = logging.getLogger("taskq.worker")
 
-Makers = tuple[Branch, ...]
+Creators = tuple[Branch, ...]
 
 
 class Undoing:
@@ -70,18 +75,18 @@ class Undoing:
         # An event counter. It orders the creation of branches, their steps and their failures.
         self.clock = itertools.count(1)
         # The cancelled steps whose threads are still running, with their branches.
-        self.lingering: dict[str, Branch] = {}
+        self.cancelled_threads: dict[str, Branch] = {}
         # The running steps for which an undo has stopped waiting.
         self._overtaken: set[str] = set()
         # The conditions that end the waits of rule 3, keyed by the arguments of `_has_no_undo`.
         # They are cached so that the members of a large `gather` share one condition.
         self._hold_conditions: dict[tuple[Branch, bool], Callable[[], bool]] = {}
         # The cached conditions that end the waits of rule 2.
-        self._pause_conditions: dict[Makers, Callable[[], bool]] = {}
+        self._pause_conditions: dict[Creators, Callable[[], bool]] = {}
         # For each step of an undo, the time at which rule 2 stops waiting for it.
         self._pause_deadlines: dict[str, float] = {}
-        # If the cancellation has ended a branch since the last result: that branch's maker, and the
-        # value of `clock` at that moment.
+        # Set while the cancellation is propagating from a branch that it has ended. It holds that
+        # branch's creator, and the value of `clock` when the branch ended.
         self._propagating_cancel: tuple[Branch | None, int] | None = None
         # The last task outside of task groups that has ended with the cancellation.
         self._cancelled_task: asyncio.Task[Any] | None = None
@@ -90,9 +95,9 @@ class Undoing:
     def undoes(self, branch: Branch, is_inside_shield: bool = False) -> bool:
         """Returns whether a branch is undoing now.
 
-        `is_inside_shield` says that the failed branch, which would wait for this one, is under
-        `taskq.shield()` too. A shielded wait does not count then, because the failure may be the
-        only thing that ends it.
+        Rule 3 asks this on behalf of a failed sibling. `is_inside_shield` says that this sibling is
+        inside `taskq.shield()` too. In that case, a shielded wait does not count as undoing,
+        because it may never end unless the sibling's exception propagates.
         """
         cancel = self._run.cancel
         if branch.step:
@@ -125,15 +130,19 @@ class Undoing:
         return not (is_ending or isinstance(error, SoftTimeout))
 
     def holds_back_others(self, branch: Branch) -> bool:
-        """Returns whether paused branches keep waiting for this branch when the run is idle.
+        """Returns whether the branches that rule 2 has paused must keep waiting for this branch.
 
-        They are normally released then, because the handler may be waiting for them. That cannot be
-        so if the handler is waiting for its own child.
+        When no branch can continue, paused branches are normally released, in case the handler is
+        waiting for them. They are not released while this branch is undoing, or is waiting for a
+        child that its handler has submitted.
         """
         return self._awaits_prompt_child(branch) or self.undoes(branch)
 
     def _awaits_prompt_child(self, branch: Branch) -> bool:
-        """Returns whether a branch awaits a shielded child that is an undelayed, plain task."""
+        """Returns whether a branch is waiting for a shielded, *prompt* child.
+
+        A child is prompt if it has no delay and is not a workflow.
+        """
         waitable = self._conductor.waitable_of(branch)
         if waitable is None:
             return False
@@ -145,19 +154,20 @@ class Undoing:
     def failed(self, error: BaseException) -> None:
         """Records that the current branch is ending with an exception."""
         if self._run.cancel.is_in(error):
-            self._propagating_cancel = current_branch.get().maker, next(self.clock)
+            self._propagating_cancel = current_branch.get().creator, next(self.clock)
             task = asyncio.current_task()
             if not is_in_group(task):  # A task group always passes the exception on.
                 self._cancelled_task = task
                 self._was_cancelled_task_awaited = is_awaited(task)
 
     def has_cancelled_sibling(self, branch: Branch) -> bool:
-        """Returns whether the cancellation has ended a sibling, and is on its way to the maker."""
+        """Returns whether a sibling has raised the cancellation, which is still propagating."""
         if self._propagating_cancel is None:
             return False
-        maker, order = self._propagating_cancel
+        creator, order = self._propagating_cancel
         return any(
-            ancestor.maker is maker and ancestor.made_at < order for ancestor in branch.lineage()
+            ancestor.creator is creator and ancestor.made_at < order
+            for ancestor in branch.lineage()
         )
 
     def ended(self, task: asyncio.Task[Any]) -> None:
@@ -170,8 +180,8 @@ class Undoing:
         error = task.exception()
         if error:
             cancel = self._run.cancel
-            cancel.drop(error, is_awaited=self._was_cancelled_task_awaited)
-            watch_exception(task, lambda retrieved: cancel.give([retrieved]))
+            cancel.record_ended_branch(error, is_awaited=self._was_cancelled_task_awaited)
+            watch_exception(task, lambda retrieved: cancel.record_received([retrieved]))
 
     def settle(self) -> None:
         """Records that all branches are waiting, so no exception is propagating any more."""
@@ -189,21 +199,21 @@ class Undoing:
             has_waited = await self._await_steps(branch)
             self._pause_deadlines[branch.step] = self._run.host.clock() + self.wait_secs()
             return has_waited
-        makers = _failed_makers(branch)
-        if self._may_continue(makers) or self._is_awaited(branch):
+        creators = _failed_creators(branch)
+        if self._may_continue(creators) or self._is_awaited(branch):
             return False
-        is_over = self._pause_conditions.setdefault(makers, partial(self._may_continue, makers))
+        is_over = self._pause_conditions.setdefault(creators, partial(self._may_continue, creators))
         branch.called_at = sys.maxsize  # No undo may wait for this step, even after a new failure.
         await self._conductor.wait(Until(is_over))
         if branch.step:
             await self._conductor.wait(InOrder("", LAST))
-        if makers != _failed_makers(branch):
+        if creators != _failed_creators(branch):
             await self.give_way(is_shielded=False)
         return True
 
-    def _may_continue(self, makers: Makers) -> bool:
-        """Returns whether the branches that rule 2 has paused for these makers may continue."""
-        if not any(maker.holding_count or maker.is_handling() for maker in makers):
+    def _may_continue(self, creators: Creators) -> bool:
+        """Returns whether the branches that rule 2 has paused for these creators may continue."""
+        if not any(creator.holding_count or creator.is_handling() for creator in creators):
             return True
         run = self._run
         branches = self._conductor.branches.values()
@@ -221,8 +231,10 @@ class Undoing:
         """
         if self._run.cancel.is_raised or not branch.step:
             return branch.stepping is Stepping.BEGUN
-        makers = itertools.islice(branch.lineage(), 1, None)
-        was_called_before_failure = any(branch.called_at < maker.failed_at for maker in makers)
+        creators = itertools.islice(branch.lineage(), 1, None)
+        was_called_before_failure = any(
+            branch.called_at < creator.failed_at for creator in creators
+        )
         return was_called_before_failure or branch.stepping is not Stepping.NOT_BEGUN
 
     async def _await_steps(self, undo: Branch) -> bool:
@@ -254,7 +266,7 @@ class Undoing:
 
         if is_over():
             return False
-        timer = clock.call_later(secs, self._conductor.poke)
+        timer = clock.call_later(secs, self._conductor.notify)
         try:
             await self._conductor.wait(Until(is_over, is_firm=True))
         finally:
@@ -270,7 +282,7 @@ class Undoing:
         """Returns the steps that the undos of these handlers wait for, each with its branch."""
 
         def is_affected_member(branch: Branch) -> bool:
-            return branch.maker in handlers and self._is_affected(branch)
+            return branch.creator in handlers and self._is_affected(branch)
 
         steps = []
         for branch in self._conductor.branches.values():
@@ -289,22 +301,26 @@ class Undoing:
         for timer in self._conductor.ticks.clock.timers:
             owner = timer.branch
             is_first_sleep = timer.is_sleep and timer is owner.first_timer and not owner.called_at
-            if is_first_sleep and owner.maker in ancestors and not is_gathered(owner.task):
+            if is_first_sleep and owner.creator in ancestors and not is_gathered(owner.task):
                 deadlines.append(timer)
         return deadlines
 
     def _cancelled_steps(self, handlers: set[Branch]) -> set[str]:
         """Returns the cancelled steps that still run in these branches or their descendants."""
         in_threads = {
-            name for name, branch in self.lingering.items() if handlers & set(branch.lineage())
+            name
+            for name, branch in self.cancelled_threads.items()
+            if handlers & set(branch.lineage())
         }
         in_coroutines: set[str] = set()
         for handler in handlers:
-            in_coroutines.update(branch.step for branch in handler.at_work if branch.is_cancelled)
+            in_coroutines.update(
+                branch.step for branch in handler.working_descendants if branch.is_cancelled
+            )
         return in_threads | (in_coroutines - self._overtaken)
 
     def _is_running(self, name: str) -> bool:
-        return name in self.lingering or name in self._run.steps.running
+        return name in self.cancelled_threads or name in self._run.steps.running
 
     def _is_affected(self, branch: Branch) -> bool:
         """Returns whether the failure affects a branch.
@@ -350,16 +366,16 @@ class Undoing:
 
         Returns a coroutine that waits and then raises the exception, or None if no wait is needed.
         """
-        maker = branch.maker or branch
-        maker.failed_at = next(self.clock)
+        creator = branch.creator or branch
+        creator.failed_at = next(self.clock)
         if self._run.is_halted or self._conductor.is_alone:
             return None
         is_inside_shield = branch.shield == Shield.ALL
-        key = maker, is_inside_shield
+        key = creator, is_inside_shield
         is_over = self._hold_conditions.setdefault(key, partial(self._has_no_undo, *key))
         if is_over() and not self._may_cut_off_shield(branch):
             return None
-        return self._raise_later(maker, error, is_over)
+        return self._raise_later(creator, error, is_over)
 
     def _may_cut_off_shield(self, branch: Branch) -> bool:
         """Returns whether a sibling in the branch's task group has not started yet.
@@ -370,24 +386,24 @@ class Undoing:
         if not (self._run.undos.named_tasks and is_in_group(branch.task)):
             return False  # Workflows without `taskq.undo` keep the order of earlier releases.
         others = self._conductor.branches.values()
-        return any(other.maker is branch.maker and not other.has_begun for other in others)
+        return any(other.creator is branch.creator and not other.has_begun for other in others)
 
-    def _has_no_undo(self, maker: Branch, is_inside_shield: bool) -> bool:
-        """Returns whether neither `maker` nor any of its descendants is undoing."""
+    def _has_no_undo(self, creator: Branch, is_inside_shield: bool) -> bool:
+        """Returns whether neither `creator` nor any of its descendants is undoing."""
         # The newest branch is the most likely to be still undoing.
         branches = reversed(self._conductor.branches.values())
         return not any(
-            self.undoes(branch, is_inside_shield) and maker in branch.lineage()
+            self.undoes(branch, is_inside_shield) and creator in branch.lineage()
             for branch in branches
         )
 
     async def _raise_later(
-        self, maker: Branch, error: Exception, is_over: Callable[[], bool]
+        self, creator: Branch, error: Exception, is_over: Callable[[], bool]
     ) -> NoReturn:
         """Holds back an exception until `is_over` returns true, and then raises it."""
         cancel = self._run.cancel
         is_cancel = cancel.is_in(error)
-        maker.holding_count += 1
+        creator.holding_count += 1
         if is_cancel:
             cancel.held_count += 1
         try:
@@ -398,12 +414,12 @@ class Undoing:
             if self._conductor.is_stopping:
                 raise
         finally:
-            maker.holding_count -= 1
+            creator.holding_count -= 1
             if is_cancel:
                 cancel.held_count -= 1
         raise error
 
-    async def spare_group(self) -> None:
+    async def wait_for_group_undos(self) -> None:
         """Waits until no task in the current branch's task groups is undoing.
 
         This is called before the cancellation is raised in the branch, because a task group would
@@ -414,7 +430,7 @@ class Undoing:
         members = {
             other
             for task, other in conductor.branches.items()
-            if other.maker is branch and is_in_group(task)
+            if other.creator is branch and is_in_group(task)
         }
 
         def is_over() -> bool:
@@ -425,16 +441,17 @@ class Undoing:
             await conductor.wait(Until(is_over, is_firm=True))
 
 
-def _failed_makers(branch: Branch) -> Makers:
-    """Returns the makers for whose undos rule 2 pauses a branch.
+def _failed_creators(branch: Branch) -> Creators:
+    """Returns the creators of the failed `gather` calls that a branch is part of.
 
-    The rule applies only to tasks that `gather` has created. Code that has created a task itself
-    can cancel it, or may still want its result.
+    Rule 2 pauses the branch during the undos of these creators. The rule applies only to tasks that
+    `gather` itself has created. If the workflow's code has created a task, that code can cancel it,
+    or may still want its result.
     """
     members = [member for member in branch.lineage() if member.has_failed_sibling]
     if not any(is_made_by_gather(member.task) for member in members):
         return ()
-    return tuple(member.maker for member in members if member.maker)
+    return tuple(member.creator for member in members if member.creator)
 
 
 def _is_cancel(error: BaseException) -> bool:
@@ -442,8 +459,10 @@ def _is_cancel(error: BaseException) -> bool:
 
 
 def _is_needed(branch: Branch) -> bool:
-    """Returns whether a branch's maker waits for it to end, and not just until a deadline."""
-    return branch.maker is None or branch.maker.awaited is branch.task or is_gathered(branch.task)
+    """Returns whether a branch's creator waits for it to end, and not just until a deadline."""
+    return (
+        branch.creator is None or branch.creator.awaited is branch.task or is_gathered(branch.task)
+    )
 
 
 def _is_listener(branch: Branch, is_wait_endless: bool) -> bool:
@@ -451,8 +470,8 @@ def _is_listener(branch: Branch, is_wait_endless: bool) -> bool:
 
     Such a branch is not undoing.
     """
-    if branch.maker is None:
+    if branch.creator is None:
         return False
-    if is_wait_endless and branch.is_born_shielded and branch.maker.shield is not Shield.ALL:
+    if is_wait_endless and branch.was_created_shielded and branch.creator.shield is not Shield.ALL:
         return True
     return not (is_awaited(branch.task) or is_in_group(branch.task))

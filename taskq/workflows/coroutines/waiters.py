@@ -62,7 +62,7 @@ class Waiters:
         self.waitables.pop(waiter, None)
         self._orders.pop(waiter, None)
 
-    def waitable_of(self, waiter: Any) -> Waitable | None:
+    def waitable_of(self, waiter: Waiter) -> Waitable | None:
         """Returns what a future is waiting for, or None if it is not an unfinished waiter."""
         waitable = self.waitables.get(waiter)
         if waitable is None or waiter.done():
@@ -70,7 +70,7 @@ class Waiters:
         return waitable
 
     def first(self) -> Ready | None:
-        """Returns the wait whose result has the lowest number."""
+        """Returns the wait whose result has the lowest number, or None if no wait has a result."""
         run = self._run
         if self._version != run.exchange.version:
             self._version = run.exchange.version

@@ -70,7 +70,10 @@ def watching_threads() -> Iterator[set[WatchedCall]]:
 
 
 def run_watched(
-    run_in_executor: RunInExecutor, executor: Executor | None, function: Any, *args: Any
+    run_in_executor: RunInExecutor,
+    executor: Executor | None,
+    function: Callable[..., object],
+    *args: object,
 ) -> asyncio.Future[Any]:
     """Calls a loop's `run_in_executor`. Inside `watching_threads`, also tracks the call."""
     if _watched.get(None) is None:

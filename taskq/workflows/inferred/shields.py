@@ -3,7 +3,7 @@
 Work is *shielded* if the workflow's cancellation does not interrupt it. An `except` block may be
 compensation, which must finish. It may also be a fallback, which should be cancelled.
 
-A *branch* is an asyncio task of a workflow, and its *maker* is the branch that created it. The
+A *branch* is an asyncio task of a workflow, and its *creator* is the branch that created it. The
 parameter `cancel` is always the class `CancelRequested`, which this layer may not import.
 """
 
@@ -28,13 +28,14 @@ class Shield(IntEnum):
     NOTHING = 0
     # Nothing is protected, but the work counts as compensation when another branch fails.
     EXPOSED = 1
-    # Steps.
+    # Steps are protected.
     STEPS = 2
-    # Children that are neither delayed nor workflows.
+    # Children are protected too, unless they are delayed or are workflows.
     PROMPT = 3
-    # All children, and waits for children. This is the highest grade for an `except` block.
+    # All children and waits for children are protected. This is the highest grade for an `except`
+    # block.
     UNDO = 4
-    # Sleeps and waits for signals. This is the grade inside `taskq.shield()`.
+    # Sleeps and waits for signals are protected too. This is the grade inside `taskq.shield()`.
     ALL = 5
 
 
@@ -45,15 +46,15 @@ class Caller:
     subclass `Branch` for each asyncio task.
     """
 
-    # The grade that `taskq.shield()` has set, or that the caller has inherited from its maker.
+    # The grade that `taskq.shield()` has set, or that the caller has inherited from its creator.
     shield = Shield.NOTHING
     # None for the workflow's function itself.
-    maker: Caller | None = None
+    creator: Caller | None = None
     # How many errors of steps this caller may have seen; see `Redrive.known_error_count`.
     error_count = 0
 
     @property
-    def heir(self) -> Caller | None:
+    def surviving_ancestor(self) -> Caller | None:
         """The nearest ancestor that is still running, if this caller has ended. Otherwise None."""
         return None
 
@@ -70,10 +71,10 @@ class Caller:
         return []
 
     def has_cancelled_sibling(self) -> bool:
-        """Returns whether CancelRequested has ended a sibling, but has not reached their maker."""
+        """Returns whether a sibling has raised CancelRequested, which is still propagating."""
         return False
 
-    def got_cancel(self) -> None:
+    def record_cancellation(self) -> None:
         """Records that CancelRequested is being raised in this caller."""
 
 
@@ -84,8 +85,8 @@ def shield_of_handler(caller: Caller, cancel: type[Exception]) -> Shield:
 
     - UNDO if the handler's own statement would also handle a cancellation, as `finally` does.
       Raising the cancellation inside the handler would skip that compensation.
-    - EXPOSED if another `try` names CancelRequested. The cancellation goes there, as it would have
-      done a moment before the exception.
+    - EXPOSED if another `try` names CancelRequested. The cancellation interrupts the handler, and
+      goes to that `try`. It would also have gone there if it had arrived just before the exception.
     - STEPS if an outer `try` catches CancelRequested without naming it. That handler may
       compensate, so no child may outlive the cancellation.
     - PROMPT otherwise.

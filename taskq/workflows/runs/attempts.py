@@ -5,6 +5,9 @@ workflow's function. The cluster then retries the whole task, which skips its st
 
 That does not work for a step with its own retry options, or one that runs alongside other asyncio
 tasks. Such a step stores a timer for each retry, and the stored timers count its failures.
+
+`run.exchange` sends the run's requests to the cluster. Its `page` is the reply to the latest read,
+which includes the task's retry options.
 """
 
 from __future__ import annotations
@@ -62,7 +65,7 @@ class StepKeywords:
     give_up_on: Errors | None = option("These exceptions are never retried.", default=None)
 
 
-def _check_count(value: Any, name: str) -> int:
+def _check_count(value: object, name: str) -> int:
     """Returns the value of the option `name` if it is a non-negative integer. Raises otherwise."""
     if not isinstance(value, int) or isinstance(value, bool):
         raise TypeError(f"{name}: must be an integer, not {type(value).__name__}")
@@ -281,7 +284,9 @@ class Attempts:
             return True
         if page is None or len(run.history.steps) >= STEP_COUNT_MAX // 2:
             return False
-        return self._failure_count > 0 or (not run.is_alone and page.level >= STEP_BACKOFF)
+        if self._failure_count > 0:  # Earlier retries of this step have used timers.
+            return True
+        return not run.is_alone and page.level >= STEP_BACKOFF
 
     def _retry(self, error: BaseException) -> None:
         """Arranges the next attempt, either by failing the run or by starting a timer."""
@@ -347,7 +352,8 @@ class Attempts:
             # The step has stopped as it was asked to. The next run, which follows at once, raises
             # the cancellation in its place.
             if not run.is_halted:
-                # The cancellation has already raised the count `told` to at least 1.
+                # `told=1` resumes the task once it has received one event. The cancellation is such
+                # an event, so the task resumes immediately.
                 run.halt(run.exchange.wait()._replace(told=1))
             return
         if error is not None and self.will_retry(error):

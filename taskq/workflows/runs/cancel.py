@@ -1,8 +1,9 @@
 """Decides where a cancelled workflow receives the exception CancelRequested.
 
 The cluster numbers a workflow's results in order, and gives the cancellation a number too. A
-*place* is a wait, or the beginning of a step or child. The cancellation is raised at the first
-place that has no result with a lower number. Two rules modify that:
+*place* is a wait, or the beginning of a step or child. A place whose result arrived before the
+cancellation returns that result as usual. The cancellation is raised at the first place without
+such a result. Two rules modify that:
 
 - The cancellation passes over *shielded* places, so that it never skips an *undo*, which is work
   that compensates for earlier work. Most `except` blocks are shielded (`inferred/shields.py`).
@@ -40,8 +41,9 @@ _log = logging.getLogger("taskq.worker")
 RESTART: Final = "(restart)"
 OUTSIDE: Final = "(outside a step)"
 
-# The number of a lost cancellation: after all results, and before new steps begin.
-_AGAIN: Final = LAST - 1
+# A lost cancellation is raised again with this number. It sorts after all results, and before any
+# new step.
+_LOST_NUMBER: Final = LAST - 1
 # The flags of code that can await.
 _AWAITS: Final = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 # The interval at which a workflow checks whether its cancelled children have stopped.
@@ -117,7 +119,8 @@ class Cancel:
         if caller.shield >= Shield.UNDO:
             return caller.shield
         error = sys.exception()
-        if (error is not None and error is not self._outer_error) or caller.is_handling():
+        is_in_handler = error is not None and error is not self._outer_error
+        if is_in_handler or caller.is_handling():
             return max(caller.shield, shield_of_handler(caller, CancelRequested))
         return caller.shield
 
@@ -137,15 +140,15 @@ class Cancel:
         finally:
             caller.shield = before
 
-    def spares(self, name: str) -> bool:
-        """Returns whether the caller's step `name` is shielded, and records if it is an undo."""
+    def shields_step(self, name: str) -> bool:
+        """Returns whether the caller's step `name` is shielded. Also records possible undos."""
         shield = self.shield()
         if not shield:
             return False
         return self._note_undo(name, is_shielded=shield >= Shield.STEPS)
 
-    def spares_children(self, name: str, children: Iterable[tuple[str, bool]]) -> bool:
-        """Does the same as `spares` for a step that submits children.
+    def shields_children(self, name: str, children: Iterable[tuple[str, bool]]) -> bool:
+        """Does the same as `shields_step` for a step that submits children.
 
         `children` has a pair for each child: its task name, and whether it is delayed.
         """
@@ -156,9 +159,9 @@ class Cancel:
         is_prompt = not any(is_delayed or is_workflow(task) for task, is_delayed in children)
         if is_prompt and shield >= Shield.PROMPT:
             self.prompt.add(name)
-        return self._note_undo(name, is_shielded=self.covers_children([name]))
+        return self._note_undo(name, is_shielded=self.are_children_shielded([name]))
 
-    def covers_children(self, names: Iterable[str]) -> bool:
+    def are_children_shielded(self, names: Iterable[str]) -> bool:
         """Returns whether these children, and the caller's wait for them, are shielded."""
         # An older cluster cancels every child that is submitted before the cancellation is raised.
         # There, the cancellation must not be deferred.
@@ -223,7 +226,7 @@ class Cancel:
             return point.after or self.number
         if not raised_count:
             return self.number
-        return _AGAIN if self.is_lost else 0
+        return _LOST_NUMBER if self.is_lost else 0
 
     @property
     def is_lost(self) -> bool:
@@ -236,7 +239,7 @@ class Cancel:
         candidates = [self._dropped, *self._dropped_while_awaited.values()]
         return not any(dropped.is_retrieved() for dropped in candidates)
 
-    def ends(self, place: str, number: int, *, is_shielded: bool) -> bool:
+    def is_due_at(self, place: str, number: int, *, is_shielded: bool) -> bool:
         """Returns whether the cancellation is raised at a place.
 
         `number` is the number of the place's own result, or 0 if it has none yet.
@@ -262,20 +265,21 @@ class Cancel:
             caller = self.caller()
             is_echo = caller.has_cancelled_sibling()
             is_new_echo = is_echo and not is_shielded and self._next_point() is None
-            if is_new_echo or self.ends(name, number=0, is_shielded=is_shielded):
-                caller.got_cancel()
-                raise self.raised(name, name, is_echo=is_echo)
+            if is_new_echo or self.is_due_at(name, number=0, is_shielded=is_shielded):
+                caller.record_cancellation()
+                raise self.error_at(name, name, is_echo=is_echo)
 
     def check_restart(self) -> None:
-        """Raises CancelRequested if the cancellation must not be carried over a restart.
+        """Raises a pending cancellation before a restart, if it could otherwise be missed.
 
-        A restart keeps a cancellation that has not been raised yet, but it would forget a lost one.
-        And a cancellation that shields have deferred could be deferred after every restart.
+        Normally a pending cancellation survives the restart, and is raised afterwards. There are
+        two exceptions. A lost cancellation would be forgotten. And a cancellation that a shield has
+        deferred could be deferred again after every restart.
         """
         if self._raised or (self.undos and self.shield() is not Shield.ALL):
             self.check(RESTART)
 
-    def ends_outside(self) -> bool:
+    def is_due_outside(self) -> bool:
         """Returns whether the cancellation is raised in a wait that taskq does not control.
 
         It is never raised in a wait that an earlier run has passed.
@@ -308,7 +312,7 @@ class Cancel:
 
     # --- raising ----------------------------------------------------------------------------------
 
-    def raised(self, name: str, place: str, *, is_echo: bool = False) -> CancelRequested:
+    def error_at(self, name: str, place: str, *, is_echo: bool = False) -> CancelRequested:
         """Records the cancellation at a place of the step `name`, and returns the exception.
 
         Raises Suspended if the workflow's children must stop first.
@@ -318,7 +322,7 @@ class Cancel:
         if self._next_point() is None:
             if not count:
                 self._await_children()
-            run.steps.keep_interruptions()
+            run.steps.store_interruptions()
             # A replay may reach the place sooner, because its steps take no time. So the name also
             # says which result came before.
             after = max(run.steps.position, self.number)
@@ -349,7 +353,7 @@ class Cancel:
         """Returns whether an exception is the tracked cancellation, or was caused by it."""
         return bool(self._raised) and any(id(cause) in self._tracked_ids for cause in causes(error))
 
-    def drop(self, error: BaseException, *, is_awaited: bool) -> None:
+    def record_ended_branch(self, error: BaseException, *, is_awaited: bool) -> None:
         """Records that the cancellation has ended a branch, so that it may become lost."""
         points = self._history.cancel_points
         if is_awaited and points and not points[-1].after:
@@ -362,7 +366,7 @@ class Cancel:
         if is_awaited:
             self._dropped_while_awaited[id(error)] = self._dropped
 
-    def give(self, values: Sequence[object]) -> None:
+    def record_received(self, values: Sequence[object]) -> None:
         """Records that a branch receives these values as the results of other asyncio tasks.
 
         If the cancellation is among them, it counts as caught, and is not raised again.
@@ -380,7 +384,7 @@ class Cancel:
         """Returns whether the task ends as cancelled, now that its function has ended.
 
         `error` is the function's exception, and `failed` names the steps that caused it. If an undo
-        has failed, the task dies instead, so that it can be redriven.
+        has failed, the task fails permanently instead, so that an operator can run it again.
         """
         errors = [] if error is None else list(leaves(error))
         if any(leaf is raised for leaf in errors for raised in reversed(self._raised)):
@@ -392,10 +396,12 @@ class Cancel:
         if not self.due_number:
             return False
         if error is None:
+            if self.is_lost and self._was_dropped_awaited:
+                return True
             # A cancel point may be left over, because a deploy has removed its place.
-            return (self.is_lost and self._was_dropped_awaited) or self._next_point() is not None
-        # After a lost cancellation, the code has undone nothing. So any error other than that of a
-        # cancelled child is reported as a failure.
+            return self._next_point() is not None
+        # If the cancellation was lost, the code has not run its undos. Errors from cancelled
+        # children then end the task as cancelled.
         is_by_cancel = all(isinstance(leaf, TaskCancelled) for leaf in errors)
         if is_by_cancel and self.is_lost:
             return True

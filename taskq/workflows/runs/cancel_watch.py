@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from taskq.client.runtime.loop_thread import Bell
 from taskq.messages.steps import LoadSteps, PutSteps, StepPage, StepsStored
@@ -48,7 +48,7 @@ class CancelWatch:
         self._next_poll = math.inf  # Send no other request until this one is answered.
         bell = Bell()
 
-        def done(reply: Any) -> None:
+        def done(reply: object) -> None:
             self._answered(reply.reply if isinstance(reply, Draining) else reply)
             bell.ring()
 
@@ -61,13 +61,13 @@ class CancelWatch:
         run = self._run
         task_id = run.state.task_id
         if not (self._has_begun or run.exchange.has_begun):
-            # The cluster records a cancellation as a step only if the task has begun its steps. An
-            # empty `PutSteps` begins them.
+            # The cluster records a cancellation as a step only once the task has begun to store
+            # steps. An empty `PutSteps` is enough for that.
             return PutSteps(task_id, run.context.token)
         known = self._page or run.history
         return LoadSteps(task_id, run.context.token, known.last, known.generation, known.origin)
 
-    def _answered(self, reply: Any) -> None:
+    def _answered(self, reply: object) -> None:
         if isinstance(reply, StepPage):
             self._page = reply._replace(steps=[])
         if isinstance(reply, StepPage | StepsStored):

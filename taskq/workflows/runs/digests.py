@@ -38,7 +38,7 @@ _MUTABLE_HASHES: tuple[object, ...] = None, object.__hash__
 _PRINTABLE = UUID, Decimal, date, time, timedelta, PurePath
 
 
-def describe_call(function: object, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+def describe_call(function: object, args: Sequence[object], kwargs: Mapping[str, object]) -> bytes:
     """Returns bytes that are equal for calls with equal arguments.
 
     Values that are bound to `function`, as by `partial` or a lambda, count as arguments.
@@ -60,7 +60,9 @@ class StepCalls:
         # Keeping each object prevents the reuse of its id.
         self._owners: dict[int, tuple[object, bytes]] = {}
 
-    def describe(self, function: object, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+    def describe(
+        self, function: object, args: Sequence[object], kwargs: Mapping[str, object]
+    ) -> bytes:
         """Describes a call like `describe_call`, with one addition.
 
         A method call without arguments is described by its object, even if that is mutable. The
@@ -77,12 +79,12 @@ class StepCalls:
         return description
 
 
-def _bound_values(function: object) -> list[Any]:
+def _bound_values(function: object) -> list[object]:
     """Returns the values bound to a function: `user` in `lambda: pay(user)` or in `user.pay`.
 
     Mutable values are left out. The step may change them, and a replay would not repeat that.
     """
-    values: list[Any] = []
+    values: list[object] = []
     if type(function) is MethodType:
         values.append(function.__self__)
     elif type(function) is FunctionType and function.__name__ == "<lambda>":
@@ -93,7 +95,7 @@ def _bound_values(function: object) -> list[Any]:
     return [value for value in values if type(value).__hash__ not in _MUTABLE_HASHES]
 
 
-def _describe_argument(value: Any) -> str:
+def _describe_argument(value: object) -> str:
     try:
         return _describe(value, _DEPTH_MAX)
     except SoftTimeout:
@@ -150,7 +152,7 @@ def _describe_container(value: Any, depth: int) -> str:
     return f"{len(value)}({','.join(parts)})"
 
 
-def _fields_of(value: Any) -> dict[str, Any]:
+def _fields_of(value: object) -> dict[str, object]:
     """Returns the fields of a dataclass, or of a model of Pydantic, attrs or msgspec.
 
     A field with a generated default, such as a random id, may differ in each run, and is left out.
@@ -181,7 +183,7 @@ def _defaults_of(kind: Any) -> dict[str, Any]:
     return dict.fromkeys(names[:required_count], missing)
 
 
-def _is_default(value: Any, default: Any) -> bool:
+def _is_default(value: object, default: object) -> bool:
     if type(value) is not type(default):
         return False
     return _describe(value, depth=1) == _describe(default, depth=1)

@@ -39,7 +39,7 @@ class Ending(NamedTuple):
 
 def outcome_note(run: Run, ending: Ending) -> StepResult:
     """Returns the note for an outcome. Raises TypeError or ValueError if it cannot be stored."""
-    fields: list[Any]
+    fields: list[object]
     content = b""
     if ending.how is Happened.RESTARTED:
         content = ending.outcome.payload
@@ -74,7 +74,7 @@ def stored_ending(run: Run, how: Happened) -> Ending:
     return Ending(how, _read_result(run, *fields))
 
 
-def _write_result(run: Run, value: Any) -> tuple[str, bytes]:
+def _write_result(run: Run, value: object) -> tuple[str, bytes]:
     """Serializes a result, and returns its form and its bytes.
 
     As for any task, a result that does not fit its annotation is kept as plain data.
@@ -93,7 +93,7 @@ def _write_result(run: Run, value: Any) -> tuple[str, bytes]:
         raise TypeError(f"the result{problem_of(mismatch)}") from None
 
 
-def _read_result(run: Run, form: str, packed: bytes) -> Any:
+def _read_result(run: Run, form: str, packed: bytes) -> object:
     if form == _BYTES:
         return packed
     schema = _schema(run) if form == _TYPED else Schema(run.codec.plain)

@@ -3,7 +3,8 @@
 A *run* is one call of the workflow's function. It reads stored steps with `LoadSteps`, and stores
 new steps with `PutSteps`. New steps are *pending* until a request includes them. A *note* is a step
 that holds information for later runs, and that users do not see. The cluster's *feature level* says
-which features all its nodes support.
+which features all its nodes support. A task has *begun* once it has sent its first steps. From then
+on, the cluster treats it as a workflow.
 
 This module does no I/O. Other code sets flags such as `wants_read`. The run's driver then sends
 each `request()` and passes the reply to `answered()`, until `request()` returns None.
@@ -16,7 +17,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from taskq.errors import ErrorCode, NotFound, QueueFull, RequestRefused, StaleToken, Unavailable
-from taskq.functions.context import give_retry_back, state_of
+from taskq.functions.context import restore_retry, state_of
 from taskq.functions.interruption import CANCELLED_REASON
 from taskq.functions.rules import NoRetry
 from taskq.levels import (
@@ -178,7 +179,7 @@ class Exchange:
 
     @property
     def may_linger(self) -> bool:
-        """Whether the node allows the run to linger, and no earlier try has been in vain."""
+        """Whether the run may linger. It may not if an earlier try has returned nothing."""
         return self.page is not None and self.page.may_linger and not self._has_lingered_in_vain
 
     def linger(self, wait_ms: int) -> None:
@@ -191,7 +192,7 @@ class Exchange:
         self.pending.add_result(result)
         self.has_urgent = True
         if result.kind != _NOTE and result.kind not in UNDO_STATES:
-            give_retry_back(self._run.context)
+            restore_retry(self._run.context)
 
     def has_note(self, name: str) -> bool:
         """Returns whether this run or an earlier run has stored the note with this name."""
@@ -216,11 +217,11 @@ class Exchange:
             if self.page is None:  # A read tells the feature level.
                 self.wants_read = True
 
-    def wait_in_place(self) -> None:
-        """Makes sure that a run which waits in its worker can learn of a cancellation.
+    def ensure_begun(self) -> None:
+        """Marks the task as begun, by adding an empty batch of steps if necessary.
 
-        The cluster records a cancellation as a step only if the task has begun its steps. If
-        necessary, an empty batch begins them.
+        A run that waits in its worker needs this. The cluster records a cancellation as a step only
+        if the task has begun.
         """
         if not (self.has_begun or self.pending):
             self.pending.append(StepBatch())
@@ -370,7 +371,7 @@ class Exchange:
         if not self._run.cancel.number:
             self.is_behind = False
 
-    def _can_open_reserve(self, reply: Any) -> bool:
+    def _can_open_reserve(self, reply: object) -> bool:
         """Returns whether a step's result was refused for lack of space, and a reserve is left.
 
         The *reserve* is extra space that lets a full workflow store an error and compensate.
@@ -387,7 +388,7 @@ class Exchange:
         results = [result for result in batch.results if result.name in self.step_results]
         largest = max(results, key=lambda result: len(result.value or b""))
         if not largest.error_type:
-            failure = without_space(largest.name)
+            failure = out_of_space_result(largest.name)
             self.step_results[largest.name] = failure
             batch.results[batch.results.index(largest)] = failure
         opening = StepBatch()
@@ -464,7 +465,7 @@ def _needs_feature_level(run: Run) -> bool:
     return run.host.level < DECLARED_UNDOS and not run.is_direct
 
 
-def without_space(name: str) -> StepResult:
+def out_of_space_result(name: str) -> StepResult:
     """Returns the error that is stored for a step whose result no longer fits into its task."""
     text = (
         f"the workflow has no space left for the result: a task may have at most {STEP_COUNT_MAX} "

@@ -5,7 +5,8 @@ worker caches the history between runs, so that each run reads only new steps.
 
 The cluster numbers a workflow's events in order. `Step.made` is the number of a step's creation,
 and `Step.number` is the number of its result, or 0 if it has none yet. The *generation* increases
-when steps are dropped, as by a restart or a redrive.
+when steps are dropped, as by a restart. A *redrive*, which runs a failed workflow again, also drops
+steps.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ WAIT: Final = "wait"
 FIRST: Final = "first"
 # Records that the workflow's own code has cancelled a step, and has continued without it.
 INTERRUPTION: Final = "interruption"
-# The error type of the step that `mark_of` names.
+# The error type of the step that `invalid_mark_name` names.
 MARK_ERROR: Final = "TypeError"
 # A note holds information for later runs, under a name like `step/(subject)`. Users do not see it.
 NOTE: Final = StepKind.NOTE.value
@@ -79,12 +80,12 @@ _STEP_SIZE = 500
 _TICK_SIZE = 250
 
 
-def mark_of(signal: Step) -> str:
+def invalid_mark_name(signal: Step) -> str:
     """Returns the name of the step that marks a signal as invalid."""
     return f"{signal.name.partition(SEPARATOR)[0]}{SEPARATOR}invalid {signal.number}"
 
 
-def read_of(signal: Step) -> str:
+def read_step_name(signal: Step) -> str:
     """Returns the name of the step which records that a loop has read a signal."""
     return read_name(signal.name, signal.number)
 
@@ -136,7 +137,8 @@ class TimerMark(NamedTuple):
     # Its position among the timers that fired together.
     order: int
     length_ms: int
-    # 1 if the main asyncio task set the timer, 2 if a task of the main task did, and so on.
+    # The depth of the asyncio task that set the timer: 1 for the main task, 2 for its children, and
+    # so on.
     depth: int
     # How many other timers that task had at the time.
     nesting: int
@@ -210,8 +212,8 @@ class History:
         self.interruptions: dict[str, Step] = {}
         # The decoded values of those notes.
         self.interrupted: dict[str, Interrupted] = {}
-        # For such a step, the timers that fired after its interruption, each with its delay in
-        # milliseconds. The inner keys are names of notes. Only version 0.4.0 wrote these.
+        # For each cancelled step, the timers that fired after its interruption, each with its delay
+        # in milliseconds. The inner keys are names of notes. Only version 0.4.0 wrote these.
         self.later_timers: dict[str, dict[str, tuple[TimerMark, int]]] = {}
         # The names of the notes that order asyncio's events (`turn_notes.py`). Not in `steps`.
         self.turn_notes: set[str] = set()
@@ -325,7 +327,7 @@ class History:
         if kind == SIGNAL:
             self.taken.add(winner)
             signal = self.signals.get(winner)
-            if signal and wait.name == read_of(signal):
+            if signal and wait.name == read_step_name(signal):
                 self.looped.setdefault(winner.partition(SEPARATOR)[0], []).append(signal)
 
 

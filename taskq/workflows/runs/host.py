@@ -91,12 +91,12 @@ class Host:
         self.payload_size_max = max(page.payload_size_max, VALUE_SIZE_MAX)
 
 
-def ask(host: Host, command: Any) -> Any:
+def ask(host: Host, command: object) -> object:
     """Sends a request, and blocks until it is answered. Returns the reply or the exception."""
-    replies: list[Any] = []
+    replies: list[object] = []
     bell = Bell()
 
-    def done(reply: Any) -> None:
+    def done(reply: object) -> None:
         replies.append(reply)
         bell.ring()
 

@@ -9,8 +9,12 @@ that step. For a loop with `each`, the name is `signal/(read N)`, where N is the
 number. Such names stay valid even if a deploy changes the loops.
 
 If a signal's definition declares an answer, the code that reads the signal *owes* that answer. So
-do the asyncio tasks that this code creates. Once the reader waits for the next signal of that name,
-and those tasks have ended, the run stores that there will be no answer.
+do the asyncio tasks that this code creates. The reader gives up the answer when it waits for the
+next signal of that name, and each task gives it up when it ends. Once all have given up, the run
+stores that there will be no answer.
+
+A `Caller` is the workflow's function or one of its asyncio tasks. To *redrive* a workflow is to run
+it again after it has failed permanently.
 """
 
 from __future__ import annotations
@@ -33,8 +37,8 @@ from taskq.workflows.runs.history import (
     OK,
     SIGNAL,
     WAIT,
-    mark_of,
-    read_of,
+    invalid_mark_name,
+    read_step_name,
 )
 from taskq.workflows.runs.size_limits import check_space, clear_size_max, too_large
 from taskq.workflows.runs.values import Schema
@@ -46,7 +50,8 @@ _log = logging.getLogger("taskq.worker")
 
 # The caller's latest signal for each (task id, signal name). New asyncio tasks inherit the dict.
 _last_taken: ContextVar[dict[tuple[bytes, str], Step]] = ContextVar("taskq_last_taken")
-# A weak reference to a mailbox, and the number of the signal that its loop last gave the caller.
+# Identifies the current iteration of a signal loop. It holds a weak reference to the mailbox, and
+# the number of the iteration's signal.
 _round: ContextVar[tuple[object, int]] = ContextVar("taskq_round", default=(None, 0))
 
 
@@ -79,7 +84,8 @@ class Mailbox:
         self._past_looped: dict[str, int] = {}
         # The names for which `check_replayed` has passed.
         self._checked: set[str] = set()
-        # The step names and checksums of stored asks whose numbers now belong to other asks.
+        # The names and stored checksums of outgoing asks whose values have changed in this run.
+        # They are used to detect reordered asks (see `taskq/app/signals.py`).
         self.displaced_asks: set[tuple[str, str]] = set()
         # The invalid signals that this run skips.
         self._skipped: set[str] = set()
@@ -91,7 +97,7 @@ class Mailbox:
         self._held: dict[str, tuple[Step, Caller]] = {}
 
     def numbered(self, name: str, separator: str) -> str:
-        """Returns a unique step name, by appending a count from the second use of `name` on."""
+        """Returns a unique step name. If `name` was used before, a count is appended."""
         count = self._counts.get(name, 0) + 1
         self._counts[name] = count
         return name if count == 1 else f"{name}{separator}{count}"
@@ -125,7 +131,7 @@ class Mailbox:
         if self._held:
             caller = self._run.cancel.caller()
             for signal, reader in self._held_of(kind.name):
-                has_reader_ended = reader.heir is not None
+                has_reader_ended = reader.surviving_ancestor is not None
                 if reader is caller or has_reader_ended:
                     del self._held[signal.name]
                     self.give_up([signal], reader)
@@ -157,10 +163,12 @@ class Mailbox:
         self._checked.update(names)
         for step, (kind, source) in history.winners.items():
             signal = history.signals.get(source) if kind == SIGNAL else None
-            if signal is None or step in steps.used or step == mark_of(signal):
+            if signal is None or step in steps.used or step == invalid_mark_name(signal):
                 continue
-            if step == read_of(signal) or source.partition(SEPARATOR)[0] in names:
-                steps.leave_to_other_code(f"has read a signal that this code passes over ({step})")
+            if step == read_step_name(signal) or source.partition(SEPARATOR)[0] in names:
+                steps.release_for_other_code(
+                    f"has read a signal that this code passes over ({step})"
+                )
                 return
 
     def oldest(self, kind: SignalKind, *, in_loop: bool = False) -> Step | None:
@@ -190,9 +198,10 @@ class Mailbox:
         """
         run = self._run
         schema = kind.schema
-        if mark_of(signal) in self._history.steps:  # It failed the workflow before a redrive.
+        # A marked signal has made the workflow fail before a redrive.
+        if invalid_mark_name(signal) in self._history.steps:
             return bool(run.steps.problem_with(signal, schema))
-        if not (signal.asked or in_loop) or run.codec.lack_of_key(signal, schema):
+        if not (signal.asked or in_loop) or run.codec.missing_key_text(signal, schema):
             return False
         problem = run.steps.problem_with(signal, schema)
         if not problem:
@@ -202,7 +211,7 @@ class Mailbox:
             _log.warning(text, run.context.name, run.context.id, signal.name, problem)
         self._skipped.add(signal.name)
         if signal.asked:
-            self.take(signal, mark_of(signal))
+            self.take(signal, invalid_mark_name(signal))
         self._refuse(signal, f"it cannot decode the signal: {problem}")
         return True
 
@@ -214,12 +223,16 @@ class Mailbox:
         problem = run.steps.problem_with(signal, schema)
         if not problem:
             return
-        if lack := run.codec.lack_of_key(signal, schema):
+        if lack := run.codec.missing_key_text(signal, schema):
             # Mark all signals that need this key. Otherwise each would need a redrive of its own.
             others = [
-                other for other in self._unread(name) if mark_of(other) not in self._history.steps
+                other
+                for other in self._unread(name)
+                if invalid_mark_name(other) not in self._history.steps
             ]
-            invalid = [other for other in others if run.codec.lack_of_key(other, schema) == lack]
+            invalid = [
+                other for other in others if run.codec.missing_key_text(other, schema) == lack
+            ]
             text = (
                 f"The signal {name!r} {lack}. Add the key to all workers, "
                 f"or a redrive passes over the signals that need it ({len(invalid):,})."
@@ -232,7 +245,7 @@ class Mailbox:
             )
         for unreadable in invalid:
             run.exchange.store(
-                StepResult(mark_of(unreadable), error_type=MARK_ERROR, error=problem)
+                StepResult(invalid_mark_name(unreadable), error_type=MARK_ERROR, error=problem)
             )
         raise run.fail(NoRetry(text))
 
@@ -255,7 +268,9 @@ class Mailbox:
             # again.
             for name, schema in self._schemas.items():
                 marked = [
-                    signal for signal in self._unread(name) if mark_of(signal) in history.steps
+                    signal
+                    for signal in self._unread(name)
+                    if invalid_mark_name(signal) in history.steps
                 ]
                 done.update(signal.name for signal in marked if problem_with(signal, schema))
         return sorted(history.signals[name].number for name in done if name in history.signals)
@@ -312,7 +327,9 @@ class Mailbox:
         run = self._run
         latest = _last_taken.get({}).get((self._run.state.task_id, name))
         candidates = [
-            signal for signal, reader in self._held_of(name) if reader.heir is run.cancel.caller()
+            signal
+            for signal, reader in self._held_of(name)
+            if reader.surviving_ancestor is run.cancel.caller()
         ]
         if latest is not None and latest.name in self._owed:
             candidates.append(latest)
@@ -322,14 +339,15 @@ class Mailbox:
                 "code that has read it, and before that waits for the next one"
             )
             raise run.final(RuntimeError(text))
-        step = answer_name(name, candidates[0].number)
+        (signal,) = candidates
+        step = answer_name(name, signal.number)
         try:
             self._check_answer_size(f"signal {name}: the answer", step, len(packed))
         except ValueError as error:
             run.final(error)
             raise
-        del self._owed[candidates[0].name]
-        self._held.pop(candidates[0].name, None)
+        del self._owed[signal.name]
+        self._held.pop(signal.name, None)
         stored = run.steps.use(step, ANSWER, is_checked=True)
         if stored is None:
             run.exchange.store(run.codec.result(step, ANSWER, packed))

@@ -7,7 +7,7 @@ If that order changed in a later run, one call would get another call's result, 
 be done twice. So each step is stored with a *digest* of its arguments. If a repeated name has
 another digest than before, the workflow fails.
 
-A retry or a redrive may skip an `except` block that an earlier run entered. The steps of that block
+A later run may skip an `except` block that an earlier run entered. The steps of that block
 keep their names. A call with other arguments outside of the block gets the next number.
 """
 
@@ -82,7 +82,7 @@ class StepNames:
         return digest
 
     def _is_of_skipped_handler(self, name: str, digest: int) -> bool:
-        """Returns whether a stored step is another call, from a handler that this run skipped."""
+        """Returns whether `name` belongs to a step in an `except` block that this run skipped."""
         stored = self._run.history.steps.get(name)
         if stored is None or digest & _IN_HANDLER:
             return False

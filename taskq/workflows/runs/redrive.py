@@ -5,7 +5,8 @@ redrive repeats them. That is unsafe if the workflow has *acted on* their errors
 steps after it received them. The errors then stay stored, and a plain redrive would only raise them
 again. So the run records from which step the operator should redrive instead.
 
-A `Caller` is the workflow's function or one of its asyncio tasks. Its `maker` has created it.
+A `Caller` is the workflow's function or one of its asyncio tasks. Its `creator` is the caller that
+started the task.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ if TYPE_CHECKING:
     from taskq.workflows.inferred.shields import Caller
     from taskq.workflows.runs.run import Run
 
-# In `Redrive._left_at`, marks a child whose end may have decided a race. It counts as acted on.
+# In `Redrive._step_count_after_wait`, marks a child whose end may have decided a race. It counts as
+# acted on.
 _RACED = -1
 
 
@@ -41,15 +43,16 @@ class Redrive:
         self._unread: set[int] = set()
         # For callers whose submit had to wait, how many errors they knew of before the wait.
         self._counts_at_call: dict[Caller, int] = {}
-        # For each child, how many steps the code had made when it first stopped waiting for it.
-        self._left_at: dict[str, int] = {}
+        # For each child, the run's step count at the end of the first wait for that child. Any
+        # later step may depend on the child's outcome.
+        self._step_count_after_wait: dict[str, int] = {}
         # The children that the code has awaited.
         self._awaited: set[str] = set()
         # Whether a redrive after this run repeats its failed steps.
         self.repeats_failures = False
 
     def error_raised(self, name: str) -> None:
-        """Records that the caller receives a step's error, which may also reach its makers."""
+        """Records that the caller receives a step's error, which may also reach its creators."""
         receiver = self._run.cancel.caller()
         if name not in self._errors:
             self._errors[name] = len(self._errors)
@@ -58,7 +61,7 @@ class Redrive:
         caller: Caller | None = receiver
         while caller is not None:
             caller.error_count = len(self._errors)
-            caller = caller.maker
+            caller = caller.creator
 
     def has_failed(self, name: str) -> bool:
         """Returns whether the code has received the stored error of this step."""
@@ -76,7 +79,7 @@ class Redrive:
         caller = cancel.caller()
         if caller in self._counts_at_call:
             return self._counts_at_call[caller]
-        if caller.maker is None or cancel.shield():
+        if caller.creator is None or cancel.shield():
             return len(self._errors)
         return caller.error_count
 
@@ -111,11 +114,11 @@ class Redrive:
     def wait_ended(self, children: Iterable[str]) -> None:
         """Records that the code has received these children's outcomes, or has stopped waiting."""
         for child in children:
-            self._left_at.setdefault(child, self._run.step_count)
+            self._step_count_after_wait.setdefault(child, self._run.step_count)
 
     def raced(self, children: Iterable[str]) -> None:
         """Records that the code waits for the first of these children, or for other events."""
-        self._left_at.update(dict.fromkeys(children, _RACED))
+        self._step_count_after_wait.update(dict.fromkeys(children, _RACED))
 
     def prepare(self, repeatable: Sequence[str], failed: Sequence[str]) -> None:
         """Drops the steps that a redrive should repeat, or records where to redrive from.
@@ -149,7 +152,8 @@ class Redrive:
         for child in children:
             if child.outcome == OK or child.name in fatal or child.name not in run.steps.used:
                 continue
-            is_acted_on = self._left_at.get(child.name, run.step_count) < run.step_count
+            count_after_wait = self._step_count_after_wait.get(child.name, run.step_count)
+            is_acted_on = count_after_wait < run.step_count
             is_needed = child.name in self._awaited or child.child_name in fatal_tasks
             if is_needed and not is_acted_on:
                 siblings.append(child.name)

@@ -32,8 +32,11 @@ def step_of_send(run: Run, name: str) -> str:
     return name
 
 
-def pass_failed_send(run: Run, name: str) -> str:
-    """Returns the same name as `step_of_send`, and marks a replaced step as reached."""
+def skip_failed_send(run: Run, name: str) -> str:
+    """Returns the name of the step that makes the send `name` in this run.
+
+    Unlike `step_of_send`, this also marks a failed original step as reached by the replay.
+    """
     current = step_of_send(run, name)
     if current != name:
         run.steps.use(name, STEP, is_checked=True)
@@ -45,13 +48,13 @@ def is_sent_again(step: str) -> bool:
     return step.endswith(AGAIN)
 
 
-def is_given_up(run: Run, step: str, ask: Timer) -> bool:
+def has_ask_timed_out(run: Run, step: str, ask: Timer) -> bool:
     """Returns whether an ask has timed out while it was waiting to be accepted."""
     timer = run.history.steps.get(ask.name)
     return is_sent_again(step) and timer is not None and timer.number > 0
 
 
-def wait_instead(run: Run, error: BaseException) -> Wait | None:
+def wait_instead_of_failing(run: Run, error: BaseException) -> Wait | None:
     """Returns a command that suspends the workflow instead of failing it, or else None.
 
     This applies if `error` consists only of refused sends, and the code has made no further steps

@@ -7,8 +7,8 @@ step's creation, and `Step.number` is the number of its result.
 `taskq.patched`, cancellation and logging need to know where the replay ends. Nothing marks that
 place, so it is derived from three things:
 
-- `RunSteps.position` is the number of the latest result that this run's code has received. The run
-  is replaying while a stored step that was created after that result is still unused.
+- `RunSteps.position` is the number of the latest result that this run's code has received. If an
+  earlier run created steps after that result, this run is replaying until it has reached them.
 - A wait for a signal or a child stores no step until it ends, so the first rule misses it.
   `RunSteps.awaited` holds the waits at which the task was suspended, until the code reaches them.
 - `StepPage.passed` says how far an earlier run had come when it was suspended. It keeps a replay
@@ -111,7 +111,8 @@ class RunSteps:
         self.doubt = ""
         # For `taskq check`: how this code contradicts an answer that the workflow has given.
         self.contradiction = ""
-        # Whether a step has failed with `StepPage.fatal_error`.
+        # Whether a step was already failed for the crashes of earlier runs; see
+        # `Attempts.check_lost_runs`.
         self.has_blamed_step = False
         # The old names of tasks that a deploy has moved to another module, by their new names.
         self.moved_tasks: dict[str, str] = {}
@@ -145,7 +146,7 @@ class RunSteps:
             if not is_checked:
                 self.check_name(name)
             if self._interruptions or run.turn_log.ticks or run.turn_log.marks:
-                self.keep_interruptions(name)
+                self.store_interruptions(name)
             if kind == CHILD:
                 self._new_children.append(name)
         if name in self.used:
@@ -226,9 +227,9 @@ class RunSteps:
         return sorted(unused.values(), key=lambda step: step.made)
 
     def check_path(self, name: str) -> None:
-        """Halts the run if an earlier run took another path where the new step `name` is now.
+        """Halts the run if the new step `name` deviates from the path that an earlier run took.
 
-        The steps on that path may have done the same work under other names.
+        The steps on the earlier path may have done the same work under other names.
         """
         for step, interruption in self._history.interrupted.items():
             following = interruption.following
@@ -241,14 +242,14 @@ class RunSteps:
                 )
                 raise self._run.fail(NoRetry(text))
         for note in self._history.patches.values():
-            if note.name not in self.used and self._is_passed_over(note):
+            if note.name not in self.used and self._has_skipped_patch(note):
                 patch = note.name.removesuffix(PATCHED)
                 text = (
                     f"has taken the way of patched({patch!r}), but this code goes on with {name!r}"
                 )
-                raise self.leave_to_other_code(text, "Deploy that patch, and redrive.")
+                raise self.release_for_other_code(text, "Deploy that patch, and redrive.")
 
-    def leave_to_other_code(self, problem: str, advice: str = _ADVICE) -> Suspended:
+    def release_for_other_code(self, problem: str, advice: str = _ADVICE) -> Suspended:
         """Releases the task, because another worker may have code that fits its steps.
 
         That is common during a deploy. After too many releases, the task fails permanently. Returns
@@ -261,7 +262,7 @@ class RunSteps:
         _log.warning("Task %s %s is released: it %s.", context.name, context.id, problem)
         return run.release()
 
-    def _is_passed_over(self, note: Step) -> bool:
+    def _has_skipped_patch(self, note: Step) -> bool:
         """Returns whether the code has skipped the steps that followed a stored `patched` call.
 
         If the code has reached them, a deploy has only removed the call. With several asyncio
@@ -301,7 +302,7 @@ class RunSteps:
         """Queues a note, to be stored at the code's next new step or suspension."""
         self._interruptions.append((note, how))
 
-    def keep_interruptions(self, following: str = "") -> None:
+    def store_interruptions(self, following: str = "") -> None:
         """Stores the queued interruptions and asyncio timers, so that later runs repeat them.
 
         Called when the code has continued. `following` is the name of its next step, if known.
@@ -347,7 +348,7 @@ class RunSteps:
         context = self._run.context
         if run.exchange.is_last_release:
             return
-        lack = run.codec.lack_of_key(stored, schema)
+        lack = run.codec.missing_key_text(stored, schema)
         if lack:
             text = "Task %s %s is released: its %s %r %s."
             _log.warning(text, context.name, context.id, stored.kind, stored.name, lack)

@@ -8,10 +8,10 @@ annotation, such as `int`, only describes that data. A value that does not fit i
 stored nevertheless, because its work has been done. These are the cases:
 
 - The value fits. Runs get a copy.
-- The value is plain data, but differs from a plain annotation. It is stored as an "untyped step",
-  and runs get a copy.
-- A converting annotation would change the value. The data is stored with a mark. Reading it fails
-  the task until the annotation is corrected.
+- The value is plain data, but does not match its plain annotation. It is stored as an "untyped
+  step", and runs get a copy.
+- A converting annotation would change the value. The data is stored, and marked as mismatched.
+  Reading it fails the task until the annotation is corrected.
 - The value needs a converting annotation, and has none. It is stored in a failed step. Runs get a
   TypeError until the annotation is corrected.
 - The function raises an exception, and no retry is left. Runs get StepFailed.
@@ -47,7 +47,7 @@ from taskq.typed.shape import Changed, Mismatch, whole
 from taskq.typed.untyped import UNTYPED
 from taskq.warning import warn_once
 from taskq.workflows.runs.errors import StepFailed
-from taskq.workflows.runs.exchange import without_space
+from taskq.workflows.runs.exchange import out_of_space_result
 from taskq.workflows.runs.history import NOTE, OK, STEP, UNTYPED_STEP, note_of
 from taskq.workflows.runs.size_limits import clear_size_max, step_size_max
 from taskq.workflows.runs.values import (
@@ -83,7 +83,7 @@ _TOO_LATE = (
 _log = logging.getLogger("taskq.worker")
 
 
-def schema_of_step(run: Run, function: object, returns: Any) -> Schema:
+def schema_of_step(run: Run, function: object, returns: object) -> Schema:
     """Returns the schema of a step's result, from `returns` or else from the annotation."""
     if not callable(function):
         text = f"function: must be a function, not {type(function).__name__}; do not call it"
@@ -96,7 +96,9 @@ def schema_of_step(run: Run, function: object, returns: Any) -> Schema:
 # --- writing --------------------------------------------------------------------------------------
 
 
-def success_of(run: Run, name: str, value: Any, schema: Schema, *, is_strict: bool) -> StepResult:
+def success_of(
+    run: Run, name: str, value: object, schema: Schema, *, is_strict: bool
+) -> StepResult:
     """Returns the result to store for a step that has returned `value`.
 
     Raises TypeError if the value cannot be stored in any form.
@@ -116,11 +118,11 @@ def success_of(run: Run, name: str, value: Any, schema: Schema, *, is_strict: bo
         text = f"the result has {size:,} bytes, and a step may have {size_max:,}"
         return StepResult(name, STEP, error_type="ValueError", error=text)
     if size > _RESERVE_VALUE_SIZE_MAX and run.exchange.has_note(RESERVE_NOTE):
-        return without_space(name)
+        return out_of_space_result(name)
     return result
 
 
-def _serialize(value: Any, schema: Schema, is_strict: bool) -> tuple[str, bytes]:
+def _serialize(value: object, schema: Schema, is_strict: bool) -> tuple[str, bytes]:
     """Serializes a value, and returns the kind of its step and its bytes.
 
     Python does not enforce annotations. So a plain annotation that does not fit is ignored, unless
@@ -135,7 +137,9 @@ def _serialize(value: Any, schema: Schema, is_strict: bool) -> tuple[str, bytes]
     return UNTYPED_STEP, Schema(schema.codec).write(value)
 
 
-def _misfit_result(run: Run, name: str, value: Any, schema: Schema, error: Exception) -> StepResult:
+def _misfit_result(
+    run: Run, name: str, value: object, schema: Schema, error: Exception
+) -> StepResult:
     """Returns the result to store for a value that does not fit its annotation.
 
     Without a converting annotation, that is a failed step which still holds the value.
@@ -154,7 +158,7 @@ def _misfit_result(run: Run, name: str, value: Any, schema: Schema, error: Excep
     return result._replace(error_type=TypeError.__name__, error=text)
 
 
-def _serialize_misfit(value: Any, schema: Schema) -> bytes | None:
+def _serialize_misfit(value: object, schema: Schema) -> bytes | None:
     """Serializes a value that does not fit, so that only a corrected annotation can read it.
 
     Returns None if the value cannot be serialized.
@@ -269,7 +273,7 @@ def _step_failed(name: str, type_name: str, stored: str) -> StepFailed:
 
 
 def _read_with_defaults(
-    run: Run, owner: str, schema: Schema, read: Callable[..., Any], *args: Any
+    run: Run, owner: str, schema: Schema, read: Callable[..., Any], *args: object
 ) -> Any:
     """Returns `read(*args)`, with the generated defaults that the step `owner` first had.
 

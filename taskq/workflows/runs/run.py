@@ -3,8 +3,8 @@
 A *run* is one call of the workflow's function, which is called from the top each time its task
 resumes. A run goes through these phases:
 
-    GOING --suspend, fail, restart--> HALTED --the function ends--> CONCLUDED
-      +-------------------- the function ends ------------------------^
+    RUNNING --suspend, fail, restart--> HALTED --the function ends--> CONCLUDED
+      +---------------------- the function ends ------------------------^
 
 A run *halts* when taskq decides its outcome before the function has ended. That outcome is a
 `report`, which is a command for the cluster, or a `failure`. The halting methods return a
@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from enum import Enum, auto
 from typing import Any, NamedTuple, Protocol, TypeVar
@@ -46,7 +46,7 @@ from taskq.workflows.runs.host import Host
 from taskq.workflows.runs.mailbox import Mailbox
 from taskq.workflows.runs.names import StepNames
 from taskq.workflows.runs.redrive import Redrive
-from taskq.workflows.runs.refused_sends import wait_instead
+from taskq.workflows.runs.refused_sends import wait_instead_of_failing
 from taskq.workflows.runs.replay import RunningStep, RunSteps
 from taskq.workflows.runs.turn_log import TurnLog
 from taskq.workflows.runs.undos import Undos
@@ -74,7 +74,7 @@ class Definition(Protocol):
 
     rules: Rules
 
-    def payload(self, codec: Codec, args: Any, kwargs: Any) -> bytes:
+    def payload(self, codec: Codec, args: Sequence[object], kwargs: Mapping[str, object]) -> bytes:
         """Returns the payload for a call of the workflow. Raises TypeError for bad arguments."""
 
     def find_task(self, name: str) -> KnownTask | None:
@@ -83,11 +83,11 @@ class Definition(Protocol):
     def is_workflow(self, name: str) -> bool:
         """Returns whether an app in this process defines a workflow with this name."""
 
-    def async_workflows(self) -> list[Any]:
+    def async_workflows(self) -> list[Callable[..., Any]]:
         """Returns the functions of the app's async workflows."""
 
     def has_replaced(self, new: str, old: str) -> bool:
-        """Returns whether the app of the task `new` has no other function named `old`."""
+        """Returns whether the task `old` may have been renamed to `new`."""
 
     def schema_of(self, spec: TaskSpec[Any]) -> Schema:
         """Returns the schema for decoding the result of a child."""
@@ -111,7 +111,7 @@ class Conducting(Protocol):
 class RunPhase(Enum):
     """How far a run has come."""
 
-    GOING = auto()
+    RUNNING = auto()
     HALTED = auto()  # the outcome is decided, and the function is being unwound
     CONCLUDED = auto()  # the function has ended; its last steps are being stored
 
@@ -170,7 +170,7 @@ class Run:
         # Returns the loop on which the worker runs coroutines.
         self.find_loop: FindLoop = asyncio.get_running_loop
 
-        self.phase = RunPhase.GOING
+        self.phase = RunPhase.RUNNING
         # The outcome of a halted run. At most one of these two is set.
         self.report: Report | None = None
         self.failure: BaseException | None = None
@@ -223,15 +223,16 @@ class Run:
     def key_of(self, name: str) -> UUID:
         """Returns the idempotency key of the step or child with this name."""
         page = self.exchange.page
-        # A new life begins with each restart, and with each redrive from a step.
+        # The key includes the workflow's *life*. That counter increases at each restart, and
+        # whenever an operator reruns (redrives) the workflow from a chosen step.
         life = 1
         if page is not None:
-            # An older node does not report the life. Its generation counts every redrive.
+            # An older node does not report the life. Use `generation`, which counts every redrive.
             life = page.life or (1 + page.generation)
         return uuid5(self.state.idempotency_key, f"life {life}: {name}")
 
     def lacks(self, level: int) -> bool:
-        """Returns whether the cluster is known to lack the features of this feature level."""
+        """Returns whether the cluster is known to run at a feature level below `level`."""
         page = self.exchange.page
         return page is not None and page.level < level and not self.is_direct
 
@@ -299,7 +300,7 @@ class Run:
     @property
     def is_halted(self) -> bool:
         """Whether the run has halted or concluded, so that its code must not continue."""
-        return self.phase is not _GOING
+        return self.phase is not _RUNNING
 
     def suspend(self, waitables: Sequence[Waitable], *, has_locks: bool = False) -> None:
         """Halts the run, and suspends the task until one of these waits may have ended.
@@ -321,7 +322,7 @@ class Run:
 
     def prepare_waits(self, waitables: Sequence[Waitable]) -> None:
         """Adds the notes and timers that must be stored before the whole run waits."""
-        self.steps.keep_interruptions()
+        self.steps.store_interruptions()
         self.mailbox.before_suspension()
         for waitable in waitables:
             waitable.arm(self)
@@ -383,7 +384,7 @@ class Run:
 
     def halt(self, report: Report) -> Suspended:
         """Halts the run, which will end with this command unless it has failed or is released."""
-        if self.phase is _GOING:
+        if self.phase is _RUNNING:
             self.phase = RunPhase.HALTED
             if not isinstance(report, Nack):
                 self.send_values()
@@ -393,7 +394,7 @@ class Run:
 
     def fail(self, error: BaseException) -> Suspended:
         """Halts the run with an error that the workflow's code does not see."""
-        if self.phase is _GOING:
+        if self.phase is _RUNNING:
             self.phase = RunPhase.HALTED
         self.report = None
         self.failure = self.failure or error
@@ -417,7 +418,10 @@ class Run:
         self.fail_if_refused()
 
     def _decide_outcome(self, error: BaseException | None) -> None:
-        """Decides whether a run that has not halted is cancelled, suspended or left to end."""
+        """Decides the outcome of a function that has returned or raised without being halted.
+
+        The task may still end as cancelled, or be suspended in order to repeat a refused signal.
+        """
         self._has_raised = error is not None
         errors = [] if error is None else list(leaves(error))
         if isinstance(error, BaseExceptionGroup):  # A group's own message names no step.
@@ -430,11 +434,12 @@ class Run:
         if self.cancel.ends_task(error, self.failed_steps(error)):
             self.report = self.exchange.wait(cancelled=True)
         elif error is not None:
-            self.report = wait_instead(self, error)
+            self.report = wait_instead_of_failing(self, error)
             if self.report is None:
                 self._prepare_redrive(error)
 
     def _prepare_redrive(self, error: BaseException) -> None:
+        """Chooses the failed steps to repeat if an operator runs the failed workflow again."""
         repeatable: list[str] = []
         for names in self._steps_by_cause(error):
             if names and not self.redrive.is_acted_on(names[0]):
@@ -499,7 +504,7 @@ class Run:
             self.fail(NoRetry(f"{subject} refused: {first.error} [{first.error_type}]"))
 
 
-_GOING = RunPhase.GOING  # a member of an Enum takes longer to look up
+_RUNNING = RunPhase.RUNNING  # a member of an Enum takes longer to look up
 
 
 def running_workflow() -> Run | None:

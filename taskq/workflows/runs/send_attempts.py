@@ -39,7 +39,7 @@ class SendAttempts(Attempts):
         if self.backoff is not None and reason_of(self._run, self._send_name):
             self.backoff = _NextTry(self, self._send_name, self.backoff.timer)
 
-    def _is_refused_for_now(self, error: BaseException | None) -> bool:
+    def _is_temporary_refusal(self, error: BaseException | None) -> bool:
         """Returns whether an error is a temporary refusal that the workflow should wait out."""
         run = self._run
         if not isinstance(error, RequestRefused) or run.is_direct or run.lacks(levels.SENDS_WAIT):
@@ -62,7 +62,7 @@ class SendAttempts(Attempts):
 
     def store(self) -> None:
         """Records the reason of a temporary refusal, and then stores the outcome or retries."""
-        if isinstance(self.error, RequestRefused) and self._is_refused_for_now(self.error):
+        if isinstance(self.error, RequestRefused) and self._is_temporary_refusal(self.error):
             self._note_refusal(self.error.message)
         super().store()
 
@@ -76,21 +76,21 @@ class SendAttempts(Attempts):
 
     def will_retry(self, error: BaseException) -> bool:
         """Returns whether the send is tried again if this attempt ends with `error`."""
-        is_waiting = self._is_unlimited and self._is_refused_for_now(error)
+        is_waiting = self._is_unlimited and self._is_temporary_refusal(error)
         return is_waiting or super().will_retry(error)
 
     def _has_timers(self) -> bool:
-        return self._retries_freely(self.error) or super()._has_timers()
+        return self._retries_silently(self.error) or super()._has_timers()
 
-    def _retries_freely(self, error: BaseException | None) -> bool:
+    def _retries_silently(self, error: BaseException | None) -> bool:
         """Returns whether an error is retried with a timer, without reporting a failed attempt."""
         has_capacity = len(self._run.history.steps) < STEP_COUNT_MAX // 2
-        return has_capacity and self._is_refused_for_now(error)
+        return has_capacity and self._is_temporary_refusal(error)
 
     def _retry(self, error: BaseException) -> None:
-        if self._is_unlimited and self._is_refused_for_now(error):
+        if self._is_unlimited and self._is_temporary_refusal(error):
             self.backoff = _AfterPause(self, self._send_name, self._run)
-        elif self._retries_freely(error):
+        elif self._retries_silently(error):
             timer, _ = self._start_timer(error)
             self.backoff = _NextTry(self, self._send_name, timer)
         else:

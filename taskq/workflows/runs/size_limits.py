@@ -60,20 +60,20 @@ def check_space(run: Run, title: str, size: int) -> None:
 
 
 def step_size_max(run: Run, size: int) -> int:
-    """Returns the limit for a stored step or signal. Reads it again if `size` exceeds it."""
+    """Returns the size limit for a step or signal, refreshed first if `size` exceeds it."""
     if size > run.host.result_size_max:
         read_limits(run.host, run.context)
     return run.host.result_size_max
 
 
 def clear_size_max(run: Run, size: int) -> int:
-    """Returns the limit for a value before encryption. Reads it again if `size` exceeds it."""
+    """Like `step_size_max`, but for a value that has yet to be encrypted."""
     overhead = 0 if run.codec.key is None else sealed.OVERHEAD
     return step_size_max(run, size + overhead) - overhead
 
 
 def payload_size_max(run: Run, size: int) -> int:
-    """Returns the limit for a payload. Reads it again if `size` exceeds it."""
+    """Returns the size limit for a payload, refreshed first if `size` exceeds it."""
     if size > run.host.payload_size_max:
         read_limits(run.host, run.context)
     return run.host.payload_size_max

@@ -46,7 +46,8 @@ class TurnLog:
         """Adds the buffered marks and ticks to the run's next request."""
         if not (self.marks or self.ticks):
             return
-        # Marks come first, so that a redrive from their step also drops the ticks that led to them.
+        # Store the marks first. If an operator reruns the workflow from a marked step, the ticks
+        # that led to its mark are then dropped along with it.
         for name in self.marks:
             self._store_note(name, None)
         for value in encode_ticks(self.ticks):

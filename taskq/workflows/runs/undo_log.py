@@ -129,7 +129,7 @@ class UndoLog:
 
     @property
     def is_in_doubt(self) -> bool:
-        """Whether a pending undo must not run, because a commit may have happened."""
+        """Whether a commit with an unknown outcome may have made a pending undo obsolete."""
         if not self.open_commits:
             return False
         last_began = max(self.open_commits.values())

@@ -101,7 +101,7 @@ class Undos:
         key = f"{call} {self._call_counts[call]}"
         if key not in self.log.by_key:
             self._warn_if_replaced(name)
-            self._run.steps.keep_interruptions()
+            self._run.steps.store_interruptions()
             self.record(Event(Happened.DECLARED, name, key, always), pack(key))
         self.declared.add(self.log.by_key[key].serial)
         self.named_tasks.add(name)
@@ -320,7 +320,8 @@ class Commit:
     def _succeed(self) -> None:
         """Records the success of the commit, which drops the undos from before the block."""
         undos = self._undos
-        # Undos that the code no longer declares are recognised by their place in the log.
+        # A deploy may have removed an undo from the code, so that `_earlier` lacks it. So also drop
+        # the undos that precede the commit in the log.
         began = undos.log.open_commits.get(self._first_step, 0)
         serials = [
             undo.serial for undo in undos.log.ordinary if undo.serial not in self._of_callers
@@ -334,9 +335,9 @@ class Commit:
     def _has_failed(self, error: BaseException) -> bool:
         """Returns whether it is certain that the irreversible work has not happened.
 
-        That is uncertain after a timeout, a crash or a bug. It is also uncertain if some step of
-        the block has not failed, because that step may be the irreversible one. Steps in the
-        error's own handler do not count.
+        That is uncertain after a timeout, a crash or a bug. It is also uncertain unless every step
+        of the block has failed, because any of them may be the irreversible one. Steps that were
+        made while handling the error are ignored.
         """
         run = self._run
         causes = list(explicit_causes(error))

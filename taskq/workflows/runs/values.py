@@ -61,7 +61,11 @@ _schemas: dict[tuple[str, int | str], _CachedSchema] = {}
 
 
 class _CachedSchema(NamedTuple):
-    """A schema with its sources. Keeping those alive prevents the reuse of the ids in the keys."""
+    """A cached schema, with the annotation and the code that it was built from.
+
+    The cache's keys contain the `id()` of these objects. Keeping the objects alive prevents Python
+    from reusing their ids.
+    """
 
     schema: Schema
     annotation: object
@@ -77,7 +81,7 @@ class Schema(NamedTuple):
     # For a child's result or an answer, the keys of the app that wrote it. `StepCodec` uses them.
     encryption: Encrypted | None = None
 
-    def write(self, value: Any, *, is_exact: bool = True) -> bytes:
+    def write(self, value: object, *, is_exact: bool = True) -> bytes:
         """Serializes a value. Raises Mismatch if it does not fit the type or the codec.
 
         With `is_exact`, an unannotated value is also rejected if decoding would change it.
@@ -168,7 +172,7 @@ class StepCodec(NamedTuple):
             return value
         return opened_step(self.encryption, value or b"", self.task_id, name)
 
-    def lack_of_key(self, stored: Step, schema: Schema) -> str:
+    def missing_key_text(self, stored: Step, schema: Schema) -> str:
         """Returns a phrase for error messages if the key of a value is missing, or else ""."""
         encryption = schema.encryption if stored.kind in (CHILD, TIMER) else self.encryption
         key_id = lacked_key(encryption, stored.value)
@@ -179,8 +183,8 @@ class StepCodec(NamedTuple):
     ) -> TaskSpec[Any]:
         """Returns the spec of the child `name` with a payload that is the same in every run.
 
-        The cluster redrives a dead child only if a run submits the same bytes again. So an
-        encrypted payload gets a derived nonce, and keeps its key after a key rotation.
+        The cluster resumes a permanently failed child only if a run submits the same bytes again.
+        So an encrypted payload gets a derived nonce, and keeps its key after a key rotation.
         """
         if not (spec.headers and sealed.is_encrypted(spec.headers)):
             return spec
@@ -199,8 +203,10 @@ class StepCodec(NamedTuple):
         headers = context.headers
         if encryption is None:
             return payload
-        if page and page.level >= sealed.RESTART_LEVEL and (self.key or not page.parent):
-            headers = sealed.with_key(headers, encryption.first.id)
+        if page and page.level >= sealed.RESTART_LEVEL:
+            is_unencrypted_child = self.key is None and page.parent
+            if not is_unencrypted_child:
+                headers = sealed.with_key(headers, encryption.first.id)
         if not sealed.is_encrypted(headers):
             return payload
         return encryption.first.seal(payload, *place_of_payload(context.name, headers))
@@ -234,7 +240,7 @@ def problem_of(error: Exception) -> str:
     return f" is invalid: {detail}"
 
 
-def schema_of_type(codec: Codec, annotation: Any) -> Schema:
+def schema_of_type(codec: Codec, annotation: object) -> Schema:
     """Returns the schema for values of a type."""
     # Anything but a class is cached by its `repr`. Its id would not work, since `list[int]` is a
     # new object each time. Nor would equality, since `A | B` equals `B | A` but is read
@@ -248,7 +254,7 @@ def schema_of_type(codec: Codec, annotation: Any) -> Schema:
     return _cache(key, _CachedSchema(Schema(codec, shape), annotation))
 
 
-def schema_of_result(codec: Codec, function: Any) -> Schema:
+def schema_of_result(codec: Codec, function: object) -> Schema:
     """Returns the schema for a function's return annotation."""
     if type(function) is not FunctionType or hasattr(function, "__wrapped__"):
         return _schema_of_callable(codec, function)
@@ -272,7 +278,7 @@ def schema_of_task(codec: Codec, types: Types) -> Schema:
     return Schema(codec, shape if shape.converts else UNTYPED)
 
 
-def _schema_of_callable(codec: Codec, function: Any) -> Schema:
+def _schema_of_callable(codec: Codec, function: object) -> Schema:
     """Returns the result's schema for a class, method, partial, wrapper or callable object."""
     if isinstance(function, type):
         return schema_of_type(codec, function)

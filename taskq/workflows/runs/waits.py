@@ -7,6 +7,8 @@ picks the same winner.
 The code that drives a run treats each `Waitable` alike. It calls `begin`, asks `number` whether the
 wait has a result, and then calls `end`. Without a result, it calls `arm`, and suspends the task
 with the command from `wait_for`.
+
+A *shielded* wait is not interrupted when the workflow is cancelled.
 """
 
 from __future__ import annotations
@@ -36,13 +38,13 @@ if TYPE_CHECKING:
 _LOCK_MS = 1_000
 # Resuming may be delayed so that more children can end. This is the delay per step of the workflow.
 # For comparison, replaying a step takes about 0.1 ms.
-_MERGE_MS = 2
+_RESUME_DELAY_MS = 2
 # The same delay after a run that has made no new step.
-_IDLE_MERGE_MS = 10
+_IDLE_RESUME_DELAY_MS = 10
 # The bounds of the total delay. Shorter delays save little, and longer delays hold back a child's
 # error for too long.
-_MERGE_MS_MIN = 50
-_MERGE_MS_MAX = 10_000
+_RESUME_DELAY_MS_MIN = 50
+_RESUME_DELAY_MS_MAX = 10_000
 # How many of a run's latest failed attempts are reported to the cluster.
 _FAILURE_COUNT_MAX = 20
 
@@ -66,21 +68,22 @@ class Waitable:
     pause_ms = 0
     # Whether it waits for a signal, and not for any child.
     is_listening = False
-    # Among waits with the same number, the lowest rank ends first. With 0, the oldest does.
+    # Among waits with the same number, the lowest rank ends first. Waits of rank 0 end in order of
+    # age.
     rank = 0
 
-    def is_covered(self, run: Run) -> bool:
+    def would_be_shielded(self, run: Run) -> bool:
         """Returns whether the wait would be shielded if the caller began it now."""
         return run.cancel.shield() is Shield.ALL
 
     def begin(self, run: Run) -> None:
         """Records that the workflow's code begins this wait."""
-        self.is_shielded = self.is_covered(run)
+        self.is_shielded = self.would_be_shielded(run)
         if run.steps.awaited:
             stored = self.decision(run)
             page = run.exchange.page
             if stored is None or page is None or stored.ended_wall_ms > page.waited_wall_ms:
-                # The wait had not ended before the last suspension, so it may have caused that.
+                # This may be the wait at which the task was last suspended.
                 run.steps.awaited.reach(self.subjects())
 
     def decision(self, run: Run) -> Step | None:
@@ -100,12 +103,12 @@ class Waitable:
             return False
         number = self.number(run)
         is_shielded = self.is_shielded or bool(self.decision(run))
-        return run.cancel.ends(self.place, number, is_shielded=is_shielded)
+        return run.cancel.is_due_at(self.place, number, is_shielded=is_shielded)
 
     def end(self, run: Run, number: int) -> Any:
         """Ends the wait. Returns its value, or raises its error or CancelRequested."""
         if self.is_cancelled(run):
-            raise run.cancel.raised(self.name, self.place)
+            raise run.cancel.error_at(self.name, self.place)
         run.steps.reach(number)
         return self.take(run)
 
@@ -206,8 +209,8 @@ class Children(Waitable):
         self.place = place
         self._children = children
 
-    def is_covered(self, run: Run) -> bool:
-        return run.cancel.covers_children([self.name])
+    def would_be_shielded(self, run: Run) -> bool:
+        return run.cancel.are_children_shielded([self.name])
 
     def number(self, run: Run) -> int:
         last = 0
@@ -277,10 +280,10 @@ class Choice(_Timed):
             if run.steps.use(self.timer, TIMER, is_checked=True) is None and self._stored is None:
                 self._unstarted = _timer(run, self.timer, timeout, "timeout")
 
-    def is_covered(self, run: Run) -> bool:
+    def would_be_shielded(self, run: Run) -> bool:
         if self._signal is None:
-            return run.cancel.covers_children(self._children)
-        return super().is_covered(run)
+            return run.cancel.are_children_shielded(self._children)
+        return super().would_be_shielded(run)
 
     def decision(self, run: Run) -> Step | None:
         return self._stored
@@ -354,7 +357,9 @@ class Choice(_Timed):
 def _ended(run: Run, name: str) -> Step | None:
     """Returns the step `name` if it is a child that has ended, or a timer that has fired."""
     stored = run.history.steps.get(name)
-    if stored is None or not stored.number or (stored.kind != CHILD and stored.outcome != OK):
+    if stored is None or not stored.number:
+        return None
+    if stored.kind != CHILD and stored.outcome != OK:  # The timer was stopped.
         return None
     return stored
 
@@ -449,11 +454,11 @@ def joined_notes(notes: list[str]) -> str:
 
 
 def _resume_threshold(run: Run, counts: Sequence[int]) -> tuple[int, int]:
-    """Returns how many children the task waits for, and how long it waits for that many.
+    """Returns how many children must end before the task resumes, and a timeout in milliseconds.
 
     `counts` says how many children each wait needs. If many asyncio tasks await one child each,
     every child could resume the task and cause a full replay. So while children end in quick
-    succession, the task waits for several of them. A time of 0 means no limit.
+    succession, the task waits for several of them. A timeout of 0 means no limit.
     """
     counts = [count for count in counts if count]
     page = run.exchange.page
@@ -461,13 +466,13 @@ def _resume_threshold(run: Run, counts: Sequence[int]) -> tuple[int, int]:
     if len(counts) < 2 or page is None or not run.host.merges_wakes:
         return least, 0
     has_progress = run.exchange.has_progress
-    pause_ms = len(run.steps.used) * (_MERGE_MS if has_progress else _IDLE_MERGE_MS)
-    pause_ms = min(pause_ms, _MERGE_MS_MAX)
+    delay_per_step_ms = _RESUME_DELAY_MS if has_progress else _IDLE_RESUME_DELAY_MS
+    pause_ms = min(len(run.steps.used) * delay_per_step_ms, _RESUME_DELAY_MS_MAX)
     steps = run.history.steps.values()
     end_times = (step.ended_wall_ms for step in steps if step.kind == CHILD and step.number)
     last_two = heapq.nlargest(2, end_times)
     are_ending_quickly = len(last_two) == 2 and page.wall_ms - last_two[1] < pause_ms
-    if pause_ms < _MERGE_MS_MIN or not are_ending_quickly:
+    if pause_ms < _RESUME_DELAY_MS_MIN or not are_ending_quickly:
         return least, 0
     wanted = sum(counts) // 2 if has_progress else sum(counts)
     return max(least, wanted), pause_ms

@@ -8,6 +8,8 @@ The list of rows is the *outline*, and each row is an *entry*. An entry may comb
 - An *ask*, a signal for whose answer this workflow waits, is shown together with that answer.
 
 Long outlines can be abridged to the entries that need attention.
+
+To *redrive* a failed workflow is to run it again, optionally from a chosen step.
 """
 
 from __future__ import annotations
@@ -137,8 +139,8 @@ class Gap(NamedTuple):
     @property
     def text(self) -> str:
         """The common state of the entries, or the count of each state if they differ."""
-        first, *others = {entry.state for entry in self.entries}
-        return counts_text(self.entries) if others else first
+        states = {entry.state for entry in self.entries}
+        return counts_text(self.entries) if len(states) > 1 else states.pop()
 
 
 def outline(task: TaskSteps, submitted_at: datetime | None, note: str = "") -> list[Entry]:
@@ -215,7 +217,8 @@ class _Outline:
                 if step.name in log_rows:
                     self.entries.append(_log_entry(log_rows[step.name]))
                 continue
-            # A dropped step holds the error that killed the task. It is hidden after a redrive.
+            # A dropped step holds the error that made the task fail. It is hidden once the task has
+            # been redriven.
             is_stale = step.dropped and task.state != TaskState.DEAD
             if _is_internal(step) or is_stale:
                 continue
@@ -528,12 +531,15 @@ def abridged(entries: Sequence[Entry], count: int) -> list[Entry | Gap]:
     # Each of four groups gets up to a quarter of the rows. The last entries fill the rest.
     share = max(count // 4, 1)
     wanted = [*failed[:share], *running[:share], *still_open[:share], *indices[:share]]
-    chosen = list(dict.fromkeys([*wanted, *reversed(indices[-count:])]))[:count]
+    wanted += reversed(indices[-count:])
+    chosen = list(dict.fromkeys(wanted))[:count]
     shown: list[Entry | Gap] = []
     gap_start = 0
-    for index in [*sorted(chosen), len(entries)]:
+    for index in sorted(chosen):
         if index > gap_start:
             shown.append(Gap(entries[gap_start:index]))
-        shown += entries[index : index + 1]
+        shown.append(entries[index])
         gap_start = index + 1
+    if gap_start < len(entries):
+        shown.append(Gap(entries[gap_start:]))
     return shown
