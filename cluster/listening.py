@@ -47,7 +47,8 @@ async def open_port(
     servers = [
         await loop.create_server(protocol_factory, sock=sock, backlog=backlog) for sock in sockets
     ]
-    return ListeningPort(servers, sockets[0].getsockname()[1])
+    _host, bound_port, *_ = sockets[0].getsockname()
+    return ListeningPort(servers, bound_port)
 
 
 def has_ipv6_alone(proc: Path = Path("/proc/net")) -> bool:

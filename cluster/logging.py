@@ -160,7 +160,7 @@ def _rendering(*, json_lines: bool, colours: bool) -> list[structlog.typing.Proc
 
 
 def _escape_controls(
-    _logger: Any, _method: str, event: structlog.typing.EventDict
+    _logger: object, _method: str, event: structlog.typing.EventDict
 ) -> structlog.typing.EventDict:
     """Escapes control characters, so that untrusted text cannot control the terminal."""
     return {
@@ -168,7 +168,7 @@ def _escape_controls(
     }
 
 
-def _keep_direction(_logger: Any, _method: str, line: Any) -> str:
+def _keep_direction(_logger: object, _method: str, line: Any) -> str:
     """Prevents right-to-left text from reordering the neighbouring fields on the screen."""
     return contained(line)
 

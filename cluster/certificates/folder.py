@@ -119,8 +119,9 @@ def issue_shared(folder: Path, hosts: Sequence[str], days: float) -> SharedCerti
     """
     authority, is_new_authority = _load_or_create_authority(folder)
     nodes = [name for name, certificate in _certificates(folder).items() if certificate.serves]
-    # Nodes with their own certificates accept only node ids, so include the ids. But a certificate
-    # with exactly one id would count as that node's own certificate (see `sharing.py`).
+    # A node with its own certificate accepts a peer only if the peer's certificate has the peer's
+    # node id. So the ids are included. A single id is left out, because the certificate would then
+    # count as that node's own (see `sharing.py`).
     node_ids = nodes if len(nodes) > 1 else []
     try:
         pair = authority.issue_shared([*hosts, *node_ids], days)

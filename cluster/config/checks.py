@@ -116,7 +116,8 @@ def _check_raft_authentication(config: Config) -> Iterator[Mistake]:
     if raft.previous_secret and not raft.secret:
         reason = "requires raft.secret"
         yield Mistake("raft.previous_secret", reason, paths=("raft.previous_secret", "raft.secret"))
-    if raft.enabled and is_open(config.broker.host) and not (any(files) or raft.secret):
+    has_credentials = any(files) or bool(raft.secret)
+    if raft.enabled and is_open(config.broker.host) and not has_credentials:
         yield Mistake(
             "raft.enabled",
             "the Raft port would accept unauthenticated connections on broker.host"

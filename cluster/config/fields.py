@@ -121,13 +121,13 @@ def flag(default: bool, about: str) -> Any:
     return _field(default, about, "true or false")
 
 
-def text(default: Any, about: str, allowed: str) -> Any:
+def text(default: object, about: str, allowed: str) -> Any:
     """Declares a string, a list or a choice. `allowed` describes the valid values."""
     return _field(default, about, allowed)
 
 
 def _field(
-    default: Any,
+    default: object,
     about: str,
     allowed: str,
     unit: str = "",

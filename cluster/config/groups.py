@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Literal
 
 from pydantic import (
     BaseModel,
@@ -68,7 +68,7 @@ class Group(BaseModel):
 
     @field_validator("*", mode="before")
     @classmethod
-    def _with_own_unit(cls, value: Any, info: ValidationInfo) -> Any:
+    def _with_own_unit(cls, value: object, info: ValidationInfo) -> object:
         assert info.field_name is not None, "a field validator knows its field"
         return with_own_unit(value, cls.model_fields[info.field_name])
 

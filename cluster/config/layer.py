@@ -7,7 +7,6 @@ layers. Each value records where it was set, for error messages.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any
 
 from cluster.config.mistakes import Mistake
 
@@ -16,7 +15,7 @@ from cluster.config.mistakes import Mistake
 class Given:
     """A value as the user gave it, and where it was set."""
 
-    value: Any
+    value: object
     source: str  # such as "taskq.yaml line 3" or "command line"
     places: tuple[str, ...] = ()  # for a list, the source of each item, if known
 

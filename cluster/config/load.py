@@ -13,7 +13,6 @@ import re
 from collections.abc import Iterable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from pydantic import ValidationError
 from pydantic.fields import FieldInfo
@@ -39,7 +38,9 @@ _PARTS_SHOWN = frozenset({"role", "queues", "name"})
 _PART_LENGTH_SHOWN = 20
 
 
-def load_config(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]) -> Config:
+def load_config(
+    path: Path | None, env: Mapping[str, str], overrides: Mapping[str, object]
+) -> Config:
     """Loads and validates a node's configuration.
 
     - `path`: a YAML file, or None.
@@ -48,6 +49,10 @@ def load_config(path: Path | None, env: Mapping[str, str], overrides: Mapping[st
       ignored.
 
     Raises `ConfigError`, which lists the mistakes of all sources.
+
+    For example:
+
+        config = load_config(Path("taskq.yaml"), os.environ, {"broker.port": 7000})
     """
     if path is None:
         return load_layers(Layer(), env, overrides)
@@ -60,7 +65,7 @@ def load_config(path: Path | None, env: Mapping[str, str], overrides: Mapping[st
     return config
 
 
-def load_layers(file: Layer, env: Mapping[str, str], overrides: Mapping[str, Any]) -> Config:
+def load_layers(file: Layer, env: Mapping[str, str], overrides: Mapping[str, object]) -> Config:
     """Works like `load_config`, but takes a file that has already been read."""
     layers = [
         _normalize(layer) for layer in (file, read_environment(env), read_overrides(overrides))
@@ -144,9 +149,9 @@ def _validate(entries: Mapping[str, Given]) -> tuple[Config, list[Mistake]]:
     return Config.model_validate(_nested(rest)), mistakes
 
 
-def _nested(entries: Mapping[str, Given]) -> dict[str, dict[str, Any]]:
+def _nested(entries: Mapping[str, Given]) -> dict[str, dict[str, object]]:
     """Converts {"group.key": entry} into {"group": {"key": value}}, which pydantic expects."""
-    nested: dict[str, dict[str, Any]] = {}
+    nested: dict[str, dict[str, object]] = {}
     for name, entry in entries.items():
         group, _, key = name.partition(".")
         nested.setdefault(group, {})[key] = entry.value
@@ -201,7 +206,7 @@ def _mistake(
     return Mistake(place, text, shown_value, source)
 
 
-def _mistake_in_api_key(place: str, part: str, key: Mapping[str, Any], source: str) -> Mistake:
+def _mistake_in_api_key(place: str, part: str, key: Mapping[str, object], source: str) -> Mistake:
     """Describes the invalid field `part` of an API key, without revealing a secret."""
     field = ApiKey.model_fields.get(part)
     value = key.get(part)
@@ -222,7 +227,7 @@ def _mistake_in_api_key(place: str, part: str, key: Mapping[str, Any], source: s
     return Mistake(f"{place}.{part}", f"must be {allowed(field)}", text, where)
 
 
-def _key_label(key: Mapping[str, Any]) -> str:
+def _key_label(key: Mapping[str, object]) -> str:
     """Returns "key NAME" if the API key has a valid name, and otherwise an empty string."""
     name = key.get("name")
     return f"key {name}" if isinstance(name, str) and re.fullmatch(NAME_PATTERN, name) else ""

@@ -35,7 +35,8 @@ class ConfigError(TaskqError):
     def __init__(self, mistakes: Sequence[Mistake]) -> None:
         assert mistakes, "at least one is required"
         count = len(mistakes)
-        head = "The configuration has " + ("1 error:" if count == 1 else f"{count} errors:")
+        errors = "1 error:" if count == 1 else f"{count} errors:"
+        head = "The configuration has " + errors
         super().__init__("\n".join([head, *(f"  {mistake}" for mistake in mistakes)]))
         self.mistakes = tuple(mistakes)
 

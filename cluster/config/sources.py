@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
 
 from cluster.config.layer import Given, Layer
 from cluster.config.mistakes import Mistake
@@ -64,7 +63,7 @@ def read_environment(env: Mapping[str, str]) -> Layer:
     return layer
 
 
-def read_overrides(overrides: Mapping[str, Any]) -> Layer:
+def read_overrides(overrides: Mapping[str, object]) -> Layer:
     """Reads the command line's values by path. None means that an option was not given."""
     return Layer(
         {

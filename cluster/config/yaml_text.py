@@ -8,7 +8,6 @@ parses its own value.
 from __future__ import annotations
 
 import re
-from typing import Any
 
 import yaml
 
@@ -35,6 +34,7 @@ class _Loader(yaml.SafeLoader):
     """A loader that reads unquoted values as strings, except for nulls and the merge key `<<`."""
 
 
+# PyYAML indexes its rules for guessing a type by the first character of the value.
 _Loader.yaml_implicit_resolvers = {
     first: [(tag, pattern) for tag, pattern in resolvers if tag in (_NULL, _MERGE)]
     for first, resolvers in yaml.SafeLoader.yaml_implicit_resolvers.items()
@@ -61,7 +61,7 @@ def parse_yaml(content: str, name: str) -> Layer:
     return layer
 
 
-def parse_members(text: str) -> Any:
+def parse_members(text: str) -> object:
     """Parses an inline YAML or JSON list or mapping. Any other text is returned unchanged."""
     if not text.lstrip().startswith(("[", "{")):
         return text

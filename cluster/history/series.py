@@ -27,6 +27,7 @@ QUEUE_COUNT_MAX = 200
 # The name of the point for all queues together. No real queue has an empty name.
 TOTAL = ""
 
+# The file holds `_MAGIC`, a CRC-32, and then `[_FORMAT, slots]` as compressed msgpack.
 _FORMAT = 1
 _MAGIC = b"tqhi"
 _U32 = (1 << 32) - 1

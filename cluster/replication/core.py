@@ -279,7 +279,8 @@ class Core:
             all_caught_up = self._others.links.connected().issuperset(self.raft.others)
             if leading is not None:
                 start = journal.tail_start(SHORT_TAIL_SIZE)
-                all_caught_up &= all(peer.match >= start for peer in leading.peers.values())
+                if any(peer.match < start for peer in leading.peers.values()):
+                    all_caught_up = False
             tail_size = SHORT_TAIL_SIZE if all_caught_up else spared_size
         journal.drop_below(self._checkpoints.start(journal, written_index, tail_size) or 0)
 
@@ -303,6 +304,7 @@ class Core:
 
 def _log_mismatch(log: LogStore, state: StateStore) -> None:
     """Logs a message if the state is ahead of the Raft log, or is missing."""
+    # Entry 1 is a no-op that starts every log, so only higher indexes mean that there is data.
     if state.index > 1 and state.index > log.last_index:
         # This happens after a repair, a restored backup or an installed snapshot.
         notes.info(

@@ -86,7 +86,9 @@ WAKE_SECS = 0.25
 SHORT_ROUNDS_SECS = 0.05
 # How long `propose_with_next` holds a command back while it waits for a second command.
 LINGER_SECS = 0.003
-# Commands are held back behind a shared entry only if commits take at most this long.
+# A *shared* entry is a small entry with commands from several callers. New commands wait until it
+# is applied, so that they can share the next entry. They wait only if commits take at most this
+# long.
 QUICK_COMMIT_SECS = 0.005
 # A small entry with at least this many commands counts as shared by several callers.
 SHARED_ENTRY_COUNT_MIN = 3
@@ -131,8 +133,7 @@ class Driver:
 
     # This timer runs while a command from `propose_with_next` is the only one waiting.
     _linger_timer: asyncio.TimerHandle | None
-    # The index of the last entry if it is small, several callers share it, and commits are
-    # quick; otherwise 0. Short rounds collect new commands until that entry is applied.
+    # The index of the shared entry for which new commands wait, or 0. See `_may_pack`.
     _shared_entry_index: int
     # How long the last entry took from being proposed to being applied.
     _commit_secs: float
@@ -233,7 +234,7 @@ class Driver:
         self.stopped = False  # no more rounds will run
         self.failure: BaseException | None = None  # the error that stopped the driver
         self._unapplied_bytes = 0  # bytes that this node has proposed but not applied yet
-        self.unlooked_bytes = 0  # bytes proposed since the free disk space was last checked
+        self.unchecked_bytes = 0  # bytes proposed since the free disk space was last checked
 
     # --- interface --------------------------------------------------------------------------------
 
@@ -277,6 +278,7 @@ class Driver:
             self._linger_timer = self._loop.call_later(LINGER_SECS, self._end_lingering)
 
     def _end_lingering(self) -> None:
+        """Stops waiting for a second command, and schedules a round."""
         if self._linger_timer is not None:
             self._linger_timer.cancel()
             self._linger_timer = None
@@ -414,6 +416,7 @@ class Driver:
             self.fail(error)
 
     def _may_be_short(self) -> bool:
+        """Returns whether this round may skip the checks of timers, members and leadership."""
         if not self._is_steady or self.raft.roster.number != self._roster_number:
             return False
         # Only whole rounds apply entries on a follower. So run one if committed entries are
@@ -434,7 +437,7 @@ class Driver:
         # Step 2: advance the clock and run the timers.
         self.clock.advance()
         consensus.turn()
-        consensus.judge_disk(max(self._log_writer.overdue_secs(), self._held_up_secs()))
+        consensus.step_down_if_stuck(max(self._log_writer.overdue_secs(), self._held_up_secs()))
         self._notice_leadership()
         # Steps 3 to 5: send new entries to the network, and then to the disk.
         self._pack()
@@ -466,8 +469,8 @@ class Driver:
         """Returns whether to stop applying entries until the current state write has finished.
 
         This keeps a slow disk from filling the memory with unwritten changes. The entries stay in
-        the log meanwhile. Unless another node is the leader, waiting also delays clients, so the
-        limit is then higher.
+        the log meanwhile. The limit is higher if this node leads or there is no leader, because
+        waiting then also delays clients.
         """
         if self._state_writer.write is None or not self.applier.is_full or self._stopping:
             return False
@@ -488,7 +491,9 @@ class Driver:
             self._waited_from = None
         elif is_waiting and self._waited_from is None:
             self._waited_from = self._loop.time()
-        secs = 0.0 if self._waited_from is None else self._loop.time() - self._waited_from
+        if self._waited_from is None:
+            return 0.0
+        secs = self._loop.time() - self._waited_from
         return secs if secs > STATE_STUCK_SECS else 0.0
 
     def _short_round(self) -> None:
@@ -581,7 +586,7 @@ class Driver:
                 deferred = self._proposals[count:] + deferred
                 self._proposals = self._proposals[:count]
                 self._schedule()
-            self.on_packing([proposal[0] for proposal in self._proposals])
+            self.on_packing([command for command, _sink, _tag in self._proposals])
         elapsed = self.clock.elapsed_ms
         wall = self.clock.wall_ms
         parts = pack(elapsed, wall, self._proposals, self.applier.machine.level)
@@ -594,13 +599,14 @@ class Driver:
         index = self._journal.last_index + 1
         self._proposed[index] = batch
         size = len(entry)
-        self.unlooked_bytes += size
+        self.unchecked_bytes += size
         self._unapplied_bytes += size
         proposed_at = self._loop.time()
         is_shared = len(batch) >= SHARED_ENTRY_COUNT_MIN and size <= SMALL_SIZE
-        self._shared_entry_index = (
-            index if is_shared and self._commit_secs <= QUICK_COMMIT_SECS else 0
-        )
+        if is_shared and self._commit_secs <= QUICK_COMMIT_SECS:
+            self._shared_entry_index = index
+        else:
+            self._shared_entry_index = 0
 
         def done(result: Applied, applied: bool) -> None:
             assert applied, "a leader's own entry was replaced"
@@ -675,7 +681,7 @@ class Driver:
                 self._on_leadership(False)
             if leading_term:
                 self._leading_term = leading_term
-                self.clock.goes_on(self.applier.machine.elapsed_ms, self.applier.machine.wall_ms)
+                self.clock.resume(self.applier.machine.elapsed_ms, self.applier.machine.wall_ms)
                 self._on_leadership(True)
                 self.wake()  # for commands that waited until this node was ready
         leader = self._ready_leader()

@@ -1,5 +1,8 @@
 """Reads the state on disk for a backup, while the node keeps running.
 
+The *state* is the database of tasks and queues that results from applying the Raft log. An *export*
+is a read-only view of the state at one log index.
+
 Reads run one at a time in their own executor. Each read is followed by a pause, because it competes
 with the rest of the node for the interpreter lock. An export becomes unreadable when the node
 reopens its data folder, for example after a disk failure.
@@ -11,7 +14,7 @@ import asyncio
 from collections.abc import Callable
 from concurrent.futures import Executor
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from cluster.replication.core import Core
 from cluster.replication.links.environment import Environment
@@ -27,6 +30,9 @@ RETRY_AFTER_MS = 1_000
 # Earlier log entries only set up the cluster, so there is nothing to back up before this index.
 INDEX_MIN = 2
 
+_Result = TypeVar("_Result")
+_Converted = TypeVar("_Converted")
+
 
 class Export:
     """A state that is open for reading.
@@ -36,8 +42,8 @@ class Export:
 
     def __init__(self, state: AccountedExport, size: int) -> None:
         self.index = state.index
-        self.terms = state.terms
-        self.digest = state.digest
+        self.terms = state.terms  # the terms of the entries `index - 1` and `index`
+        self.digest = state.digest  # the checksum with which nodes compare their states
         self.size = size
         self.state = state
         self.next_read_at = 0.0  # the next read may begin at this loop time
@@ -130,15 +136,18 @@ class Exports:
     def _call_later(self, secs: float, callback: Callable[[], None]) -> None:
         """Runs `callback` after `secs`, unless `stop` is called first."""
 
-        def ring() -> None:
+        def on_timer() -> None:
             self._timers.discard(timer)
             callback()
 
-        timer = self._loop.call_later(secs, ring)
+        timer = self._loop.call_later(secs, on_timer)
         self._timers.add(timer)
 
     def _run(
-        self, work: Callable[[], Any], convert: Callable[[Any], Any], done: Callable[[Any], None]
+        self,
+        work: Callable[[], _Result],
+        convert: Callable[[_Result], _Converted],
+        done: Callable[[_Converted | Refusal], None],
     ) -> None:
         """Runs `work` in the executor, then calls `done` with `convert(result)` or a `Refusal`."""
         if self._stopped:
@@ -152,9 +161,9 @@ class Exports:
 
     def _on_call_done(
         self,
-        convert: Callable[[Any], Any],
-        done: Callable[[Any], None],
-        call: asyncio.Future[Any],
+        convert: Callable[[_Result], _Converted],
+        done: Callable[[_Converted | Refusal], None],
+        call: asyncio.Future[_Result],
     ) -> None:
         """Delivers the result or the error of a call that `_run` has started."""
         self._calls.discard(call)

@@ -11,7 +11,6 @@ supports the level (rule A14 in `cluster/DESIGN.md`).
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any
 
 import structlog
 
@@ -70,14 +69,14 @@ def unfit(node_id: str, level: int, builds: Mapping[str, Build]) -> str | None:
     return f"{reason}, and the cluster is at {level}"
 
 
-def _level_needed(command: Any) -> int:
+def _level_needed(command: object) -> int:
     """Returns the lowest level at which every member can decode the command."""
     if type(command) is WriteValues and has_large_value(command):
         return LARGE_VALUES
     return LATER.get(type(command), 0)
 
 
-def too_early(command: Any, level: int) -> Refusal | None:
+def too_early(command: object, level: int) -> Refusal | None:
     """Returns a refusal if the command needs a higher level than `level`, or else None."""
     needed = _level_needed(command)
     if needed <= level:
@@ -103,7 +102,7 @@ class FeatureLevel:
         machine: Callable[[], Machine],
         builds: Callable[[], Builds],
         last_builds: Callable[[], Builds],
-        propose: Callable[[Any, Sink, Any], None],
+        propose: Callable[[object, Sink, object], None],
     ) -> None:
         self._machine = machine
         self._builds = builds
@@ -112,9 +111,8 @@ class FeatureLevel:
         self._is_leader = False
         # Until this loop time, a new cluster raises its level automatically. It is 0 otherwise.
         self._founding_until = 0.0
-        self._pending_raise_count = (
-            0  # the number of `RaiseLevel` commands that are proposed but not applied
-        )
+        # The number of `RaiseLevel` commands that are proposed but not applied.
+        self._pending_raise_count = 0
         self._proposed_level = 0  # the highest level among those commands
 
     @property
@@ -129,7 +127,7 @@ class FeatureLevel:
         """
         return _BEING_RAISED if self._pending_raise_count else None
 
-    def refusal_of(self, command: Any) -> Refusal | None:
+    def refusal_of(self, command: object) -> Refusal | None:
         """Returns a refusal if the command needs a higher level, or else None.
 
         If the level is about to be raised, the refusal asks the client to retry. This can happen to
@@ -140,7 +138,7 @@ class FeatureLevel:
             return _BEING_RAISED
         return refusal
 
-    def too_new_for(self, node_id: str, command: Any) -> Refusal | None:
+    def too_new_for(self, node_id: str, command: object) -> Refusal | None:
         """Returns a refusal if the version of `node_id` does not know the command, or else None.
 
         Such a command must not be forwarded. If it contained a long list, that member would drop
@@ -155,10 +153,10 @@ class FeatureLevel:
             return refusal
         return None
 
-    def _propose_raise(self, level: int, done: Callable[[Any], None]) -> None:
+    def _propose_raise(self, level: int, done: Callable[[object], None]) -> None:
         """Proposes `level`. Calls `done` with None once it is applied, or with a `Refusal`."""
 
-        def delivered(value: Any) -> None:
+        def delivered(value: object) -> None:
             self._pending_raise_count -= 1
             if not self._pending_raise_count:
                 self._proposed_level = 0
@@ -209,7 +207,7 @@ class FeatureLevel:
 
     # --- ordered by an operator -------------------------------------------------------------------
 
-    def raise_to(self, level: int, sink: Sink, tag: Any) -> None:
+    def raise_to(self, level: int, sink: Sink, tag: object) -> None:
         """Raises the feature level. A `level` of 0 means the highest that all nodes support.
 
         Call this on the leader. It delivers (old level, new level) to `sink` when the entry is
@@ -220,7 +218,7 @@ class FeatureLevel:
         # If a build is unknown, try the next level, so that the refusal names the missing node.
         target = level or highest_common(builds) or current + 1
 
-        def done(value: Any) -> None:
+        def done(value: object) -> None:
             sink.deliver(tag, value if isinstance(value, Refusal) else (current, target))
 
         reason = obstacle(target, builds)

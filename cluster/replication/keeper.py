@@ -20,9 +20,8 @@ See rules L2, L6, A8, A11 and A14 in `cluster/DESIGN.md`.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from inspect import isawaitable
-from typing import Any
 
 import structlog
 
@@ -50,7 +49,7 @@ REOPEN_SECS = (0.2, 2.0)
 HELD_SECS = 30.0
 # How often the log repeats that the disk still fails in the same way.
 REPEAT_WARNING_SECS = 60.0
-# How often `open` tries. The state and the log may each be found damaged in one attempt.
+# How many attempts `open` makes. One may fail on a damaged state, and another on a damaged log.
 OPENINGS = 3
 # A leader with a damaged state transfers leadership, because it cannot send snapshots. These are
 # the first and the longest pause between two attempts. The other members may be damaged too.
@@ -85,16 +84,20 @@ class Keeper:
         self._on_open = on_open
         self._on_start_failed = on_start_failed
         self._hooks = Hooks(self.failed, self.found, on_leadership, on_leader)
+
+        # Background work. Each attribute is None until that work is started.
         self._upkeep: asyncio.Task[None] | None = None
         self._reopening: asyncio.Task[None] | None = None
         self._closing: asyncio.Task[None] | None = None
         self._reading: asyncio.Future[tuple[LogStore, StateStore]] | None = None
         self._stopping = False
         self._pause_secs = REOPEN_SECS[0]
-        self._reopened_at = 0.0
+        self._reopened_at = 0.0  # when the folder was last reopened after a failure
+
         # Damage that is set aside when the other members can continue without this node.
         self._damage: DataDamaged | None = None
         self._reads_state = True  # false if the state is damaged, so that only the log is used
+        # When a leader with damaged data next tries to transfer leadership, and the pause after it.
         self._hand_over_at = 0.0
         self._hand_over_secs = HAND_OVER_SECS[0]
         self.membership: Membership | None = None  # None for a single broker; set before `open`
@@ -114,12 +117,13 @@ class Keeper:
         """
         for openings_left in reversed(range(OPENINGS)):
             try:
-                self._build(*await self._read_aside())
+                log_store, state_store = await self._open_in_thread()
+                self._build(log_store, state_store)
                 return
             except DataDamaged as damage:
                 self._prepare_retry(damage, openings_left)
 
-    async def _read_aside(self) -> tuple[LogStore, StateStore]:
+    async def _open_in_thread(self) -> tuple[LogStore, StateStore]:
         """Opens the stores in another thread, so that the loop can answer requests meanwhile.
 
         If this is cancelled, `_end_reading` closes the stores.
@@ -132,7 +136,7 @@ class Keeper:
         return reading.result()
 
     async def _end_reading(self) -> None:
-        """Waits for the thread of a cancelled `_read_aside`, and closes its stores."""
+        """Waits for the thread of a cancelled `_open_in_thread`, and closes its stores."""
         if self._reading is None:
             return
         await asyncio.wait([self._reading])
@@ -171,6 +175,7 @@ class Keeper:
             directory.mark_log_lost()
 
     def _read_folder(self) -> tuple[LogStore, StateStore]:
+        """Checks and opens the log and the state. This blocks, and may take a long time."""
         directory = self._directory
         membership = self.membership
         if membership is None:
@@ -186,6 +191,7 @@ class Keeper:
         return stores.log, stores.state
 
     def _build(self, store: LogStore, state: StateStore) -> None:
+        """Builds a core on the open stores, and starts its driver and its maintenance."""
         membership = self.membership
         core = Core(
             self._directory.identity.node_id,
@@ -378,7 +384,8 @@ class Keeper:
         membership = self.membership
         if core is None or membership is None or core.raft.loss or membership.others_suffice():
             return False
-        return not self._is_in_state(damage) or core.raft.journal.first_index > 1
+        can_be_rebuilt = self._is_in_state(damage) and core.raft.journal.first_index <= 1
+        return not can_be_rebuilt
 
     def _is_in_state(self, damage: DataDamaged) -> bool:
         """Returns whether the damage is in the state rather than in the log."""
@@ -399,12 +406,12 @@ class Keeper:
         self.fatal = error
         self.stopped.set()
 
-    def _open_again(self, rebuild: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    def _open_again(self, rebuild: Callable[[], Awaitable[None]]) -> None:
         """Starts a task that closes the core and then calls `rebuild`, unless one is running."""
         if self._reopening is None:
             self._reopening = asyncio.create_task(self._reopen(rebuild))
 
-    async def _reopen(self, rebuild: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    async def _reopen(self, rebuild: Callable[[], Awaitable[None]]) -> None:
         try:
             if self.membership is not None:
                 self.membership.detach()  # nothing is received for a core that is being closed

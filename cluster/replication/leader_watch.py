@@ -17,7 +17,7 @@ log = structlog.get_logger(__name__)
 
 # An election, or the founding of a cluster, normally takes less time than this.
 WARN_AFTER_SECS = 5.0
-AGAIN_SECS = 60.0
+AGAIN_SECS = 60.0  # how often an unchanged error is repeated
 # A node that has just started may wait this long for the other founders, or for members of version
 # 0.2.0. That version dials only host names, and DNS may still return this node's old address.
 START_SECS = 60.0
@@ -52,7 +52,9 @@ class LeaderWatch:
         Call this twice a second, with an empty `leader` if none is known.
         """
         if self._logged_at is None:
-            self._since += max(now - self._checked_at - CHECK_GAP_SECS_MAX, 0.0)
+            # Time during which this node was too busy to check does not count as an outage.
+            busy_secs = max(now - self._checked_at - CHECK_GAP_SECS_MAX, 0.0)
+            self._since += busy_secs
         self._checked_at = now
         if not leader:
             if now - self._since >= WARN_AFTER_SECS:

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
 
 import structlog
 
@@ -32,6 +31,7 @@ from cluster.replication.members.voters import Voters, founders
 from cluster.replication.peer_trust import PeerTrust
 from cluster.replication.snapshots.accounted import AccountedIncoming
 from cluster.replication.snapshots.receiver import SnapshotReceiver
+from cluster.storage.directory import DataDirectory
 from taskq.membership.condition import Condition
 from taskq.membership.texts import joining_text
 from taskq.results import MemberChange
@@ -65,7 +65,7 @@ class Membership:
     def __init__(
         self,
         group: GroupSettings,
-        directory: Any,
+        directory: DataDirectory,
         environment: Environment,
         *,
         note: Callable[[], Note],
@@ -151,6 +151,7 @@ class Membership:
         return self._founder.founding.obstacle
 
     def _wake(self) -> None:
+        """Runs the periodic work, and schedules its next run."""
         self._timer = self._loop.call_later(WAKE_SECS, self._wake)
         self._founder.wake(self._loop.time())
         if self._core is not None and self._core.exchange is not None:
@@ -171,6 +172,7 @@ class Membership:
         return self._trust.trusts(peer_id)
 
     def _founding_set(self) -> Voters:
+        """Returns the founding members, or the nodes in `raft.peers` before the founding."""
         members = self._group.members
         ids = self._founder.founding.record.disks or members
         return founders({node_id: members.get(node_id, "") for node_id in ids})
@@ -241,7 +243,11 @@ class Membership:
         }
         peers_by_node[self._group.node_id] = self.configured
         ids = [node_id for node_id, _ in rows]
-        configured = [node_id for node_id in ids if {*ids} <= {*peers_by_node.get(node_id, ())}]
+        configured = []
+        for node_id in ids:
+            listed_ids = set(peers_by_node.get(node_id, ()))
+            if listed_ids.issuperset(ids):
+                configured.append(node_id)
         return change._replace(members=rows, configured=configured)
 
     @property
@@ -341,11 +347,15 @@ class Membership:
             )
 
     def _send_members(self, peer_id: str) -> None:
-        """Sends a peer the committed member list. A removed peer also gets its remaining grace."""
+        """Sends a peer the committed member list.
+
+        A removed peer is also told how much longer it may serve clients (its *grace* period).
+        """
         known = self._trust.known
         address = self._group.members[self._group.node_id]
         graces = {} if self._core is None else self._core.consensus.changes.graces
-        grace_ms = max(int((graces.get(peer_id, 0.0) - self._loop.time()) * 1000), 0)
+        grace_secs = graces.get(peer_id, 0.0) - self._loop.time()
+        grace_ms = max(int(grace_secs * 1000), 0)
         message = MemberMessage(address, known.entry, list(known.members), grace_ms)
         self.links.send(MEMBERS, peer_id, member_messages.encode(message))
 
@@ -413,12 +423,14 @@ class Membership:
             return False
         links = self.links
         raft = self._core.raft
-        fit = [
+        # A node is in `builds` once it has reported its status on its current connection.
+        reporting = [
             node_id
             for node_id in raft.others
             if node_id in links.connected() and node_id in links.builds
         ]
-        return sum(1 for node_id in fit if holds_data(links.notes[node_id])) >= raft.majority
+        healthy = [node_id for node_id in reporting if holds_data(links.notes[node_id])]
+        return len(healthy) >= raft.majority
 
     # --- links ------------------------------------------------------------------------------------
 

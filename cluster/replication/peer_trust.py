@@ -78,7 +78,8 @@ class PeerTrust:
     def update(self) -> None:
         """Adopts the newest member list that a believed peer has reported.
 
-        This repeats, because the adopted list may make further peers believed.
+        The adopted list may name further peers, whose reports then count too. So this repeats until
+        there is no newer list.
         """
         while True:
             newer_lists = [
@@ -130,9 +131,9 @@ class PeerTrust:
         if core is None:
             return own_id in known.members
         lost_log = bool(core.raft.loss) and not core.raft.uncertain
-        return not lost_log and (
-            own_id in known.members or core.raft.roster.names(own_id, known.entry)
-        )
+        if lost_log:
+            return False
+        return own_id in known.members or core.raft.roster.names(own_id, known.entry)
 
     def _knows_nobody(self) -> bool:
         """Returns whether neither the log nor `raft.peers` names another node.

@@ -57,7 +57,7 @@ class Replica:
     - `settings`: the limits that this node applies to the cluster when it becomes the leader.
     - `compact_secs`: the longest interval between compactions, or None to disable them.
     - `earlier_settings`: used instead of `settings` while the cluster's feature level is below
-      `LARGE_DEFAULTS`.
+      `LARGE_DEFAULTS`. The feature level enables new behaviour once all nodes are upgraded.
     - `group`: the cluster's settings, or None for a single broker.
     """
 
@@ -241,11 +241,13 @@ class Replica:
     _core = cast("Core | None", property(attrgetter("_keeper.core")))
 
     def _formed(self) -> None:
+        """Opens the data folder, because this node has become part of a cluster."""
         if self._membership is not None and self._membership.listed:
             self.level.founded(asyncio.get_running_loop().time())
         self._keeper.open_when_formed()
 
     def _opened(self, core: Core) -> None:
+        """Connects the registered listeners to a newly built core."""
         self._machine = core.applier.machine
         core.driver.on_packing = self._packing.tell
         for listener in self._listeners:
@@ -278,7 +280,7 @@ class Replica:
             self._mark_ready()
         self._leadership.tell(leads)
 
-    def _propose_level(self, command: Any, sink: Sink, tag: Any) -> None:
+    def _propose_level(self, command: object, sink: Sink, tag: object) -> None:
         """Proposes a higher feature level, and then the settings that the new level may enable."""
         self.propose(command, sink, tag)
         self._configure(lambda: None)
@@ -286,7 +288,7 @@ class Replica:
     def _configure(self, done: Callable[[], None]) -> None:
         """Proposes this leader's settings if they differ from the cluster's, then calls `done`."""
 
-        def configured(value: Any) -> None:
+        def configured(value: object) -> None:
             if isinstance(value, Refusal):
                 limits_log.warning(
                     "the limits in this node's configuration were refused; the cluster keeps the"
@@ -321,7 +323,8 @@ class Replica:
             return self.removed()
         text = "the node's disk failed and its data folder is being reopened"
         if self.routine is not None:
-            text = f"the node {self.routine[1]}"
+            _condition, description = self.routine
+            text = f"the node {description}"
         elif self._keeper.folder_gone:
             text = "the node's data folder is missing: it was deleted, moved or unmounted"
         if core is None and self._membership is not None and not self._membership.formed:
@@ -399,7 +402,7 @@ class Replica:
         core = self._core
         return core is not None and core.driver.clock.jump is not None
 
-    def propose(self, command: Any, sink: Sink, tag: Any) -> None:
+    def propose(self, command: object, sink: Sink, tag: object) -> None:
         """Puts the command into the next log entry.
 
         `sink.deliver(tag, value)` is called once, on the event loop, in log order. The value is a
@@ -412,7 +415,7 @@ class Replica:
         else:
             self._driver.propose(command, sink, tag)
 
-    def propose_with_next(self, command: Any, sink: Sink, tag: Any) -> None:
+    def propose_with_next(self, command: object, sink: Sink, tag: object) -> None:
         """Proposes a command, but waits briefly for a second command to share its entry."""
         refusal = self.unavailable() or self.level.refusal_of(command)
         if refusal is not None:
@@ -424,7 +427,7 @@ class Replica:
         """Returns whether this node leads, and has applied everything that was proposed."""
         return self.is_leader() and self._driver.is_settled()
 
-    def read_barrier(self, sink: Sink, tag: Any) -> None:
+    def read_barrier(self, sink: Sink, tag: object) -> None:
         """Delivers None once `machine` includes every command acknowledged before this call.
 
         For that, a majority must confirm that this node still leads, and the node must have applied
@@ -437,7 +440,7 @@ class Replica:
         else:
             self._driver.read(partial(_end_barrier, sink, tag))
 
-    def transfer(self, target: str, sink: Sink, tag: Any) -> None:
+    def transfer(self, target: str, sink: Sink, tag: object) -> None:
         """Transfers leadership to `target`, or to the most up-to-date member if it is empty.
 
         Delivers None when another node leads, or a `Refusal` with the reason.
@@ -488,7 +491,7 @@ class Replica:
         self._packing.append(listener)
 
     def on_leadership(self, listener: Callable[[bool], None]) -> None:
-        """Calls `listener(true)` when this node begins to lead, `listener(false)` when it ends."""
+        """Calls `listener` with True when this node starts to lead, and False when it stops."""
         self._leadership.append(listener)
 
     def on_leader(self, listener: Callable[[str], None]) -> None:
@@ -527,8 +530,8 @@ class Replica:
     def growth_refused(self) -> Refusal | None:
         """Returns the refusal for commands that need space if the disk is nearly full, or None."""
         core = self._core
-        if core is not None and core.driver.unlooked_bytes >= LOOK_BYTES:
-            core.driver.unlooked_bytes = 0
+        if core is not None and core.driver.unchecked_bytes >= LOOK_BYTES:
+            core.driver.unchecked_bytes = 0
             self._space.look()
         return self._space.refusal
 
@@ -574,7 +577,7 @@ class Replica:
         return 0 if leading is None else sum(peer.sent_count for peer in leading.peers.values())
 
 
-def _end_barrier(sink: Sink, tag: Any, is_current: bool) -> None:
+def _end_barrier(sink: Sink, tag: object, is_current: bool) -> None:
     sink.deliver(tag, None if is_current else _NOT_LEADER)
 
 

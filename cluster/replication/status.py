@@ -128,9 +128,8 @@ def _own_condition(
         return Condition.LOST_LOG, ""
     leading = core.consensus.leading
     if leading is not None and leading.differing:
-        return Condition.DIFFERS, _describe(
-            Condition.DIFFERS, detail=", ".join(sorted(leading.differing))
-        )
+        differing_ids = ", ".join(sorted(leading.differing))
+        return Condition.DIFFERS, _describe(Condition.DIFFERS, detail=differing_ids)
     if core.driver.is_disk_stuck:
         return Condition.DISK_STUCK, ""
     if replica.expects_stop:
@@ -180,6 +179,7 @@ def cluster_status(
         elif membership is not None:
             views.append(_peer_view(node_id, address, replica, core, membership))
     clock, ahead_ms = _clock(replica, core)
+    # When the cluster's wall time was last moved, and by how much.
     set_wall_ms, set_by_ms = replica.machine.wall_moved or (0, 0)
     return ClusterStatus(
         node_id=own_id,
@@ -375,7 +375,9 @@ def _connection_status(
         )
     if not membership.formed:
         report = links.notes.get(node_id)
-        text = "" if report is None else report.words or _describe(report.condition, own_id)
+        text = ""
+        if report is not None:
+            text = report.words or _describe(report.condition, own_id)
         return MemberRole.FOUNDING, "", text
     return MemberRole.FOLLOWER, condition, description
 
@@ -384,7 +386,7 @@ def _replication_status(progress: Progress) -> tuple[str, str]:
     """Returns a connected member's (condition, description), as its leader sees it."""
     if progress.stage is Stage.SNAPSHOT:
         return Condition.RECEIVING, ""
-    behind_secs = asyncio.get_running_loop().time() - progress.level_at
+    behind_secs = asyncio.get_running_loop().time() - progress.caught_up_at
     if behind_secs > BEHIND_SECS:
         return Condition.BEHIND, _describe(Condition.BEHIND, detail=f"{behind_secs:.0f}")
     if progress.stage is Stage.PROBE:

@@ -85,6 +85,7 @@ class Upkeep:
                 self._executor.shutdown(wait=True)
 
     async def _compact_regularly(self, interval_secs: float) -> None:
+        """Compacts both databases repeatedly, and more often while the disk is nearly full."""
         loop = asyncio.get_running_loop()
         space = self._space
         work_secs = 0.0
@@ -162,6 +163,7 @@ class Upkeep:
         return work_secs
 
     async def _search(self) -> None:
+        """Runs the gap search whenever a slow scan has requested it."""
         loop = asyncio.get_running_loop()
         state = self._core.state
         while True:
@@ -190,7 +192,8 @@ class Upkeep:
                 for store in (self._core.log, self._core.state):
                     tables = store.scrub()
                     while True:
-                        if not await loop.run_in_executor(self._executor, next, tables, None):
+                        checked = await loop.run_in_executor(self._executor, next, tables, None)
+                        if not checked:  # there are no more files
                             break
                         await asyncio.sleep(SCRUB_PAUSE_SECS)
             except DataDamaged:

@@ -41,7 +41,8 @@ class Links:
     - `note`: returns this node's current note.
     - `on_part`: called with a member's id when part of a message from it has arrived.
     - `on_up`: called with a peer's id when messages can be sent to it.
-    - `on_down`: called with (peer id, is outgoing) when a connection has closed.
+    - `on_down`: called with a peer's id when a connection has closed. The second argument is true
+      for the outgoing connection, and false for the incoming one.
     - `on_failure`: called with a fatal error, such as an unsupported feature level.
     - `trusts`: returns whether a peer may send Raft messages and snapshots.
     - `believes`: returns whether to accept the feature level that a peer reports.

@@ -94,7 +94,9 @@ def decode_note(data: bytes | memoryview) -> Note:
         raise ValueError("a status message has fields of the wrong type")
     if not note.condition:
         note = note._replace(condition=_code_of(note.words))
-    return note._replace(words="") if note.condition in _SENTENCES else note
+    if note.condition in _SENTENCES:
+        return note._replace(words="")  # the sentence was only meant for version 0.1.0
+    return note
 
 
 def _code_of(sentence: str) -> str:

@@ -1,4 +1,4 @@
-"""Presents the Raft log on disk to PySyncObj as a list of (command, index, term).
+"""Presents the log on disk to the Raft library PySyncObj, as a list of (command, index, term).
 
 Changes are collected in a *pending* batch. `LogWriter` takes that batch, syncs it to disk, and then
 calls `flushed`.
@@ -45,6 +45,7 @@ class LogJournal:
         self._term = store.term
         self._vote = store.vote
         self._commit = store.commit_index
+        # Only the first two entries can be placeholders.
         first_entries = store.read(self._first, 2) if self._last else []
         stand_ins = (index for index, _, command in first_entries if command == STAND_IN)
         self._stand_ins_end = max(stand_ins, default=0)  # the index of the last placeholder
@@ -57,7 +58,7 @@ class LogJournal:
         self._pending = LogBatch()
         # The last entry that the store holds once the batches taken so far are written.
         self._taken = self._last
-        self._appended = store.size()
+        self._appended = store.size()  # the log's size at startup, plus all bytes appended since
         # Size samples: (index, value of `_appended` at that index). The entries that exist at
         # startup are assumed to be of equal size.
         self._size_samples: list[tuple[int, int]] = []
@@ -114,6 +115,7 @@ class LogJournal:
         self._appended += len(command)
         if self.roster is not None:
             self.roster.appended(index, command)
+        # Take a size sample if the log has grown enough since the last sample.
         if not self._size_samples or self._appended - self._size_samples[-1][1] >= MARK_SIZE:
             self._size_samples.append((index, self._appended))
 
@@ -132,9 +134,10 @@ class LogJournal:
             self.roster.truncated(index)
         self._last = index - 1
         kept = max(index - self._recent_first, 0)
-        self._recent_size -= sum(len(entry[0]) for entry in self._recent[kept:])
+        self._recent_size -= _total_size(self._recent[kept:])
         del self._recent[kept:]
         self._recent_first = min(self._recent_first, index)
+        # Pending entries, `members` and size samples are all tuples that start with a log index.
         self._pending.entries = [entry for entry in self._pending.entries if entry[0] < index]
         if self._pending.members is not None and self._pending.members[0] >= index:
             self._pending.members = None
@@ -163,10 +166,10 @@ class LogJournal:
         self._pending.rebase = [(index, term, command) for command, index, term in entries]
         self._reread = []
         self._recent = list(entries)
-        self._recent_size = sum(len(entry[0]) for entry in entries)
-        self._first = entries[0][1]
+        self._recent_size = _total_size(entries)
+        self._first = _index_of(entries[0])
         self._recent_first = self._first
-        self._last = entries[-1][1]
+        self._last = _index_of(entries[-1])
         self._stand_ins_end = self._last
         self._appended += self._recent_size
         self._size_samples = [(self._last, self._appended)]
@@ -223,8 +226,12 @@ class LogJournal:
     def last_term(self) -> int:
         """The term of the newest entry, or 0 if the log is empty."""
         if self._recent:
-            return self._recent[-1][2]
-        return self.entries(self._last, 1)[0][2] if len(self) else 0
+            _command, _index, term = self._recent[-1]
+            return term
+        if not len(self):
+            return 0
+        _command, _index, term = self.entries(self._last, 1)[0]
+        return term
 
     def entries(self, first: int, count: int, size_max: int | None = None) -> list[Entry]:
         """Returns at most `count` entries, starting at the index `first`.
@@ -253,13 +260,14 @@ class LogJournal:
         entries that it read, and then requests the rest again.
         """
         cached = self._reread
-        if size_max is None or not (cached and cached[0][1] <= first <= cached[-1][1]):
+        is_cached = bool(cached) and _index_of(cached[0]) <= first <= _index_of(cached[-1])
+        if size_max is None or not is_cached:
             stored = self._store.read(first, count, size_max)
             cached = [(command, index, term) for index, term, command in stored]
             if size_max is None:
                 return cached
             self._reread = cached
-        start = first - cached[0][1] if cached else 0
+        start = first - _index_of(cached[0]) if cached else 0
         return cached[start : start + count]
 
     @property
@@ -286,7 +294,7 @@ class LogJournal:
 
     @property
     def flag(self) -> int:
-        """The number of the non-voting or uncertain flag on the disk; 0 if there is none."""
+        """The id of the stored flag that marks this log as incomplete, or 0 if there is none."""
         return loss_in(self.flags)
 
     @property
@@ -366,10 +374,11 @@ class LogJournal:
             return
         self._first = index
         dropped = max(index - self._recent_first, 0)
-        self._recent_size -= sum(len(entry[0]) for entry in self._recent[:dropped])
+        self._recent_size -= _total_size(self._recent[:dropped])
         del self._recent[:dropped]
         self._recent_first = max(self._recent_first, index)
         self._pending.drop_below = index
+        # Of the size samples up to the new first index, only the newest is still needed.
         while len(self._size_samples) > 1 and self._size_samples[1][0] <= index:
             self._size_samples.pop(0)
 
@@ -390,8 +399,10 @@ class LogJournal:
     @property
     def size(self) -> int:
         """Bytes of the entries in the log, to within a MiB."""
-        if self._size_samples and self._size_samples[0][0] <= self._first:
-            return self._appended - self._size_samples[0][1]
+        if self._size_samples:
+            oldest_index, appended_then = self._size_samples[0]
+            if oldest_index <= self._first:
+                return self._appended - appended_then
         return self._appended
 
     @property
@@ -403,6 +414,16 @@ class LogJournal:
     def appended_size(self) -> int:
         """Bytes of all entries that were ever appended."""
         return self._appended
+
+
+def _total_size(entries: list[Entry]) -> int:
+    """Returns the total size of the entries' commands, in bytes."""
+    return sum(len(command) for command, _, _ in entries)
+
+
+def _index_of(entry: Entry) -> int:
+    _command, index, _term = entry
+    return index
 
 
 def _within(entries: list[Entry], size_max: int | None) -> list[Entry]:

@@ -14,10 +14,10 @@ data. Members send that message to any node without a cluster, even much later. 
 the cluster id, but may vote immediately only if its disk is on the list. This keeps the protocol
 safe if nodes crash or lose their disks. `chaos/models/founding.py` models it.
 
-A node that has only itself in `raft.peers` cannot ask anyone. Yet it may be the first node of a
-grown cluster, with a replaced disk. So it listens briefly for a `Formed` message from any node. If
-the network is down during that time, it founds a second cluster. Listing the other nodes in
-`raft.peers` prevents that.
+A node that has only itself in `raft.peers` cannot ask anyone. Yet it may have founded a cluster
+earlier, and lost its disk after other members were added. So it listens briefly for a `Formed`
+message from any node. If the network is down during that time, it founds a second cluster. Listing
+the other nodes in `raft.peers` prevents that.
 
 This module does no I/O. It returns steps, which `founder.py` carries out.
 
@@ -152,11 +152,13 @@ class Founding:
         return [*self._prepare(), *self._form()]
 
     def _prepare(self) -> list[Step]:
+        """Creates and saves a cluster id, unless this node already has one."""
         if self.record.stage is FoundingStage.EMPTY:
             return self._save(FoundingStage.PREPARED, self._mint())
         return []
 
     def _propose(self) -> list[Step]:
+        """Sends `Prepare` to all other founding members."""
         steps = self._prepare()
         return steps + [self._send(peer_id, self._proposal()) for peer_id in self._others]
 
@@ -241,10 +243,9 @@ class Founding:
         return [*steps, self._send(peer_id, Answer(cluster_id, self._disk_id))]
 
     def _on_answer(self, peer_id: str, answer: Answer) -> list[Step]:
-        proposed = (
-            self._node_id == self._coordinator and self.record.stage is FoundingStage.PREPARED
-        )
-        if not proposed or answer.cluster_id != self.record.cluster_id:
+        is_coordinator = self._node_id == self._coordinator
+        has_proposed = is_coordinator and self.record.stage is FoundingStage.PREPARED
+        if not has_proposed or answer.cluster_id != self.record.cluster_id:
             return []
         if peer_id not in self._others:
             return []
@@ -253,6 +254,7 @@ class Founding:
         return self._form() if self._complete() else []
 
     def _complete(self) -> bool:
+        """Returns whether all other founding members have answered."""
         return all(peer_id in self._answers for peer_id in self._others)
 
     def _form(self) -> list[Step]:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
 
 import msgpack
 
@@ -66,7 +65,7 @@ def encode(message: FoundingMessage) -> bytes:
     return packed
 
 
-def _fields(message: FoundingMessage) -> list[Any]:
+def _fields(message: FoundingMessage) -> list[object]:
     """Returns the number of the message's kind, followed by its fields."""
     match message:
         case Ask(members):
@@ -113,13 +112,13 @@ def decode(data: bytes) -> FoundingMessage:
     raise ValueError("a founding message of an unknown kind")
 
 
-def _parse_id(value: Any) -> str:
+def _parse_id(value: object) -> str:
     if type(value) is not str or not 0 < len(value) <= ID_SIZE_MAX or not value.isprintable():
         raise ValueError("an invalid id")
     return value
 
 
-def _parse_members(values: Any) -> tuple[str, ...]:
+def _parse_members(values: object) -> tuple[str, ...]:
     if type(values) is not list or not 0 < len(values) <= MEMBER_COUNT_MAX:
         raise ValueError("an invalid list of members")
     members = tuple(_parse_id(value) for value in values)

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
-from typing import Any, Protocol
+from typing import Protocol
 
 from cluster.storage.errors import FolderRefused
 from cluster.storage.folder.identity import Identity
@@ -76,7 +76,7 @@ def record_of(identity: Identity) -> FoundingRecord:
 
 def with_record(identity: Identity, record: FoundingRecord) -> Identity:
     """Returns a copy of the identity that contains this founding record."""
-    body: dict[str, Any] = {
+    body: dict[str, object] = {
         "stage": record.stage.value,
         "cluster_id": record.cluster_id,
         "disks": dict(record.disks),

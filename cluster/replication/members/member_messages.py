@@ -9,7 +9,7 @@ the members are, but this message helps nodes whose log is outdated:
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgpack
 
@@ -64,7 +64,7 @@ def decode(data: bytes | memoryview) -> MemberMessage:
     return MemberMessage(address, entry, [_parse_id(node_id) for node_id in members], grace_ms)
 
 
-def _parse_id(value: Any) -> str:
+def _parse_id(value: object) -> str:
     if type(value) is not str or not 0 < len(value) <= ID_SIZE_MAX:
         raise ValueError("an invalid id")
     return value

@@ -3,8 +3,8 @@
 The newest list in the log is in force, even before it is committed (rule A10 in
 `cluster/DESIGN.md`). Older lists are kept, because truncating the log can bring one back.
 
-At startup, the roster reads the entries that are not applied yet. After that, the journal notifies
-it of every append and truncation.
+At startup, the roster reads the entries that are not applied yet. After that, the log
+(`LogJournal`) notifies the roster of every append and truncation.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from cluster.replication.members.voters import MEMBERS, Voter, Voters, decode_en
 from cluster.storage.log.flags import is_kept
 from taskq.limits import MIB
 
-_NOBODY = Voter()
+_NOBODY = Voter()  # the default for a node that is not in the member list
 # How much of the log is read at once, at the start.
 READ_COUNT = 256
 READ_SIZE = 4 * MIB
@@ -94,7 +94,7 @@ class Roster:
     def appended(self, index: int, command: bytes) -> None:
         """Adopts the member list in a new entry, if it has one.
 
-        Raises `ValueError` if unreadable.
+        Raises `ValueError` if the list is unreadable.
         """
         if command[:1] == MEMBERS:
             self._sets.append(Voters(index, decode_entry(command)))

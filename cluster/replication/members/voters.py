@@ -80,7 +80,7 @@ def decode_record(record: bytes) -> Voters:
     return Voters(index, _parse_members(rows))
 
 
-def _rows(members: Mapping[str, Voter]) -> list[list[Any]]:
+def _rows(members: Mapping[str, Voter]) -> list[list[object]]:
     return [[node_id, *members[node_id]] for node_id in sorted(members)]
 
 
@@ -99,7 +99,7 @@ def _unpack(data: bytes, count: int) -> list[Any]:
     return body
 
 
-def _parse_members(rows: Any) -> dict[str, Voter]:
+def _parse_members(rows: object) -> dict[str, Voter]:
     if type(rows) is not list or not 0 < len(rows) <= MEMBER_COUNT_MAX:
         raise ValueError("an invalid set of members")
     members: dict[str, Voter] = {}

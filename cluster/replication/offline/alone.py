@@ -4,8 +4,8 @@ They are used to restore a backup, and to recover from the loss of a majority. T
 new cluster id, so that nodes of the old cluster cannot join.
 
 Two entries are appended in a new term. The first lists this node as the only member. The second
-moves the counter for fencing tokens far ahead, because lost entries may have issued tokens that
-must not be reused.
+moves the counter for fencing tokens far ahead. Such a token identifies one claim of a task. Lost
+entries may have issued tokens that must not be reused.
 """
 
 from __future__ import annotations
@@ -50,4 +50,5 @@ def stand_ins(index: int, terms: tuple[int, int]) -> list[Entry]:
     `index` is the state's last index, and `terms` are the terms of the two entries (rule A12 in
     `cluster/DESIGN.md`).
     """
-    return [(index - 1, terms[0], STAND_IN), (index, terms[1], STAND_IN)]
+    previous_term, last_term = terms
+    return [(index - 1, previous_term, STAND_IN), (index, last_term, STAND_IN)]

@@ -3,8 +3,8 @@
 An empty data folder can mean a new cluster, or a member that has lost its disk. Only the other
 nodes know which. Each of them reveals its cluster id in the handshake on its Raft port.
 
-A stale DNS record may lead to a node of a different cluster that has the same id and secret. So a
-cluster id that was found through a host name needs confirmation. Either a second node must report
+A stale DNS record may lead to a different cluster's node, which has the same node id and secret. So
+a cluster id that was found through a host name needs confirmation. Either a second node must report
 it too, or the answer must stay the same for longer than DNS records are cached.
 """
 

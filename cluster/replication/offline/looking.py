@@ -116,16 +116,17 @@ def examine(path: Path) -> Findings:
     if log_head is not None and UNCERTAIN_FLAG in log_head.flags:
         warnings.append("the end of its log may be missing")
     last_index = folder.index
-    last_term = folder.terms[1]
+    _, last_term = folder.terms
     if log_head is not None and log_head.last >= max(1, folder.index):
         last_index = log_head.last
         last_term = folder.last_term
     if last_index < 2:  # even a new log has entry 1
         trouble.append("it has no data yet")
     clocks_record = folder.records.get(keys.CLOCKS)
-    state_stamps: tuple[int, int] = (
-        (0, 0) if clocks_record is None else tuple(unpack(clocks_record)[:2])
-    )
+    state_stamps = (0, 0)
+    if clocks_record is not None:
+        elapsed_ms, wall_ms, *_ = unpack(clocks_record)
+        state_stamps = (elapsed_ms, wall_ms)
     term = last_term
     commit_index = folder.index
     if log_head:

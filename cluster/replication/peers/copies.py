@@ -39,7 +39,8 @@ class Admittance(Enum):
 class _Processes:
     """The processes that connected with one node id, by their incarnations."""
 
-    came: dict[bytes, float] = field(default_factory=dict)  # when each waiting process first tried
+    # When each waiting process first tried to connect.
+    first_tried: dict[bytes, float] = field(default_factory=dict)
     displaced: set[bytes] = field(default_factory=set)  # disconnected in favour of another process
     copies: set[bytes] = field(default_factory=set)  # identified as copies
 
@@ -105,9 +106,9 @@ class Copies:
                 # The arriving process was connected first, so its replacement is the copy.
                 self._remember(processes.copies, present)
             return Admittance.ADMITTED
-        if len(processes.came) >= REMEMBERED_MAX:
-            processes.came.clear()
-        waiting_since = processes.came.setdefault(arriving, now)
+        if len(processes.first_tried) >= REMEMBERED_MAX:
+            processes.first_tried.clear()
+        waiting_since = processes.first_tried.setdefault(arriving, now)
         if arriving in processes.displaced or heard_at > waiting_since:
             self._remember(processes.copies, arriving)
             return Admittance.COPY

@@ -132,15 +132,15 @@ class Dialler:
         self._dials: dict[tuple[str, int], asyncio.Task[None]] = {}
         self._link: SendingLink | None = None
         self._provisional = False
-        self._proving: SendingLink | None = None  # the last link that was allowed to authenticate
+        # The last link that was allowed to authenticate.
+        self._authenticating: SendingLink | None = None
         self._round = 0  # rounds since the connection was last opened or lost
         self._eager_until = EAGER_ROUNDS  # guesses are dialled in every round up to this one
         # Up to this round, `obstacle` keeps an error from the peer itself. Such an error is more
         # informative than a failure to find the peer at its main address.
         self._refused_until = 0
-        self._wrong_node_since: float | None = (
-            None  # when a wrong node first answered at the address
-        )
+        # When a wrong node first answered at the peer's address.
+        self._wrong_node_since: float | None = None
         self._denials = 0  # how many times in a row the peer has rejected our secret
         self._key_turn = 0  # selects the secret for the next attempt
 
@@ -180,6 +180,7 @@ class Dialler:
             await asyncio.sleep(random.uniform(timings.redial_secs_min, timings.redial_secs_max))
 
     def _begin_round(self) -> None:
+        """Starts an attempt for each address that is due in this round."""
         address, spare = self.places
         may_guess = self._round <= self._eager_until or self._round % GUESS_EACH == 0
         is_spare_round = self._round % SPARE_EACH == 0
@@ -197,6 +198,7 @@ class Dialler:
                 self._begin(_Dial(self._shared.discovery, _Way.DISCOVERY), slot)
 
     def _begin(self, attempt: _Dial, slot: int = 0) -> None:
+        """Starts an attempt, unless one with the same address and slot is still running."""
         key = attempt.address, slot
         if key not in self._dials:
             task = self._loop.create_task(self._dial(attempt))
@@ -272,11 +274,12 @@ class Dialler:
                 self.dialled = attempt.address
             if not self._provisional:
                 raise _UnwantedError
-        if self._proving is not None and not self._proving.ready.done():
+        if self._authenticating is not None and not self._authenticating.ready.done():
             raise _UnwantedError  # the peer would keep only the last connection
-        self._proving = link
+        self._authenticating = link
 
     def _ready(self, attempt: _Dial, link: SendingLink) -> None:
+        """Makes an authenticated link the current connection, and closes the previous one."""
         replaced = self._link
         self._link = link
         if replaced is not None:
@@ -314,6 +317,7 @@ class Dialler:
             self._key_turn = attempt.key_turn + 1
             kind = "secret" if self._denials >= DENIALS_MIN else "unreachable"
         if attempt.way is not _Way.GIVEN:
+            # The peer itself has answered. Keep its error until the guesses are dialled again.
             self._refused_until = self._round + 2 * GUESS_EACH
         elif not attempt.found and self._round <= self._refused_until:
             return
@@ -338,6 +342,7 @@ class Dialler:
         return may_move(address) and now - self._wrong_node_since < self._shared.timings.stale_secs
 
     def _note(self, kind: str, address: str, text: str) -> None:
+        """Records a failure as the current obstacle, and counts it."""
         self.obstacle = Obstacle(kind, text)
         self._shared.tally.note(kind, self._peer_id, f"{address}: {text}")
 

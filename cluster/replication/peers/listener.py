@@ -117,7 +117,7 @@ class Listener:
         self._found = found
         self._copies = Copies(self._found_process)
         # (time, address) of the last refused copy of each peer.
-        self._turned_away: dict[str, tuple[float, str]] = {}
+        self._refused_copies: dict[str, tuple[float, str]] = {}
 
     async def open(self, host: str, port: int) -> int:
         """Listens on every address of `host`, and returns the port. Port 0 selects a free port.
@@ -163,7 +163,8 @@ class Listener:
                 self._tally.note("accept", UNAUTHENTICATED, str(error))
                 await asyncio.sleep(ACCEPT_PAUSE_SECS)
                 continue
-            self._start_handshake(stream, address[0], address[1])
+            host, port, *_ = address
+            self._start_handshake(stream, host, port)
 
     def _start_handshake(self, stream: socket.socket, host: str, port: int) -> None:
         """Starts the handshake on an accepted socket, with a deadline."""
@@ -207,6 +208,7 @@ class Listener:
             self._forget(link)
 
     def _drop(self, link: ReceivingLink, kind: str, text: str) -> None:
+        """Closes an unauthenticated connection, and counts a failure of this `kind`."""
         self._tally.note(kind, UNAUTHENTICATED, f"{link.address}: {text}")
         task = self._unauthenticated.get(link)
         self._forget(link)
@@ -267,19 +269,26 @@ class Listener:
             text = f"another process with the id {peer.node_id} was active a moment ago"
             raise Refused(Verdict.SUPERSEDED, text)
         if admittance is Admittance.COPY:
-            self._turned_away[peer.node_id] = self.now(), link.address
+            self._refused_copies[peer.node_id] = self.now(), link.address
             found = self._found(peer.node_id)
-            kept = f"the process at {found[1]}" if found else "the process that connected first"
+            kept = "the process that connected first"
+            if found:
+                _incarnation, address = found
+                kept = f"the process at {address}"
             text = f"a duplicate of {peer.node_id}: this node is connected to {kept}"
             raise Refused(Verdict.COPY, text)
 
     def _found_process(self, peer_id: str) -> bytes | None:
+        """Returns the incarnation of the process that answers at the peer's address, or None."""
         found = self._found(peer_id)
-        return None if found is None else found[0]
+        if found is None:
+            return None
+        incarnation, _address = found
+        return incarnation
 
     def copy_of(self, peer_id: str) -> str:
         """Returns the address of a recently refused copy of the peer, or "" if there is none."""
-        refused_at, address = self._turned_away.get(peer_id, (-COPY_SECS, ""))
+        refused_at, address = self._refused_copies.get(peer_id, (-COPY_SECS, ""))
         return address if self.now() - refused_at < COPY_SECS else ""
 
     def now(self) -> float:
@@ -324,7 +333,7 @@ class Listener:
         """Passes a table of addresses to the receiver. Raises `FrameError` if it is invalid."""
         self._receiver.told(link.peer_id, decode_table(data))
 
-    def offended(self, link: ReceivingLink, error: FrameError) -> None:
+    def on_invalid_message(self, link: ReceivingLink, error: FrameError) -> None:
         """Closes a connection after a protocol or authentication error, and records the failure."""
         peer_id = link.peer_id
         kind = "protocol"
@@ -385,6 +394,7 @@ class Listener:
         `source` is the local IP address of this node's outgoing connection to that peer.
         """
         bound = [listener.getsockname()[:2] for listener in self._listeners]
+        # Prefer the socket that listens on `source`.
         host, port = next((address for address in bound if address[0] == source), bound[0])
         if ipaddress.ip_address(host).is_unspecified:
             host = source
@@ -404,7 +414,7 @@ class Listener:
         if link is not None:
             link.pause(paused)
 
-    def shut_out(self, peer_id: str) -> None:
+    def close_incoming(self, peer_id: str) -> None:
         """Closes the peer's connection. It may connect again if it is still known."""
         link = self._admitted.get(peer_id)
         if link is not None:

@@ -15,11 +15,13 @@ def parse_address(address: str) -> tuple[str, int]:
         host = host[1:-1]
     elif ":" in host:
         host = ""  # an IPv6 address without brackets is invalid
-    if not (host and port.isascii() and port.isdigit() and 0 < int(port) <= 65_535):
+    is_number = port.isascii() and port.isdigit()
+    if not (host and is_number and 0 < int(port) <= 65_535):
         raise ValueError(f"{address!r} is not HOST:PORT")
     return host, int(port)
 
 
 def may_move(address: str) -> bool:
     """Returns whether the address has a host name that may later resolve to another machine."""
-    return names.may_move(parse_address(address)[0])
+    host, _ = parse_address(address)
+    return names.may_move(host)

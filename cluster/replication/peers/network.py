@@ -18,7 +18,6 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any
 
 import structlog
 
@@ -52,7 +51,7 @@ SUCCESSION_SECS = 1.0
 NOWHERE: Mapping[str, str] = MappingProxyType({})
 
 
-def _ignore(_: Any) -> None:
+def _ignore(_: object) -> None:
     """Does nothing. This is the default for optional callbacks."""
 
 
@@ -184,6 +183,7 @@ class PeerNetwork:
         await asyncio.sleep(0)  # let the event loop finish closing the transports
 
     def _review(self) -> None:
+        """Checks for stalled connections and absent peers, and schedules the next check."""
         now = self._loop.time()
         for link in list(self._ready.values()):
             link.review(now)
@@ -261,9 +261,10 @@ class PeerNetwork:
         link = self._ready.get(peer_id)
         if link is not None:
             link.abort()
-        self._listener.shut_out(peer_id)
+        self._listener.close_incoming(peer_id)
 
     def _introduce(self) -> Introduction:
+        """Returns this node's ids for a new connection, with the next connection number."""
         self._own = self._own._replace(generation=self._own.generation + 1)
         return self._own
 
@@ -352,7 +353,7 @@ class PeerNetwork:
             return
         self._ready[link.peer_id] = link
         self._tally.absences.back(link.peer_id, Way.TO)
-        self._tally.mended(link.peer_id)
+        self._tally.reset_limits(link.peer_id)
         self._send_addresses([link])
         self._notify(self._on_connected, link.peer_id)
 
@@ -395,10 +396,12 @@ class PeerNetwork:
             self._share_address(peer_id)
 
     def _met(self, peer_id: str, place: Guess) -> None:
+        """Records the address of a peer that answered when another node was dialled."""
         if peer_id in self._diallers:
             self._whereabouts.met(peer_id, place)
 
     def _hurry(self, peer_ids: Iterable[str]) -> None:
+        """Makes these peers' diallers try their known IP addresses more often."""
         for peer_id in self._diallers.keys() & peer_ids:
             self._diallers[peer_id].hurry()
 
@@ -408,10 +411,12 @@ class PeerNetwork:
         self._send_addresses(link for link in self._ready.values() if link.peer_id != peer_id)
 
     def _send_addresses(self, links: Iterable[SendingLink]) -> None:
+        """Sends the addresses of this node and of its connected peers on each link."""
         others = self._whereabouts.first_hand(self._listener.heard())
         for link in links:
             if link.version >= FORMAT_OF_PLACES and not self._stopped:
-                own = {self._own.node_id: [self._listener.place(link.near_end[0])]}
+                source_host, _ = link.near_end
+                own = {self._own.node_id: [self._listener.place(source_host)]}
                 link.send(encode_table({**own, **others}), PLACES)
 
     def _close_if_replaced(self, link: SendingLink, successor: bytes) -> None:
@@ -422,7 +427,7 @@ class PeerNetwork:
         if not self._stopped and self._listener.process_of(link.peer_id) == successor:
             link.abort()
 
-    def _notify(self, callback: Callable[..., None], *arguments: Any) -> None:
+    def _notify(self, callback: Callable[..., None], *arguments: object) -> None:
         if self._stopped:
             return
         try:

@@ -92,7 +92,7 @@ class ReceivingLink(asyncio.Protocol):
                 else:
                     self._listener.deliver_places(self, self._opener.open(frame))
         except FrameError as error:
-            self._listener.offended(self, error)
+            self._listener.on_invalid_message(self, error)
         finally:
             self._in_delivery = False
 

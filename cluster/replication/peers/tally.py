@@ -63,7 +63,7 @@ class _RateLimit:
 
     until: float  # no message is logged before this time
     pause_secs: float  # the pause after the next message
-    more: int = 0  # the number of failures since the last message
+    suppressed_count: int = 0  # the number of failures since the last message
 
 
 class Tally:
@@ -94,7 +94,7 @@ class Tally:
         now = self._clock()
         limit = self._logged.get((kind, peer))
         if limit is not None and now < limit.until:
-            limit.more += 1
+            limit.suppressed_count += 1
             return
         if limit is None:
             if len(self._logged) >= REMEMBERED_MAX:
@@ -102,15 +102,15 @@ class Tally:
             lasting = kind in _LASTING and peer != UNAUTHENTICATED
             limit = _RateLimit(now, LASTING_LOG_SECS if lasting else LOG_SECS)
             self._logged[kind, peer] = limit
-        suppressed_count = limit.more
-        limit.more = 0
+        suppressed_count = limit.suppressed_count
+        limit.suppressed_count = 0
         limit.until = now + limit.pause_secs
         limit.pause_secs = min(limit.pause_secs * 2, LOG_SECS_MAX)
         log.warning(
             _TEXTS.get(kind, _REFUSED), kind=kind, peer=peer, reason=text, more=suppressed_count
         )
 
-    def mended(self, peer: str) -> None:
+    def reset_limits(self, peer: str) -> None:
         """Resets the rate limits of a peer's persistent failures, because it is reachable again."""
         # A duplicate process ("twice") may still be running while the real peer is reachable.
         for kind in _LASTING - {"twice"}:

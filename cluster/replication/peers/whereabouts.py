@@ -20,7 +20,6 @@ import ipaddress
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any
 
 import structlog
 
@@ -43,7 +42,8 @@ Table = dict[str, list[Guess]]
 
 def encode_table(table: Mapping[str, Sequence[Guess]]) -> bytes:
     """Encodes a table as JSON, for sending or saving."""
-    return json.dumps(dict(list(table.items())[:NODE_COUNT_MAX])).encode()
+    rows = list(table.items())[:NODE_COUNT_MAX]
+    return json.dumps(dict(rows)).encode()
 
 
 def decode_table(data: bytes) -> Table:
@@ -58,7 +58,7 @@ def decode_table(data: bytes) -> Table:
         raise FrameError("an invalid table of addresses") from error
 
 
-def guess(host: Any, port: Any) -> Guess:
+def guess(host: object, port: object) -> Guess:
     """Returns a normalized guess. Raises `ValueError` if the IP address or the port is invalid."""
     if type(host) is not str or type(port) is not int or not 0 <= port <= 65_535:
         raise ValueError(f"{host!r} and {port!r} are not an IP address and a port")

@@ -10,9 +10,10 @@ from __future__ import annotations
 
 from math import inf
 
-# Parts count for this many election timeouts after the first part. A complete Raft message restarts
-# that period. A leader with even slower links commits nothing, so another member should take over.
-# With the default settings, that happens before /livez reports a stall.
+# Partly received messages keep a peer alive for at most this many election timeouts. A complete
+# Raft message restarts that period. If a message takes even longer, the leader commits nothing, so
+# another member should take over. With the default settings, that happens before /livez reports a
+# stall.
 PATIENCE = 25
 
 
@@ -27,8 +28,8 @@ class Arrivals:
         self._heartbeat_secs = heartbeat_secs
         # Peer -> when the first part arrived since its last whole Raft message.
         self._first_part_at: dict[str, float] = {}
-        # When this node last sent its leader a sign of life.
-        self._sign_sent_at = -inf
+        # When this node last sent its leader a keepalive.
+        self._keepalive_sent_at = -inf
 
     def note_message(self, peer_id: str) -> None:
         """Records that a complete Raft message has arrived from the peer."""
@@ -39,9 +40,9 @@ class Arrivals:
         first_part_at = self._first_part_at.setdefault(peer_id, now)
         return now - first_part_at <= self._patience_secs
 
-    def take_turn_for_sign(self, now: float) -> bool:
-        """Returns whether to send a sign of life now: at most once in each heartbeat interval."""
-        if now - self._sign_sent_at < self._heartbeat_secs:
+    def claim_keepalive(self, now: float) -> bool:
+        """Returns whether to send a keepalive now: at most once in each heartbeat interval."""
+        if now - self._keepalive_sent_at < self._heartbeat_secs:
             return False
-        self._sign_sent_at = now
+        self._keepalive_sent_at = now
         return True

@@ -91,8 +91,10 @@ class Changes:
         self._remove_itself = 0
 
     def learners(self) -> Iterable[str]:
-        """Returns the non-members that receive the log: the learner and nodes with a grace."""
-        return self.graces if self.learner is None else (*self.graces, self.learner.node_id)
+        """Returns the learner and the nodes in a grace period, all of which receive the log."""
+        if self.learner is None:
+            return self.graces
+        return (*self.graces, self.learner.node_id)
 
     def addresses(self) -> dict[str, str]:
         """Returns {node id: address} for the node that is being added, if there is one."""
@@ -315,6 +317,7 @@ class Changes:
         return self._report(node_id, ChangeStage.CHANGING)
 
     def _take_out(self, node_id: str, leading: Leading, now: float) -> None:
+        """Proposes a member list without `node_id`."""
         members = self._raft.roster.newest.members
         remaining = {
             member_id: voter for member_id, voter in members.items() if member_id != node_id

@@ -10,8 +10,8 @@ those clocks jump, it is unknown whether they were right before the jump or afte
 therefore depends on the difference (see `chaos/models/wall_time.py`):
 
 - If the clocks are far behind, wall time goes back immediately. A late task can still run, but an
-  early run cannot be undone. At feature level 1, wall time pauses instead, because older nodes
-  assert that it never goes back.
+  early run cannot be undone. In a cluster that still supports the oldest nodes (feature level 1),
+  wall time pauses instead, because those nodes assert that it never goes back.
 - If the clocks are far ahead, wall time follows once they have been stable for `HOLD_MS`.
 - A small difference is corrected by running up to 10% faster or slower, without overtaking the
   clocks. A new leader corrects it immediately.
@@ -89,7 +89,8 @@ class ClusterClock:
         self._applied_at = 0.0
         self.jump: Jump | None = None
         # Takes this node's system time, and returns the time that a majority of the members'
-        # clocks have reached. Both are in ms. `Leading` replaces this function.
+        # clocks have reached. Both are in ms. The result is -inf if too few clocks are known. A
+        # leader replaces this function (see `leading.py`).
         self.reached: Callable[[float], float] = _own_time
 
     @property
@@ -124,7 +125,7 @@ class ClusterClock:
     def lead(self, elapsed_ms: int, wall_ms: int) -> None:
         """Resets the clock to provisional timestamps, because this node was elected.
 
-        They are used until the node has applied its whole log and calls `goes_on`.
+        They are used until the node has applied its whole log and calls `resume`.
         """
         self._last = self._monotonic()
         self._elapsed = float(elapsed_ms)
@@ -132,7 +133,7 @@ class ClusterClock:
         self._latest_ms = float(wall_ms)
         self._leads = False
 
-    def goes_on(self, elapsed_ms: int, wall_ms: int) -> None:
+    def resume(self, elapsed_ms: int, wall_ms: int) -> None:
         """Resumes from the last timestamps in the log, once the new leader has applied all of it.
 
         The time since that last entry is added to wall time. This node has either measured it, or
@@ -168,7 +169,7 @@ class ClusterClock:
             self._has_just_resumed = self._has_just_resumed or passed_ms > ROUND_MAX_MS
             self._follow(step_ms)
 
-    def _at_once_ms(self, step_ms: float) -> float:
+    def _correction_max_ms(self, step_ms: float) -> float:
         """Returns the largest correction that wall time may get in a step of `step_ms`."""
         if not self._latest_ms:
             return inf  # a new cluster takes its first wall time from the clocks
@@ -179,7 +180,7 @@ class ClusterClock:
         majority_ms = self.reached(self._wall() * 1000)
         if majority_ms == -inf:
             return  # too few clocks are known
-        correction_max_ms = self._at_once_ms(step_ms)
+        correction_max_ms = self._correction_max_ms(step_ms)
         now = self._wall_ms + self._passed_ms
         self._passed_ms = 0.0
         self._has_just_resumed = False

@@ -9,7 +9,7 @@ bytes as its only argument.
 
 from __future__ import annotations
 
-from typing import Any, NoReturn
+from typing import NoReturn
 
 
 def loads(data: bytes) -> tuple[int, tuple[bytes]]:
@@ -17,7 +17,7 @@ def loads(data: bytes) -> tuple[int, tuple[bytes]]:
     return 0, (data,)
 
 
-def dumps(value: Any, protocol: int | None = None) -> NoReturn:
+def dumps(value: object, protocol: int | None = None) -> NoReturn:
     """Raises `AssertionError`, because nothing may ever be pickled."""
     raise AssertionError(f"PySyncObj wants to pickle {type(value).__name__}")
 

@@ -68,7 +68,8 @@ class Consensus:
     - `on_lagging`: called with the id of a follower that needs a snapshot.
     - `flush`: makes the network write its queued messages.
     - `on_members`: called when a membership change starts, advances or is applied.
-    - `unfit`, `announced`, `failure`: see `Changes`.
+    - `unfit`, `announced`, `failure`: describe a node that is being added. They return why its
+      version is incompatible, its reported address, and its last connection error. See `Changes`.
     """
 
     def __init__(
@@ -166,15 +167,15 @@ class Consensus:
             return
         if self._arrivals.note_part(peer_id, now):
             self.elections.heard_leader()
-            if self._arrivals.take_turn_for_sign(now):
-                self.following.show_life(peer_id)
+            if self._arrivals.claim_keepalive(now):
+                self.following.send_keepalive(peer_id)
 
     def _adopt(self, term: int) -> None:
         self.raft.adopt_term(term)
         self._begin_term()
 
     def _begin_term(self) -> None:
-        self.elections.stop_asking()
+        self.elections.end_campaign()
         self._end_leading()
         self.on_term(self.raft.term)
 
@@ -240,7 +241,11 @@ class Consensus:
     # --- leadership -------------------------------------------------------------------------------
 
     def _elected(self, uncertain: dict[str, int] | None) -> None:
-        """Makes this node the leader. See `Leading` for `uncertain`."""
+        """Makes this node the leader.
+
+        After a unanimous election, `uncertain` has the flag of each member that may have lost the
+        end of its log. Otherwise it is None.
+        """
         raft = self.raft
         raft.lead()
         elapsed_ms, wall_ms = self._stamps()
@@ -278,7 +283,7 @@ class Consensus:
         self.raft.step_down()
         self._end_leading()
 
-    def judge_disk(self, stuck_secs: float) -> None:
+    def step_down_if_stuck(self, stuck_secs: float) -> None:
         """Steps down if this leader's disk has been stuck for longer than the election timeout.
 
         Otherwise its heartbeats would prevent an election, although it cannot answer any command.
@@ -354,7 +359,7 @@ class Consensus:
                 " network and the other nodes",
                 term=self.raft.term,
             )
-            self._resign()  # the others may still hear this node, though it does not hear them
+            self._resign()  # the outgoing connections may still work
             self.step_down()
             return
         if not self.raft.applies and self.raft.commit_index >= self.raft.noop_index:
@@ -366,11 +371,11 @@ class Consensus:
             self._resign()
             self.step_down()
             return
-        self._become_whole()
+        self._clear_uncertainty()
         self.changes.turn(leading, now)
 
-    def _become_whole(self) -> None:
-        """Clears this leader's uncertainty about its log, once its term has a committed entry.
+    def _clear_uncertainty(self) -> None:
+        """Clears the flag of a leader with an uncertain log, once its term has a committed entry.
 
         The log is then known to be complete. Either a majority of members with intact logs has
         voted for it, or all members have (rule L4).

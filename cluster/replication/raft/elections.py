@@ -25,21 +25,21 @@ from cluster.replication.raft.outbox import Outbox
 from cluster.replication.raft.raft import CANDIDATE, LEADER, Raft
 
 # When the leader's connection closes, the members start their pre-votes in the order of their ids,
-# so that they do not compete. These are the first member's delay, and the extra delay for each
-# next.
+# so that they do not compete. The first member waits about `FIRST_ASKS_SECS`, and each further
+# member waits `NEXT_ASKS_SECS` longer.
 FIRST_ASKS_SECS = 0.002
 NEXT_ASKS_SECS = 0.015
 # After starting a pre-vote, a node briefly refuses the pre-votes of weaker competitors. The period
-# is `DENY_PART` of the election timeout, but at most `DENY_SECS`. It is shorter than the retry
+# is `DENY_FRACTION` of the election timeout, but at most `DENY_SECS`. It is shorter than the retry
 # delay, so that a competitor which can win is not refused every time.
 DENY_SECS = 0.1
-DENY_PART = 0.1
+DENY_FRACTION = 0.1
 # A node with a damaged state waits this many extra election timeouts. It is the last choice,
 # because it can only lead long enough to send the others the entries that they lack.
 DAMAGED_STATE_TIMEOUTS = 3.0
 # After a failed election, the retry delay lies between these fractions of the election timeout.
-AGAIN_MIN = 0.2
-AGAIN_MAX = 0.5
+RETRY_FRACTION_MIN = 0.2
+RETRY_FRACTION_MAX = 0.5
 
 
 class Elections:
@@ -63,7 +63,7 @@ class Elections:
         self._outbox = outbox
         self._rng = rng
         self._timeout_secs = timeout_secs
-        self._deny_secs = min(DENY_SECS, DENY_PART * timeout_secs)
+        self._deny_secs = min(DENY_SECS, DENY_FRACTION * timeout_secs)
         self._now = now
         self._on_elected = on_elected
         self._pre_votes: dict[str, bool] = {}  # member that granted a pre-vote -> is it uncertain
@@ -79,7 +79,7 @@ class Elections:
 
     # --- the timer --------------------------------------------------------------------------------
 
-    def _rearm(self) -> None:
+    def _reset_timer(self) -> None:
         """Sets the deadline to between 1 and 1.5 election timeouts from now."""
         self._heard_at = self._now()
         self.deadline = self._heard_at + self._timeout_secs * (1 + self._rng.random() / 2)
@@ -94,7 +94,7 @@ class Elections:
         """Resets the election timer, because the current leader has shown that it is alive."""
         self._lost_sight = False
         self._asking_since = None
-        self._rearm()
+        self._reset_timer()
 
     def lost_sight(self, peer_id: str) -> None:
         """Schedules an early pre-vote if the peer that has disconnected is the leader.
@@ -117,7 +117,7 @@ class Elections:
         """Whether the leader has resigned or lost a connection since its last Raft message."""
         return self._lost_sight
 
-    def stop_asking(self) -> None:
+    def end_campaign(self) -> None:
         """Ends this node's campaign, and forgets all pre-votes and votes that it has received."""
         self._asking_since = None
         self._pre_votes.clear()
@@ -144,7 +144,7 @@ class Elections:
         return raft.is_member or raft.is_leaving
 
     def _schedule_retry(self) -> None:
-        spread = AGAIN_MIN + (AGAIN_MAX - AGAIN_MIN) * self._rng.random()
+        spread = RETRY_FRACTION_MIN + (RETRY_FRACTION_MAX - RETRY_FRACTION_MIN) * self._rng.random()
         self.deadline = self._now() + self._timeout_secs * spread
 
     def _start_pre_vote(self) -> None:
@@ -163,9 +163,10 @@ class Elections:
             self._outbox.send(peer, request)
 
     def _enough(self, supporters: dict[str, bool]) -> bool:
-        """Returns whether the supporters are enough to win. The values say who is uncertain.
+        """Returns whether the supporters are enough to win an election.
 
-        They are enough if the certain supporters are a majority, or if every member is a supporter.
+        `supporters` maps each supporter's id to whether it is uncertain. Winning takes a majority
+        without the uncertain members, or else the support of all members.
         """
         raft = self._raft
         members = raft.roster.newest.members
@@ -179,7 +180,7 @@ class Elections:
         The vote requests are sent once the term, the vote and the log are on disk.
         """
         raft = self._raft
-        self.stop_asking()
+        self.end_campaign()
         self._schedule_retry()
         self.count += 1
         raft.campaign()
@@ -195,7 +196,7 @@ class Elections:
             return False
         all_voted = len(self._votes) == len(self._raft.others) + 1
         uncertain = {member_id: loss for member_id, loss in self._votes.items() if loss}
-        self.stop_asking()
+        self.end_campaign()
         self._on_elected(uncertain if all_voted else None)
         return True
 
@@ -242,7 +243,7 @@ class Elections:
         )
         if self._asking_since is not None:
             if granted:
-                self.stop_asking()
+                self.end_campaign()
                 self._schedule_retry()
             elif not up_to_date and peer_id in self._denied:
                 # The peer refused our pre-vote earlier, but has now lost the leader too. Its own
@@ -281,8 +282,8 @@ class Elections:
         )
         if granted:
             raft.give_vote(peer_id)
-            self.stop_asking()
-            self._rearm()
+            self.end_campaign()
+            self._reset_timer()
         reply = VoteReply(raft.term, raft.flag, granted, raft.uncertain)
         self._outbox.send(peer_id, reply)
 

@@ -4,6 +4,9 @@ This is the receiver of AppendEntries in figure 2 of the Raft paper. An entry is
 is known to match the current leader's log. A follower commits and acknowledges only verified
 entries.
 
+A node whose log is new or incomplete stores a numbered *flag*, which restricts its vote. Every
+reply carries that number, and the leader's heartbeat says when the flag may be cleared.
+
 See rule A3 in `cluster/DESIGN.md`.
 """
 
@@ -157,7 +160,7 @@ class Following:
         )
         self._outbox.send(leader, reply)
 
-    def show_life(self, leader: str) -> None:
+    def send_keepalive(self, leader: str) -> None:
         """Tells the leader that this node is alive, while a large message delays its heartbeats.
 
         It sends an acknowledgement of index 0, which leaders of every version understand.

@@ -46,7 +46,7 @@ APPEND_SIZE_MAX = 4 * MIB
 APPEND_COUNT_MAX = 512
 # Followers learn of a commit from the next append. If none follows within this time, a heartbeat
 # is sent instead.
-TELL_SECS = 0.05
+COMMIT_NOTICE_SECS = 0.05
 
 # Called with true when the state may be read, with false if this node does not lead any more.
 Read = Callable[[bool], None]
@@ -132,6 +132,7 @@ class Leading:
         return peer_id in raft.others and not raft.roster.loss_of(peer_id, peer.flag)
 
     def _counting(self) -> list[Progress]:
+        """Returns the progress of the peers that count towards a majority."""
         return [peer for peer_id, peer in self.peers.items() if self._counts(peer_id)]
 
     def _match_indexes(self) -> list[int]:
@@ -145,7 +146,7 @@ class Leading:
         return any(peer.match > applied for peer in self.peers.values())
 
     def voting(self) -> list[str]:
-        """Returns the other members that are connected, count, and were heard from recently."""
+        """Returns the other voting members that are connected and have replied recently."""
         now = self._last_turn_at
         connected = [
             peer_id
@@ -195,6 +196,7 @@ class Leading:
 
     def _fastest(self) -> list[str]:
         """Returns just enough members for a majority, preferring those that answered first."""
+        # Sort by the longest log, then by the newest answered round, then by the earliest reply.
         ranked = [
             (-peer.match, -peer.round, peer.heard_at, peer_id)
             for peer_id, peer in self.peers.items()
@@ -209,8 +211,8 @@ class Leading:
     def _send_to(self, peer_ids: list[str]) -> None:
         """Sends these peers their missing entries, or starts a snapshot if the log lacks them."""
         if not self._outbox.clear:
-            return
-        last = self._raft.tellable_index
+            return  # the current term is not on disk yet
+        last = self._raft.sendable_index
         # Results of `_encode` by first index, because peers usually need the same entries.
         encoded: dict[int, tuple[bytes, int, int]] = {}
         for peer_id in peer_ids:
@@ -288,10 +290,10 @@ class Leading:
             peer = self.peers[peer_id]
             if not peer.connected:
                 continue
-            # A flagged member may clear its flag once the entry `peer.named` is committed.
+            # A flagged member may clear its flag once the entry `peer.clear_index` is committed.
             clear_index = 0
-            if peer.loss and raft.commit_index >= peer.named:
-                clear_index = peer.named
+            if peer.loss and raft.commit_index >= peer.clear_index:
+                clear_index = peer.clear_index
             if peer_id not in raft.others:
                 clear_index = 0
             beat = LeaderHeartbeat(
@@ -336,7 +338,7 @@ class Leading:
             # Announce the term's first commit immediately. Peers forward no requests before it.
             return committed_at
         if lowest_sent_commit < commit:
-            return min(committed_at + TELL_SECS, self._beat_at)
+            return min(committed_at + COMMIT_NOTICE_SECS, self._beat_at)
         return self._beat_at
 
     # --- answers ----------------------------------------------------------------------------------
@@ -360,7 +362,7 @@ class Leading:
             self._note_end(peer_id, peer, message.last)
             peer.acknowledged(message.match)
             peer.missed(message.sent, message.verified, message.last, answers=message.round)
-            peer.keeps_up(self._raft.commit_index, now)
+            peer.update_caught_up_at(self._raft.commit_index, now)
             self._compare(peer_id, message)
 
     def hear(self, peer_id: str, now: float) -> None:
@@ -393,7 +395,7 @@ class Leading:
                 member=peer_id,
             )
             peer.forget(self._journal.last_index + 1)
-            peer.named = 0
+            peer.clear_index = 0
         elif loss:
             log.warning(
                 "a member lost its log: it has no vote until it has caught up. Do not stop another"
@@ -401,8 +403,8 @@ class Leading:
                 member=peer_id,
             )
             peer.forget(self._journal.last_index + 1)
-            peer.named = self._raft.propose_no_op()
-        elif peer.named:  # otherwise the peer was just added, or is back on its current disk
+            peer.clear_index = self._raft.propose_no_op()
+        elif peer.clear_index:  # otherwise the peer was just added, or is back on its current disk
             log.info("a member that had lost its log has caught up and votes again", member=peer_id)
 
     def _note_end(self, peer_id: str, peer: Progress, last: int) -> None:
@@ -496,13 +498,16 @@ class Leading:
         return self._reads_wait_beyond(self._round)
 
     def _reads_wait_beyond(self, number: int) -> bool:
+        """Returns whether the newest read waits for a heartbeat round after `number`."""
         return bool(self._reads) and self._reads[-1][0] > number
 
     def answer_reads(self, now: float) -> None:
         """Calls the readers whose heartbeat round is confirmed and whose entries are applied."""
-        if self._raft.commit_index > self._committed[0]:
+        previous_commit, _committed_at = self._committed
+        if self._raft.commit_index > previous_commit:
             self._committed = (self._raft.commit_index, now)
         if self._reads:
+            # Each queued read starts with the round or the index for which it waits.
             answered = self._confirmed_round()
             while self._reads and self._reads[0][0] <= answered:
                 _, index, reader = self._reads.popleft()

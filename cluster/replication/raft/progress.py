@@ -41,15 +41,15 @@ class Progress:
         "_probe_round",
         "_sent_round",
         "applied",
+        "caught_up_at",
+        "clear_index",
         "connected",
         "flag",
         "heard_at",
         "in_flight",
         "in_flight_size",
-        "level_at",
         "loss",
         "match",
-        "named",
         "next_index",
         "probe_prev",
         "round",
@@ -60,6 +60,7 @@ class Progress:
     )
 
     def __init__(self, next_index: int, now: float, *, connected: bool) -> None:
+        # --- Entries ---
         self.stage = Stage.PROBE
         # The next entry to send.
         self.next_index = next_index
@@ -73,6 +74,7 @@ class Progress:
         # How many entries were ever handed to the peer's connection.
         self.sent_count = 0
         self.connected = connected
+        # --- Heartbeats ---
         # The number of the last heartbeat that the peer answered.
         self.round = 0
         # The number of the last heartbeat that was sent.
@@ -82,18 +84,20 @@ class Progress:
         # When any message of the peer arrived last.
         self.heard_at = now
         # The peer has applied every entry that was committed at this time.
-        self.level_at = now
+        self.caught_up_at = now
         # (commit index, time at which it was noted). Once the peer has applied that index,
-        # `level_at` advances to that time.
+        # `caught_up_at` advances to that time.
         self._goal = (0, now)
-        # The flag number in the peer's last reply. A node sets a flag when it loses entries (rule
-        # A8).
+        # --- Data loss (rule A8) ---
+        # A node that loses entries stores a random number, its *flag*, until it has caught up.
+        # This is the flag in the peer's last reply.
         self.flag = 0
         # Identifies the loss that keeps the peer from voting, or 0. See `Roster.loss_of`.
         self.loss = 0
         # The index of the entry that the peer must have before it may clear its flag.
-        self.named = 0
-        # Index of the last entry that the peer has applied.
+        self.clear_index = 0
+        # --- Reports to and from the peer ---
+        # The index of the last entry that the peer has applied.
         self.applied = 0
         # The commit index that the peer was last told.
         self.told_commit = 0
@@ -115,7 +119,9 @@ class Progress:
     def sent_index(self) -> int:
         """The index of the last entry that was sent since probing began, or 0 if there is none."""
         awaits_probe = self.stage is Stage.PROBE and self.probe_prev is None
-        return 0 if awaits_probe or self.stage is Stage.SNAPSHOT else self.next_index - 1
+        if awaits_probe or self.stage is Stage.SNAPSHOT:
+            return 0
+        return self.next_index - 1
 
     def sent(self, last_index: int, size: int) -> None:
         """Records that the entries up to `last_index` were sent, with `size` bytes in total."""
@@ -132,7 +138,8 @@ class Progress:
             self.stage = Stage.REPLICATE
             self.probe_prev = None
         while self.in_flight and self.in_flight[0][0] <= match:
-            self.in_flight_size -= self.in_flight.popleft()[1]
+            _last_index, size = self.in_flight.popleft()
+            self.in_flight_size -= size
         if match <= self.match:
             return False
         self.match = match
@@ -140,11 +147,11 @@ class Progress:
         self.next_index = max(self.next_index, match + 1)
         return True
 
-    def keeps_up(self, commit_index: int, now: float) -> None:
-        """Updates `level_at` after `applied` has changed. `commit_index` is the leader's."""
+    def update_caught_up_at(self, commit_index: int, now: float) -> None:
+        """Updates `caught_up_at` after `applied` has changed. `commit_index` is the leader's."""
         index, moment = self._goal
         if self.applied >= index:
-            self.level_at = moment
+            self.caught_up_at = moment
             self._goal = (commit_index, now)
 
     def rejected(self, prev_index: int, hint: int) -> None:
@@ -178,6 +185,7 @@ class Progress:
         if answers < self._probe_round or sent >= self.next_index:
             return  # the reply is outdated, because probing has restarted since
         start = self.next_index - 1 if self.probe_prev is None else self.probe_prev
+        # If nothing is verified, probe at the previous position, but not beyond the peer's log.
         prev_index = verified or min(start, last)
         self.probe(prev_index + 1)
 
@@ -185,8 +193,12 @@ class Progress:
         """Probes again, because the appends in flight may have been lost."""
         if self.stage is Stage.SNAPSHOT:
             return
-        start = self.next_index if self.probe_prev is None else self.probe_prev + 1
-        self.probe(self.match + 1 if self.match else start)
+        if self.match:
+            self.probe(self.match + 1)
+        elif self.probe_prev is not None:
+            self.probe(self.probe_prev + 1)  # repeat the probe that was in flight
+        else:
+            self.probe(self.next_index)
 
     def probe(self, next_index: int) -> None:
         """Restarts the search for the last matching entry, beginning at `next_index`."""

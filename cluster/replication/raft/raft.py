@@ -159,11 +159,12 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
         never read.
         """
         self._SyncObj__raftLog = journal
-        if not self._continues(journal, applied_index, terms[1]):
+        _, applied_term = terms
+        if not self._continues(journal, applied_index, applied_term):
             # Restart the log at the state's index, so that no index is used twice. Two empty
             # placeholders stand in for the state's last entries.
             indices = zip((applied_index - 1, applied_index), terms, strict=True)
-            journal.rebase([(STAND_IN, index, term) for index, term in indices], terms[1])
+            journal.rebase([(STAND_IN, index, term) for index, term in indices], applied_term)
         elif len(journal) == 0:
             journal.add(NO_OP, index=1, term=0)
         _, _, last_term = journal[-1]
@@ -215,7 +216,8 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
             return self.last_term
         if index < self.journal.first_index:
             return 0
-        return int(self.journal.entries(index, 1)[0][2])
+        _, _, term = self.journal.entries(index, 1)[0]
+        return term
 
     @property
     def behind(self) -> bool:
@@ -254,9 +256,9 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
         """
         flags = self.journal.flags
         unsure = bool(self.loss) and UNCERTAIN_FLAG in flags and NON_VOTING_FLAG not in flags
-        return unsure and self._holds_noted()
+        return unsure and self._has_newest_members()
 
-    def _holds_noted(self) -> bool:
+    def _has_newest_members(self) -> bool:
         """Returns whether the log still has the newest member list that `node.json` refers to."""
         index, term = self.journal.noted
         if index <= self.applied_index:
@@ -281,7 +283,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
         return is_pending and self.node_id in roster.left()
 
     @property
-    def tellable_index(self) -> int:
+    def sendable_index(self) -> int:
         """The last index that this leader may send to other nodes.
 
         A new member list and all later entries are withheld until the list is on this node's disk
@@ -394,7 +396,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
         """Does nothing, because `leading.py` sends the entries."""
 
-    def _SyncObj__onMessageReceived(self, node: Node, message: Any) -> None:  # noqa: N802
+    def _SyncObj__onMessageReceived(self, node: Node, message: object) -> None:  # noqa: N802
         """Raises `AssertionError`, because all messages must go to `consensus.py`."""
         raise AssertionError(f"{node} sent PySyncObj a message")
 
@@ -415,10 +417,10 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
 
         This node counts only up to its flushed index (rule A2). An entry of an older term is
         committed only together with an entry of this term. Nothing is committed while a new member
-        list is withheld (see `tellable_index`).
+        list is withheld (see `sendable_index`).
         """
         last = self.last_index
-        if self.commit_index >= last or self.tellable_index < last:
+        if self.commit_index >= last or self.sendable_index < last:
             return
         stored_indexes = self.held_by_others()
         if self.own_disk_counts and self.is_member:
@@ -492,7 +494,7 @@ def holds_state(journal: LogJournal, index: int, term: int) -> bool:
         return False
     if index < journal.first_index:
         return True
-    log_term: int = journal.entries(index, 1)[0][2]
+    _, _, log_term = journal.entries(index, 1)[0]
     if log_term != term:
         text = f"entry {index} has term {log_term} in the log and {term} in the state"
         raise LogConflict(f"{text}; check that both come from the same data folder")
@@ -519,7 +521,7 @@ class _NoTransport(Transport):  # type: ignore[misc]  # PySyncObj is not typed
 
     dropNode = addNode  # noqa: N815
 
-    def send(self, node: Node, message: Any) -> bool:
+    def send(self, node: Node, message: object) -> bool:
         raise AssertionError(f"PySyncObj sends {message} to {node}")
 
     def destroy(self) -> None:

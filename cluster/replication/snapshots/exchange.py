@@ -34,8 +34,8 @@ class SnapshotExchange:
                 peer=peer_id,
                 error=str(error),
             )
-            self.sender.offended(peer_id)
-            self.receiver.offended(peer_id)
+            self.sender.on_invalid_message(peer_id)
+            self.receiver.on_invalid_message(peer_id)
             return
         # `Stop` can concern a transfer in either direction, so both sides get it.
         if isinstance(message, (Taken, Installed, Stop)):

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgpack
 
@@ -104,55 +104,60 @@ class Stop:
 Message = Begin | Chunk | End | Taken | Installed | Stop
 
 
-def _count(value: Any) -> int:
+def _parse_count(value: object) -> int:
     if type(value) is not int or not 0 <= value <= NUMBER_MAX:
         raise ValueError("not a count")
     return value
 
 
-def _positive(value: Any) -> int:
+def _parse_positive(value: object) -> int:
     if type(value) is not int or not 1 <= value <= NUMBER_MAX:
         raise ValueError("not a positive number")
     return value
 
 
-def _crc(value: Any) -> int:
-    if _count(value) > CRC_MAX:
+def _parse_crc(value: object) -> int:
+    checksum = _parse_count(value)
+    if checksum > CRC_MAX:
         raise ValueError("not a CRC-32")
-    return int(value)
+    return checksum
 
 
-def _stream(value: Any) -> Stream:
+def _parse_stream(value: object) -> Stream:
     if type(value) is not list or len(value) != 2:
         raise ValueError("not a stream")
-    return Stream(_positive(value[0]), _positive(value[1]))
+    return Stream(_parse_positive(value[0]), _parse_positive(value[1]))
 
 
-def _terms(value: Any) -> tuple[int, int]:
-    if type(value) is not list or len(value) != 2 or _count(value[0]) > _count(value[1]):
+def _parse_terms(value: object) -> tuple[int, int]:
+    if (
+        type(value) is not list
+        or len(value) != 2
+        or _parse_count(value[0]) > _parse_count(value[1])
+    ):
         raise ValueError("not two terms in order")
     return value[0], value[1]
 
 
-def _data(value: Any) -> bytes:
+def _parse_data(value: object) -> bytes:
     if type(value) is not bytes or not 1 <= len(value) <= CHUNK_SIZE_MAX:
         raise ValueError("not the bytes of a chunk")
     return value
 
 
-def _why(value: Any) -> Why:
-    return Why(_count(value))
+def _parse_reason(value: object) -> Why:
+    return Why(_parse_count(value))
 
 
 # Each message class, with a parser for each of its fields. A class's position, counted from 1, is
 # its number on the wire, so the order must never change.
-_KINDS: tuple[tuple[type[Message], tuple[Callable[[Any], Any], ...]], ...] = (
-    (Begin, (_stream, _positive, _positive, _terms, _crc)),
-    (Chunk, (_stream, _count, _data)),
-    (End, (_stream, _count, _crc)),
-    (Taken, (_stream, _count)),
-    (Installed, (_stream, _positive)),
-    (Stop, (_stream, _why, _count)),
+_KINDS: tuple[tuple[type[Message], tuple[Callable[[object], object], ...]], ...] = (
+    (Begin, (_parse_stream, _parse_positive, _parse_positive, _parse_terms, _parse_crc)),
+    (Chunk, (_parse_stream, _parse_count, _parse_data)),
+    (End, (_parse_stream, _parse_count, _parse_crc)),
+    (Taken, (_parse_stream, _parse_count)),
+    (Installed, (_parse_stream, _parse_positive)),
+    (Stop, (_parse_stream, _parse_reason, _parse_count)),
 )
 _NUMBERS = {message: number for number, (message, _) in enumerate(_KINDS, 1)}
 _FIELD_COUNT_MAX = 6
@@ -180,7 +185,7 @@ def decode(data: bytes) -> Message:
         raise
     except Exception as error:  # msgpack has exceptions of its own
         raise ValueError(f"not msgpack: {error!r}") from error
-    if type(value) is not list or not value or not 1 <= _count(value[0]) <= len(_KINDS):
+    if type(value) is not list or not value or not 1 <= _parse_count(value[0]) <= len(_KINDS):
         raise ValueError("not a snapshot message")
     kind, *fields = value
     message_class, parsers = _KINDS[kind - 1]

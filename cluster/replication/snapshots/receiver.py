@@ -1,6 +1,7 @@
 """Receives a snapshot of the leader's state, verifies it, and writes it to disk.
 
-A follower receives one snapshot at a time. The node installs it by reopening its data folder.
+A follower receives one snapshot at a time. The node installs it by reopening its data folder. Each
+message names its transfer by a *stream*: the leader's term and a serial number.
 
 Any failure discards an incomplete snapshot. A complete snapshot contains only committed data, so it
 is installed even if the connection is lost or the leader changes. A transfer that begins during the
@@ -16,7 +17,7 @@ from collections.abc import Callable
 from concurrent.futures import Executor
 from enum import Enum, auto
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import structlog
 
@@ -38,6 +39,8 @@ from cluster.replication.snapshots.window import Window
 from cluster.storage.errors import StorageError
 
 log = structlog.get_logger(__name__)
+
+_Result = TypeVar("_Result")
 
 
 class SnapshotReceiver:
@@ -127,19 +130,23 @@ class SnapshotReceiver:
 
     def new_term(self, term: int) -> None:
         """Aborts incomplete transfers from any term other than `term`."""
-        if self._deferred is not None and self._deferred[1].term != term:
-            self._deferred = None
+        if self._deferred is not None:
+            _, deferred_stream = self._deferred
+            if deferred_stream.term != term:
+                self._deferred = None
         current = self._current
         if current is not None and current.stream.term != term:
             self._refuse(current, Why.OTHER_TERM)
 
     def peer_lost(self, peer_id: str) -> None:
         """Discards the peer's incomplete transfer, because a connection with it was lost."""
-        if self._deferred is not None and self._deferred[0] == peer_id:
-            self._deferred = None
+        if self._deferred is not None:
+            deferred_peer_id, _ = self._deferred
+            if deferred_peer_id == peer_id:
+                self._deferred = None
         self._forget(peer_id)
 
-    def offended(self, peer_id: str) -> None:
+    def on_invalid_message(self, peer_id: str) -> None:
         """Aborts the peer's incomplete transfer, because it has sent an invalid message."""
         if self._current is not None and self._current.peer_id == peer_id:
             self._refuse(self._current, Why.MALFORMED)
@@ -183,7 +190,7 @@ class SnapshotReceiver:
                 else:
                     self._send_stop(peer_id, message.stream, Why.OUT_OF_ORDER)
             case _:
-                self.offended(peer_id)
+                self.on_invalid_message(peer_id)
 
     def _begin(self, peer_id: str, begin: Begin, term: int) -> None:
         reason = self._objection(begin, term)
@@ -212,7 +219,8 @@ class SnapshotReceiver:
             return Why.OTHER_TERM
         if begin.format != FORMAT:
             return Why.OTHER_FORMAT
-        if begin.terms[1] > term:
+        _, snapshot_term = begin.terms
+        if snapshot_term > term:
             return Why.MALFORMED
         if begin.index <= self._applied():
             return Why.NOT_NEEDED
@@ -258,7 +266,7 @@ class SnapshotReceiver:
     def _queue_deletion(self, current: Incoming) -> None:
         """Queues a snapshot for deletion.
 
-        If its storage does not exist yet, `_on_created` does that.
+        If its storage does not exist yet, `_on_created` queues it later.
         """
         current.waiting.clear()
         if current.state is not None:
@@ -313,8 +321,8 @@ class SnapshotReceiver:
 
     def _run(
         self,
-        work: Callable[[], Any],
-        done: Callable[[Any], None],
+        work: Callable[[], _Result],
+        done: Callable[[_Result], None],
         failed: Callable[[BaseException], None],
     ) -> None:
         """Runs `work` in the executor, and passes the outcome to `done` or `failed`."""
@@ -323,9 +331,9 @@ class SnapshotReceiver:
 
     def _on_call_done(
         self,
-        done: Callable[[Any], None],
+        done: Callable[[_Result], None],
         failed: Callable[[BaseException], None],
-        call: asyncio.Future[Any],
+        call: asyncio.Future[_Result],
     ) -> None:
         self._call = None
         if call.cancelled():

@@ -19,7 +19,7 @@ from concurrent.futures import Executor
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import structlog
 
@@ -54,6 +54,8 @@ PAUSE_SECS = (0.3, 10.0)
 REST = 2.0
 # The reasons for which a transfer is not retried.
 FINAL = frozenset({Why.NOT_NEEDED, Why.OTHER_FORMAT})
+
+_Result = TypeVar("_Result")
 
 
 @dataclass
@@ -131,7 +133,7 @@ class SnapshotSender:
         if transfer is not None:
             self._retry_later(transfer, Why.LOST)
 
-    def offended(self, peer_id: str) -> None:
+    def on_invalid_message(self, peer_id: str) -> None:
         """Fails the peer's current transfer, because it has sent an invalid message."""
         transfer = self._running.get(peer_id)
         if transfer is not None:
@@ -186,6 +188,7 @@ class SnapshotSender:
                 self._retry_later(transfer, Why.OUT_OF_ORDER)
 
     def _taken(self, transfer: Outgoing, sequence: int) -> None:
+        """Handles the acknowledgement of a chunk."""
         if not transfer.taken(sequence):
             self._retry_later(transfer, Why.OUT_OF_ORDER)
             return
@@ -306,7 +309,7 @@ class SnapshotSender:
     # --- the executor -----------------------------------------------------------------------------
 
     def _call(
-        self, work: Callable[[], Any], on_result: Callable[[Any], None] | None = None
+        self, work: Callable[[], _Result], on_result: Callable[[_Result], None] | None = None
     ) -> None:
         """Queues `work` in the executor, and passes its result to `on_result` on the event loop."""
         call = self._loop.run_in_executor(self._executor, work)
@@ -314,7 +317,7 @@ class SnapshotSender:
         call.add_done_callback(partial(self._on_call_done, on_result))
 
     def _on_call_done(
-        self, on_result: Callable[[Any], None] | None, call: asyncio.Future[Any]
+        self, on_result: Callable[[_Result], None] | None, call: asyncio.Future[_Result]
     ) -> None:
         self._calls.discard(call)
         if call.cancelled():
@@ -389,7 +392,9 @@ class Outgoing:
 
     def taken(self, sequence: int) -> bool:
         """Records a chunk's acknowledgement. Returns false if it is out of order."""
-        if not len(self._window) or sequence != self._count - len(self._window):
+        unacknowledged_count = len(self._window)
+        expected_sequence = self._count - unacknowledged_count
+        if not unacknowledged_count or sequence != expected_sequence:
             return False
         self._window.pop()
         return True

@@ -44,6 +44,7 @@ def refuse_gone(path: Path) -> None:
     for mark in _marks(path):
         with contextlib.suppress(FileNotFoundError, NotADirectoryError):
             numbers, moment = mark.read_text("utf-8").splitlines()
+            # The first line has the log's id and the number of its last synced batch.
             if not _has_batch(path / "witness", *map(int, numbers.split())):
                 raise DataMissing(path, moment, mark)
             _remove(mark)

@@ -51,7 +51,7 @@ def new_identity(node_id: str) -> Identity:
 
 def encode_identity(identity: Identity) -> bytes:
     """Returns the file's content: readable JSON, with a checksum to detect damage."""
-    body: dict[str, Any] = {
+    body: dict[str, object] = {
         "format": IDENTITY_FORMAT,
         "node_id": identity.node_id,
         "cluster_id": identity.cluster_id,
@@ -65,7 +65,7 @@ def encode_identity(identity: Identity) -> bytes:
     return json.dumps(body, indent=2).encode() + b"\n"
 
 
-def _checksum(body: dict[str, Any]) -> str:
+def _checksum(body: dict[str, object]) -> str:
     kept = {key: value for key, value in body.items() if key != "checksum"}
     encoded = json.dumps(kept, sort_keys=True).encode()
     return f"{zlib.crc32(encoded):08x}"

@@ -10,7 +10,6 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
 
 from cluster.storage.errors import DataDamaged, NewerFormat
 from cluster.storage.folder.files import write_whole
@@ -39,7 +38,7 @@ def read_skips(path: Path) -> dict[int, int]:
 
 def write_skips(path: Path, skips: Mapping[int, int]) -> None:
     """Replaces the file, durably. Raises OSError."""
-    body: dict[str, Any] = {
+    body: dict[str, object] = {
         "format": SKIPS_FORMAT,
         "skips": {str(index): checksum for index, checksum in sorted(skips.items())},
     }

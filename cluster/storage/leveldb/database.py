@@ -381,6 +381,7 @@ class Database:
             return
         with suppress(StorageError, OSError):
             manifest = read_manifest(self.directory)
+            # Delete nothing unless the manifest on disk agrees about which tables are in use.
             if used == set(manifest.tables):
                 for number in folder.tables_on_disk() - used:
                     table_path(self.directory, number).unlink()

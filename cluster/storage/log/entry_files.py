@@ -68,7 +68,8 @@ def read_command(database: OrderedStore, record: bytes) -> bytes:
         return entry_command(record)
     if len(record) != _LOCATION.size:
         raise DataDamaged(database.directory, "the location of an entry is malformed")
-    location = _Location(*_LOCATION.unpack(record)[1:])
+    _format, *fields = _LOCATION.unpack(record)
+    location = _Location(*fields)
     path = side_file_path(database.directory, location.file_number)
     try:
         command = database.side_files.read(location.file_number, location.offset, location.size)
@@ -101,7 +102,8 @@ class EntryFiles:
         self._current_number: int | None = None
         for key, record in database.iterate(_FILE_PREFIX, _FILE_STOP):
             _, number = _FILE_KEY.unpack(key)
-            self._files[number] = _File(*_FILE.unpack(record)[1:])
+            _format, last_index, size = _FILE.unpack(record)
+            self._files[number] = _File(last_index, size)
         self.remove(sorted(self._disk.numbers() - self._files.keys()))
 
     def size(self) -> int:

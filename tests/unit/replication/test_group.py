@@ -41,7 +41,7 @@ def test_a_candidate_knows_nothing_of_the_log_of_the_node_that_wins(group: Group
     assert group["n2"].consensus.following.verified == tail
     assert group["n1"].raft.commit_index < tail
     group.crash("n1")
-    group["n2"].consensus.elections.stop_asking()
+    group["n2"].consensus.elections.end_campaign()
     group.campaigns("n2")
     term = group["n2"].raft.term
     beat = LeaderHeartbeat(

@@ -33,7 +33,7 @@ class Machine:
 def led(machine: Machine, elapsed_ms: int = 0, wall_ms: int = 0) -> ClusterClock:
     clock = machine.clock()
     clock.lead(elapsed_ms, wall_ms)
-    clock.goes_on(elapsed_ms, wall_ms)
+    clock.resume(elapsed_ms, wall_ms)
     return clock
 
 
@@ -62,7 +62,7 @@ def test_a_new_leader_goes_on_from_the_log_and_forgets_what_it_counted() -> None
         machine.passes(0.25)
         clock.advance()
     clock.lead(1_000, 0)
-    clock.goes_on(1_000, 0)
+    clock.resume(1_000, 0)
     assert clock.elapsed_ms == 1_000
     clock.advance()
     assert clock.elapsed_ms == 1_000
@@ -177,7 +177,7 @@ def test_a_log_or_backup_of_next_year_heals() -> None:
     clock.may_go_back = True
     ahead = round((START + YEAR_SECS) * 1000)
     clock.lead(5, ahead)
-    clock.goes_on(5, ahead)
+    clock.resume(5, ahead)
     assert off(machine, clock) == 0
 
 
@@ -219,7 +219,7 @@ def test_a_follower_counts_the_time_in_which_nobody_led() -> None:
         clock.advance()
         clock.applied(700)
     clock.lead(700, stamp)
-    clock.goes_on(700, stamp)
+    clock.resume(700, stamp)
     assert off(machine, clock) == 0
     assert clock.jump is None
 
@@ -231,7 +231,7 @@ def test_what_was_heard_of_the_last_leaders_time_counts_too() -> None:
     clock.applied(700)
     stamp = int((machine.wall - 3_600) * 1000)
     clock.lead(700 + 3_600_000, stamp)
-    clock.goes_on(700, stamp)
+    clock.resume(700, stamp)
     assert off(machine, clock) == 0
     assert clock.jump is None
 
@@ -242,7 +242,7 @@ def test_without_a_majority_of_clocks_the_wall_time_waits_and_loses_nothing() ->
     clock.reached = lambda own_ms: -inf
     stamp = int(machine.wall * 1000)
     clock.lead(5, stamp)
-    clock.goes_on(5, stamp)
+    clock.resume(5, stamp)
     run(machine, clock, 100)
     assert clock.wall_ms == stamp
     clock.reached = lambda own_ms: own_ms
@@ -282,7 +282,7 @@ def test_neither_time_goes_back_and_none_runs_ahead(
         machine.wall += jump
         if what == "lead":
             clock.lead(elapsed, wall)
-            clock.goes_on(elapsed, wall)
+            clock.resume(elapsed, wall)
             assert clock.elapsed_ms == elapsed
         else:
             clock.advance()

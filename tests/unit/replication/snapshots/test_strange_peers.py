@@ -233,7 +233,7 @@ def test_noise_between_honest_messages_breaks_nothing_else(
             installed += follower.pairs == leader.pairs
         assert not [event for event in follower.events if event[0] == "failure"], seed
         leader.sender.end_all()
-        follower.receiver.offended("n1")
+        follower.receiver.on_invalid_message("n1")
         world.run()
         assert leader.exports_open == 0
     assert installed > 30
