@@ -1,4 +1,4 @@
-"""Rules for all tests. Unit tests must not reach outside: they fail if they try."""
+"""Configures all tests, and keeps unit tests from using sockets, threads or `time.sleep`."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ from hypothesis import HealthCheck, settings
 
 UNIT = Path(__file__).parent / "unit"
 
-# Everybody draws the same examples, so that a failure is about the change. `make test-properties`
-# sets this variable, to draw that many times the examples from fresh seeds.
+# Hypothesis normally generates the same examples on every run, so failures are reproducible.
+# `make test-properties` sets this variable, which multiplies the examples and uses random seeds.
 EXAMPLES_FACTOR = int(os.environ.get("EXAMPLES_FACTOR") or 0)
 settings.register_profile(
     "taskq",
@@ -32,27 +32,31 @@ settings.register_profile(
     derandomize=not EXAMPLES_FACTOR,
     database=None,
     print_blob=True,
-    deadline=None,  # a shared machine stalls for longer than any example takes
+    deadline=None,  # A stall on a shared machine must not fail an example.
     suppress_health_check=[HealthCheck.too_slow],
 )
 settings.load_profile("taskq")
-# Hypothesis also draws constants from the modules that are loaded, which depends on earlier tests.
-if not EXAMPLES_FACTOR and (module := sys.modules.get("hypothesis.internal.conjecture.providers")):
-    module.is_local_module_file = lambda _: False
+# Hypothesis also uses constants from the loaded modules as examples. Disable that, because the
+# loaded modules depend on which tests ran earlier.
+_providers = sys.modules.get("hypothesis.internal.conjecture.providers")
+if not EXAMPLES_FACTOR and _providers:
+    _providers.is_local_module_file = lambda _: False
 
-# Tests ask servers of this machine, which a proxy of the developer's does not reach.
-os.environ["no_proxy"] = os.environ["NO_PROXY"] = "*"
+# Tests connect to local servers, which a developer's HTTP proxy cannot reach.
+os.environ["no_proxy"] = "*"
+os.environ["NO_PROXY"] = "*"
 
-# The gateway is a process of its own beside each node, which takes time to start. Tests that are
-# about it switch it on.
-os.environ["TASKQ_API__ENABLE_REST"] = os.environ["TASKQ_API__ENABLE_GRPC"] = "false"
+# REST and gRPC need a gateway process for each node, which is slow to start. Tests that need the
+# gateway enable it themselves.
+os.environ["TASKQ_API__ENABLE_REST"] = "false"
+os.environ["TASKQ_API__ENABLE_GRPC"] = "false"
 
-# Some containers switch compiled sources off; then each node that starts compiles all of them.
+# Some containers disable .pyc files. Every node would then compile all sources when it starts.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
-# Compiled code calls its functions directly, so tests could not replace them. Programs that tests
-# start use the extension.
+# Import taskq as pure Python, because tests cannot patch compiled functions. Programs that the
+# tests start still use the compiled extension.
 with mock.patch.dict(os.environ, TASKQ_BUILD=os.environ.get("TASKQ_BUILD") or "pure"):
     import taskq  # noqa: F401
 
@@ -71,31 +75,39 @@ if sys.version_info < (3, 11, 8):
 
     ast.parse = _parse_undisturbed
 
-# In the background of a shell SIGINT is ignored, which programs under test would inherit.
+# A shell's background jobs ignore SIGINT, and nohup ignores SIGHUP. Restore both signals, because
+# the programs under test would inherit those settings.
 signal.signal(signal.SIGINT, signal.default_int_handler)
-if hasattr(signal, "SIGHUP"):  # the same under nohup
+if hasattr(signal, "SIGHUP"):
     signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """A thorough test is slow, too, so that `make test` leaves it out."""
+    """Marks every `thorough` test as `slow`, so that `make test` skips it."""
     if item.get_closest_marker("thorough") is not None:
         item.add_marker(pytest.mark.slow)
 
 
 @pytest.fixture(autouse=bool(EXAMPLES_FACTOR))
 def _more_examples(request, monkeypatch):
-    """A profile would not reach the tests and state machines that have their own settings."""
+    """Multiplies a test's number of Hypothesis examples by `EXAMPLES_FACTOR`.
+
+    A profile cannot do this for tests and state machines that have their own settings.
+    """
     places = (request.function, "_hypothesis_internal_use_settings"), (request.cls, "settings")
     for owner, name in places:
-        if isinstance(own := getattr(owner, name, None), settings):
-            more = settings(own, max_examples=own.max_examples * EXAMPLES_FACTOR)
-            monkeypatch.setattr(getattr(owner, "__func__", owner), name, more)
+        current = getattr(owner, name, None)
+        if isinstance(current, settings):
+            scaled = settings(current, max_examples=current.max_examples * EXAMPLES_FACTOR)
+            monkeypatch.setattr(getattr(owner, "__func__", owner), name, scaled)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
-    """Modules and tests live to the end. Each search for garbage among them would stall a test."""
+    """Excludes the collected modules and tests from garbage collection.
+
+    They live until the end anyway, and scanning them would stall the running test.
+    """
     gc.disable()
     try:
         return (yield)
@@ -107,23 +119,29 @@ def pytest_collection() -> Generator[None, object, object]:
 
 @pytest.fixture(scope="session", autouse=True)
 def _own_folder_for_nested_runs(tmp_path_factory, pytestconfig):
-    """At its exit, pytest deletes the temporary folders of earlier runs. A pytest that a test
-    starts must not find those of whole suites, which take longer to delete than a test may run."""
+    """Gives the pytest processes that tests start their own root for temporary folders.
+
+    When pytest exits, it deletes the folders of earlier runs. Deleting those of a whole suite could
+    take a nested pytest longer than its test's timeout.
+    """
     tmp_path_factory.getbasetemp()  # This run's own folder stays in the usual place.
     folder = tempfile.mkdtemp()
     os.environ["PYTEST_DEBUG_TEMPROOT"] = folder
     pytestconfig.add_cleanup(lambda: shutil.rmtree(folder, ignore_errors=True))
 
 
-def _refuse(what: str) -> Callable[..., Any]:
+def _refuse(action: str) -> Callable[..., Any]:
+    """Returns a function that fails the test for attempting a forbidden action."""
+
     def refused(*_args: Any, **_kwargs: Any) -> Any:
-        pytest.fail(f"A unit test must not {what}; such a test belongs in tests/integration.")
+        pytest.fail(f"A unit test must not {action}; such a test belongs in tests/integration.")
 
     return refused
 
 
 @pytest.fixture(autouse=True)
 def _pure(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes a unit test fail if it uses sockets, sleeps or starts a thread."""
     if UNIT in request.node.path.parents:
         for verb in ("connect", "bind", "listen"):
             monkeypatch.setattr(socket.socket, verb, _refuse("use sockets"))
@@ -133,8 +151,8 @@ def _pure(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> No
 
 @pytest.fixture(autouse=True)
 def _log_levels() -> Generator[None]:
-    """A worker that runs in a test sets them, and later tests would capture more lines."""
-    levels = {one: one.level for one in map(logging.getLogger, (None, "taskq"))}
+    """Restores the log levels after each test, because running a worker changes them."""
+    levels = {logger: logger.level for logger in map(logging.getLogger, (None, "taskq"))}
     yield
     for logger, level in levels.items():
         logger.setLevel(level)

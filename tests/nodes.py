@@ -1,11 +1,10 @@
-"""Nodes as processes of their own, for tests.
+"""Starts real node processes for tests.
 
-The one launcher is `LiveNode`, with `LiveCluster` for several, which the fault campaigns use as
-well. This module has the forms of it that most tests need. A test that must prepare a node before
-its start, or keep its event loop running meanwhile, uses those classes directly.
+These functions are shortcuts for `LiveNode` and `LiveCluster` in `chaos.live`. Use those classes
+directly to prepare a node before it starts, or to keep an event loop running meanwhile.
 
-Two cheaper things often do: `taskq.testing.Broker` if the test is not about the node, and
-`tests.integration.config.live_node`, which runs a node on the test's own event loop.
+There are two faster alternatives. `taskq.testing.Broker` is enough if the test is not about the
+node itself. `tests.integration.config.live_node` runs a node on the test's own event loop.
 """
 
 from __future__ import annotations
@@ -27,11 +26,13 @@ ROOT = Path(__file__).parents[1]
 
 @contextmanager
 def serving_node(
-    home: Path, settings: Mapping[str, Any] | None = None, **how: Any
+    home: Path, settings: Mapping[str, Any] | None = None, **node_options: Any
 ) -> Iterator[LiveNode]:
-    """A node that serves when the block begins, and is killed at its end if it still runs.
-    `how`: further arguments of `LiveNode`."""
-    with LiveNode(home, settings, **how) as node:
+    """Starts a node, and yields it once it serves requests. Kills it when the block ends.
+
+    `node_options` are passed to `LiveNode`.
+    """
+    with LiveNode(home, settings, **node_options) as node:
         bring_up(node)
         yield node
 
@@ -40,7 +41,10 @@ def serving_node(
 def whole_cluster(
     home: Path, count: int = 3, settings: Mapping[str, Any] | None = None
 ) -> Iterator[LiveCluster]:
-    """Members that all serve when the block begins. A coroutine cannot use it."""
+    """Starts a cluster of `count` nodes, and yields it once all of them serve requests.
+
+    This calls `asyncio.run`, so it cannot be used in a coroutine.
+    """
     with LiveCluster(home, count, settings) as cluster:
         cluster.start()
         asyncio.run(cluster.whole())
@@ -56,42 +60,52 @@ def bring_up(*nodes: LiveNode) -> None:
 
 
 def line_with(node: LiveNode, text: str) -> str:
-    """The first line of the log that has this text. It waits, because a thread writes the log."""
+    """Waits until a line of the node's log contains `text`, and returns the first such line.
 
-    def line() -> str | None:
-        return next((one for one in node.log.read_text("utf-8").splitlines() if text in one), None)
+    Waiting is necessary because the node writes its log in a background thread.
+    """
 
-    return until(line, f"{text} is logged", seen=node.log_tail)
+    def find_line() -> str | None:
+        for line in node.log.read_text("utf-8").splitlines():
+            if text in line:
+                return line
+        return None
+
+    return until(find_line, f"{text} is logged", seen=node.log_tail)
 
 
 def outcome(
     *arguments: str, env: Mapping[str, str] | None = None, folder: Path | None = None
 ) -> tuple[int, str]:
-    """Runs `tq-broker` with arguments that make it end by itself. Returns the exit code and what
-    it said, which must not be a traceback."""
-    done = warm.run(
+    """Runs `tq-broker` until it exits, and returns its exit code and its output.
+
+    Fails the test if the output contains a traceback.
+    """
+    process = warm.run(
         "cluster",
         *arguments,
         environment=clean_environment(env),
         folder=folder,
         timeout=STOP_SECS,
     )
-    said = done.stdout + done.stderr
-    assert "Traceback" not in said, said
-    return done.returncode, said
+    output = process.stdout + process.stderr
+    assert "Traceback" not in output, output
+    return process.returncode, output
 
 
 def options(settings: Mapping[str, Any]) -> list[str]:
-    """Settings by path as arguments of `tq-broker`."""
+    """Converts settings to `--set` arguments for `tq-broker`."""
     return [f"--set={path}={value}" for path, value in settings.items()]
 
 
 def clean_environment(given: Mapping[str, str] | None = None) -> dict[str, str]:
-    """Our environment plus `given`, without the variables that would configure a program of taskq.
-    Those that switch the gateway off stay."""
-    ours = {
+    """Returns an environment for a subprocess, with the variables in `given` added.
+
+    Inherited variables that configure taskq are removed, except those that disable the gateway.
+    """
+    inherited = {
         name: value
         for name, value in os.environ.items()
         if not name.startswith("TASKQ") or name.startswith("TASKQ_API__ENABLE_")
     }
-    return {**ours, "PYTHONPATH": str(ROOT), **(given or {})}
+    return {**inherited, "PYTHONPATH": str(ROOT), **(given or {})}

@@ -1,7 +1,7 @@
-"""What taskq tells OpenTelemetry while a test runs, kept in memory.
+"""Records in memory the OpenTelemetry spans and metrics that taskq emits during a test.
 
-The library lets a process choose its providers once. Tests put theirs in place for a while, so that
-all others run as programs without OpenTelemetry do.
+OpenTelemetry lets a process set its providers only once. This module patches them temporarily
+instead, so that all other tests run without telemetry.
 """
 
 from __future__ import annotations
@@ -29,17 +29,17 @@ class Recorded:
     """The spans that have ended since the test began, and the metrics."""
 
     def spans(self, name: str = "") -> list[ReadableSpan]:
-        """All spans, or those of this name."""
+        """Returns all spans, or only those with this name."""
         found = _EXPORTER.get_finished_spans()
         return [span for span in found if name in ("", span.name)]
 
     def span(self, name: str) -> ReadableSpan:
-        """The only span of this name."""
+        """Returns the span with this name. There must be exactly one."""
         (span,) = self.spans(name)
         return span
 
     def metric(self, name: str) -> list[Any]:
-        """The data points of a metric."""
+        """Returns the data points of a metric."""
         data = _READER.get_metrics_data()
         if data is None:
             return []
@@ -55,7 +55,7 @@ class Recorded:
 
 @contextmanager
 def recording() -> Iterator[Recorded]:
-    """OpenTelemetry is configured while the block runs."""
+    """Enables OpenTelemetry during the block, and yields the recorded data."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("opentelemetry.trace._TRACER_PROVIDER", PROVIDER)
         patch.setattr("opentelemetry.metrics._internal._METER_PROVIDER", _METERS)
@@ -64,7 +64,7 @@ def recording() -> Iterator[Recorded]:
 
 
 def leads_to(link: Link, span: ReadableSpan) -> bool:
-    """Whether a link goes to a span."""
+    """Returns whether the link points to the span."""
     context = span.get_span_context()
     assert context is not None
     return (link.context.trace_id, link.context.span_id) == (context.trace_id, context.span_id)

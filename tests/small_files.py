@@ -1,4 +1,4 @@
-"""Files that cannot grow: as on a disk that is full, for this process alone."""
+"""Simulates a full disk for this process, by limiting the size of its files."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 @contextmanager
 def no_file_beyond(size: int) -> Iterator[None]:
-    """In the block a write beyond so many bytes of a file fails: "File too large"."""
+    """Makes writes beyond `size` bytes of any file fail with "File too large" during the block."""
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size, limits[1]))
     try:

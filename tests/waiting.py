@@ -1,4 +1,4 @@
-"""Waiting for a condition, which a test does instead of sleeping for a guessed time.
+"""Lets a test wait for a condition, instead of sleeping for a guessed time.
 
 This module needs only the standard library, so programs in other environments can import it.
 """
@@ -13,8 +13,8 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-# Each pause is this share of the time waited so far, within these bounds. A short wait thus ends
-# promptly, and a long one leaves the processor to what it waits for.
+# The pause between polls is this fraction of the time waited so far, within these bounds. A short
+# wait thus ends promptly, and a long wait uses little CPU time.
 PAUSE_SHARE = 0.05
 PAUSE_SECS_MIN = 0.002
 PAUSE_SECS_MAX = 0.05
@@ -31,20 +31,26 @@ def until(
     within_secs: float = 20.0,
     seen: Callable[[], object] | None = None,
 ) -> Any:
-    """Calls `condition` until its result is true, and returns that result. Raises NeverHappened.
+    """Polls `condition` until it returns a true value, and returns that value.
 
-    The error says `what` was awaited, by default the source of the condition. It also shows the
-    last result, the variables that the condition reads, and what `seen` returns, such as a log.
+        until(node.is_serving, "the node serves", seen=node.log_tail)
+
+    - `what`: describes the condition in the error. It defaults to the condition's source code.
+    - `within_secs`: the timeout.
+    - `seen`: returns additional details for the error, such as a log.
+
+    Raises NeverHappened after the timeout. The error also shows the condition's last result, and
+    the variables in its closure.
     """
     __tracebackhide__ = True
     began = time.monotonic()
-    while not (found := condition()):
+    while not (result := condition()):
         waited_secs = time.monotonic() - began
         if waited_secs > within_secs:
-            raise NeverHappened(_report(condition, what, within_secs, found, seen))
+            raise NeverHappened(_report(condition, what, within_secs, result, seen))
         time.sleep(_pause_secs(waited_secs))
-    assert not inspect.iscoroutine(found), "a coroutine is always true: use until_async"
-    return found
+    assert not inspect.iscoroutine(result), "a coroutine is always true: use until_async"
+    return result
 
 
 async def until_async(
@@ -54,20 +60,22 @@ async def until_async(
     within_secs: float = 15.0,
     seen: Callable[[], object] | None = None,
 ) -> Any:
-    """As `until`, but the event loop goes on, and the time is that of the loop's clock. If the
-    condition returns a coroutine, that is awaited."""
+    """Polls like `until`, but without blocking the event loop.
+
+    The timeout uses the loop's clock. If `condition` returns a coroutine, that is awaited.
+    """
     __tracebackhide__ = True
     loop = asyncio.get_running_loop()
     began = loop.time()
     while True:
-        found = condition()
-        if inspect.iscoroutine(found):
-            found = await found
-        if found:
-            return found
+        result = condition()
+        if inspect.iscoroutine(result):
+            result = await result
+        if result:
+            return result
         waited_secs = loop.time() - began
         if waited_secs > within_secs:
-            raise NeverHappened(_report(condition, what, within_secs, found, seen))
+            raise NeverHappened(_report(condition, what, within_secs, result, seen))
         await asyncio.sleep(_pause_secs(waited_secs))
 
 
@@ -79,11 +87,12 @@ def _report(
     condition: Callable[[], Any],
     what: str,
     within_secs: float,
-    found: object,
+    result: object,
     seen: Callable[[], object] | None,
 ) -> str:
+    """Returns the error text for a wait that has timed out."""
     lines = [f"not within {within_secs:g} s: {what or _source_of(condition)}"]
-    lines.append(f"last result: {found!r}")
+    lines.append(f"last result: {result!r}")
     if inspect.isfunction(condition):
         variables = inspect.getclosurevars(condition).nonlocals
         lines += [f"{name} = {reprlib.repr(value)}" for name, value in variables.items()]

@@ -1,11 +1,13 @@
-"""Tomorrow's version: today's sources with a later number and one more feature level, at which
+"""Builds a fictitious future version from the current sources, to test upgrades.
 
-- ResumeQueue of a queue that does not exist is fine (an outcome that changed);
-- MarkQueue writes a record of a new kind (an entry that today's version cannot read);
-- GetStats says one thing more (a field that today's clients do not know).
+It has a higher version number and one more feature level, with three kinds of change:
 
-`python -m tests.builds.tomorrow FOLDER` makes it, to be tried by hand
-(docs/operations/upgrade.md).
+- A changed outcome: `ResumeQueue` succeeds for a queue that does not exist.
+- A log entry that the current version cannot read: `MarkQueue`, which writes a new kind of record.
+- A field that current clients do not know, in the reply to `GetStats`.
+
+To try an upgrade by hand (docs/operations/upgrade.md), build it with `python -m
+tests.builds.tomorrow FOLDER`.
 """
 
 from __future__ import annotations

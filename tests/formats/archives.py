@@ -1,4 +1,4 @@
-"""Unpacks the data folders that are kept here."""
+"""Unpacks the archived data folders of released versions."""
 
 import tarfile
 from pathlib import Path

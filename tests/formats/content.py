@@ -1,4 +1,4 @@
-"""What a data folder holds, read through the storage's own door: state, log, and a sum of each."""
+"""Reads the state and the log of a data folder through the storage API, with a checksum of each."""
 
 from __future__ import annotations
 

@@ -1,13 +1,15 @@
-"""Makes the folders of a released version, with real nodes: `python -m tests.formats.make`.
+"""Creates the compatibility fixtures of a release with real nodes: `python -m tests.formats.make`.
 
-    tests/formats/<version>/one.tar.gz        a group of one
-    tests/formats/<version>/members.tar.gz    three members
-    tests/formats/<version>/expected.json     what is in them
-    tests/formats/<version>/wire.json         what travels
+It writes these files to `tests/formats/<version>/`:
 
-Run it when a version is released. What is there is kept: later versions must read it. Until the
-version is listed in `chaos/live/released.py`, its folder may be made again (`--again`). A
-development version has none.
+- `one.tar.gz`: the data folder of a single node.
+- `members.tar.gz`: the data folders of three members.
+- `expected.json`: the contents of those folders.
+- `wire.json`: samples of network messages.
+
+Run it when a version is released. The files are permanent, because all later versions must read
+them. `--again` recreates them, until the version is listed in `chaos/live/released.py`. Development
+versions have no fixtures.
 """
 
 from __future__ import annotations

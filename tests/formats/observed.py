@@ -1,4 +1,4 @@
-"""What a machine does with a log entry, in a form that two versions can compare.
+"""Records the effects of a log entry on a state machine, so that two versions can be compared.
 
 Released versions import this module, too (`random_log.py`).
 """

@@ -1,4 +1,4 @@
-"""Seeded random logs that use every feature of a version, and what its machine did with them.
+"""Generates random logs that use every feature of a version, and records their effects.
 
     python -m tests.formats.random_log FILE ENTRIES SEED...
 

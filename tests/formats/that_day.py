@@ -1,6 +1,7 @@
-"""A node on a kept folder, on the day on which the folder was kept: nothing in it is too old yet.
+"""Runs a node on an archived data folder, with its clock set to the time of archiving.
 
-As a program (`python -m tests.formats.that_day`) it is the node, whose clock goes on from KEPT_AT.
+Nothing in the folder has expired at that time. `python -m tests.formats.that_day` is the node
+process, whose clock starts at KEPT_AT.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What travels, as bytes that are the same every time: what nodes and clients say to each other."""
+"""Generates reproducible samples of the bytes that nodes and clients exchange."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Work that leaves tasks in every state, queues with settings, a worker and claims behind."""
+"""Fills a cluster with tasks in every state, configured queues, a worker and its claims."""
 
 from __future__ import annotations
 

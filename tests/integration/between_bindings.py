@@ -1,5 +1,8 @@
-"""A data folder moves between the two builds of LevelDB. That takes two environments, so only
-`make test-leveldb` collects this file. It names the second one in OTHER_PYTHON."""
+"""Tests that a data folder can move between the two builds of LevelDB.
+
+This needs two Python environments, so only `make test-leveldb` collects this file. That target
+passes the second environment in OTHER_PYTHON.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An address that is silent: it takes no connection and refuses none."""
+"""Provides an address at which connection attempts hang, without being accepted or refused."""
 
 from __future__ import annotations
 

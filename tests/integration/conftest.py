@@ -1,4 +1,4 @@
-"""What all integration tests share."""
+"""Fixtures that all integration tests share."""
 
 from __future__ import annotations
 
@@ -15,24 +15,29 @@ from taskq.testing import Broker
 from tests.integration import warm
 from tests.integration.steady_clock import SteadyClock
 
-# Nodes start from a process that has imported them already.
+# Fork nodes from a process that has already imported their code, which is much faster.
 node.start = warm.Popen
 
 
 @pytest.fixture(autouse=True)
 def _forget_encrypted_apps() -> Iterator[None]:
-    """Until they are collected, a signal of a later test could not tell which app to use."""
+    """Unregisters encrypted apps after each test.
+
+    Otherwise, they remain until garbage collection, and a later test's signal could not determine
+    which app to use.
+    """
     yield
-    for app in [one for one in list(APPS) if one.encryption is not None]:
-        del APPS[app]
+    for app in list(APPS):
+        if app.encryption is not None:
+            del APPS[app]
 
 
 @pytest.fixture
 def broker() -> Iterator[Broker]:
-    """A broker in memory, which must not have lost a task at the end."""
-    with Broker() as made:
-        yield made
-        made.check()
+    """Provides an in-memory broker, and checks after the test that it has lost no task."""
+    with Broker() as test_broker:
+        yield test_broker
+        test_broker.check()
 
 
 @pytest.fixture
@@ -42,12 +47,12 @@ async def _steady_loop() -> None:
 
 @pytest.fixture
 def steady_clock(request: pytest.FixtureRequest) -> None:
-    """If the test is a coroutine, its loop gets a `SteadyClock`."""
+    """Gives the event loop of an async test a clock that ignores stalls of the machine."""
     if inspect.iscoroutinefunction(request.function):
         request.getfixturevalue("_steady_loop")
 
 
 @pytest.fixture
 def unused_tcp_port() -> int:
-    """Replaces that of pytest-asyncio, whose port an outgoing connection can take."""
+    """Overrides pytest-asyncio's fixture, whose port could be taken by an outgoing connection."""
     return free_port()

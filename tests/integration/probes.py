@@ -1,4 +1,4 @@
-"""Asks a node's monitoring port, as a probe does."""
+"""Sends requests to a node's monitoring port, as a health probe does."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Asks pyright, which editors run, about a program."""
+"""Checks a program with pyright, the type checker that many editors use."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""A clock for an event loop that stands still while the machine stalls.
+"""An event loop clock that does not advance while the machine stalls.
 
-It counts the time in which the loop computes, and its waits for as long as they were meant to last.
-So with both ends of a connection on one loop, deadlines and measured times are those of an idle
-machine. Measure with `now`.
+It counts only the loop's computing time, and the intended length of its waits. If both ends of a
+connection share the loop, deadlines and durations therefore behave as on an idle machine. Use `now`
+to read the clock.
 """
 
 from __future__ import annotations

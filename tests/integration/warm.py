@@ -1,12 +1,11 @@
-"""Nodes and commands that are forked from a process which has imported all of them already.
+"""Starts nodes and commands quickly, by forking a process that has already imported their code.
 
-A node that imports takes 1.1 s of a processor until it serves, one that is forked 0.1 s, and the
-tests start many. `Popen` and `run` stand in for those of `subprocess`: what they start is a child
-of this process, to be waited for, killed and stopped as any other. Tests of the start itself, such
-as early signals or imports, use `subprocess`.
+A fresh node needs 1.1 s of CPU time to start, and a forked node needs 0.1 s. `Popen` and `run`
+replace their counterparts in `subprocess`. Tests of start-up itself, such as early signals or
+imports, must use `subprocess`.
 
-    this process  ->  python -m tests.integration.warm  ->  (ends at once)  ->  node
-          ^-------------- the node's parent: we adopt it ---------------------------'
+The fork goes through an intermediate process that exits at once. The test process then adopts the
+node, so it can wait for, stop and kill the node like any other child.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Runs pytest on a later day: `python -m tests.later DAYS [arguments of pytest]`.
+"""Runs pytest with a future date: `python -m tests.later DAYS [arguments of pytest]`.
 
-No test may depend on the day. A library in front of libc tells all processes under test a date that
-is so many days ahead; time goes on as it does. Takes Linux and a C compiler.
+This checks that no test depends on the date. A preloaded library moves the date of all processes
+forward by DAYS, and time then passes normally. It needs Linux and a C compiler.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ FLAGS = ("-shared", "-fPIC", "-O2", "-Wall", "-Wextra", "-Werror")
 
 
 def main() -> int:
+    """Compiles the clock library, runs pytest with it, and returns pytest's exit code."""
     days, *arguments = sys.argv[1:]
     with tempfile.TemporaryDirectory() as folder:
         library = Path(folder) / "clock.so"

@@ -1,4 +1,4 @@
-"""Endings of a log in which more work is due than one entry may do."""
+"""Generates final log entries that make more work due than one entry may process."""
 
 import itertools
 

@@ -1,4 +1,7 @@
-"""Agents on a broker in memory. Pydantic AI takes a second to import, so tests get it from `ai`."""
+"""Fixtures for agents on the in-memory broker.
+
+Pydantic AI takes a second to import, so tests load it lazily through the fixture `ai`.
+"""
 
 from __future__ import annotations
 

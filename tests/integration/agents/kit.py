@@ -1,4 +1,4 @@
-"""What the tests use of Pydantic AI, and a model that follows a script."""
+"""Provides the parts of Pydantic AI that the tests use, and a model with scripted responses."""
 
 # ruff: noqa: F401
 

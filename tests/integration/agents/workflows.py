@@ -1,4 +1,4 @@
-"""Workflows that run an agent, and what they have stored."""
+"""Defines workflows that run an agent, and reads the steps that they have stored."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""An app in a folder of its own, workers as people start them, and nodes to serve them."""
+"""Fixtures for an app in a temporary folder, with real worker processes and nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Programs in files of their own, as users write them, and what becomes of them."""
+"""Writes users' programs to files, runs them, and observes their processes."""
 
 from __future__ import annotations
 

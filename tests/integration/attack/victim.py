@@ -1,4 +1,4 @@
-"""A real node under attack, and how it is seen from outside: memory, descriptors, log, account."""
+"""Runs a real node for security tests, and observes its memory, open files, log and tasks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A node with tasks in several states, and a backup of it."""
+"""Sets up a node with tasks in several states, and makes a backup of it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Hosts for the tests of this folder that need some."""
+"""Provides simulated hosts for the tests of network faults."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Small programs that write to a shimmed disk and are killed, as by a power cut."""
+"""Runs small programs that write to a simulated disk, and are killed as if by a power cut."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Programs on the hosts of a ground: who hears whom, when, and over which connection."""
+"""Exchanges messages between simulated hosts, and records when and how they arrive."""
 
 from __future__ import annotations
 

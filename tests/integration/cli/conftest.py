@@ -1,4 +1,4 @@
-"""The command line as people run it: in processes of its own, against a real node."""
+"""Fixtures that run the command line in subprocesses, against a real node."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""A node for tests of the client: real frames over a real socket, a dictionary for a state.
+"""A fake node for client tests, which speaks the real protocol over a real socket.
 
-A test scripts what it does with each request: answer, carry out and drop the connection, refuse,
-wait, keep silent, send garbage. Without a script it behaves.
+Its state is a dictionary, and by default it answers normally. A test can script each request: the
+node can refuse it, delay or omit the reply, send garbage, or execute it and then drop the
+connection.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Clusters of three real processes for the tests of this folder."""
+"""Provides a cluster of three real node processes."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""A real node in this process, on free ports, with the settings of one test; and how to look at it
-from outside: a client, a bare connection, the monitoring port.
+"""Runs a real node in this process, on free ports and with the settings of one test.
+
+Tests can reach it through a client, a raw connection or its monitoring port.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A server on loopback that takes webhooks, and answers as a test says."""
+"""A webhook receiver on loopback, whose responses the test controls."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which keys have a test that changing them changes behaviour: filled by the decorator `acts`."""
+"""Records which settings have a test of their effect. Tests declare that with `@acts`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The engine and the image for all tests here. Without an engine they are skipped, and say so."""
+"""Provides the container engine and the image. Without an engine, the tests are skipped."""
 
 from __future__ import annotations
 

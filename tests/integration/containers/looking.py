@@ -1,4 +1,4 @@
-"""What a container is seen to say and do from outside."""
+"""Reads the output, logs, address and status of a container."""
 
 from __future__ import annotations
 

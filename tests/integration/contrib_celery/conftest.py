@@ -1,4 +1,4 @@
-"""One node for all tests of a file. Each test has a prefix of its own in it."""
+"""Fixtures for Celery. The tests of a file share one node, and each has its own name prefix."""
 
 from __future__ import annotations
 

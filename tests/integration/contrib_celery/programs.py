@@ -1,4 +1,4 @@
-"""Celery's own commands as processes, and an app that talks to them."""
+"""Runs Celery's commands as subprocesses, and creates an app that communicates with them."""
 
 from __future__ import annotations
 

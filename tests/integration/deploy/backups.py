@@ -1,4 +1,4 @@
-"""What the script of a nightly backup leaves in its folder, whoever runs it."""
+"""Checks the files that the nightly backup script creates, for any kind of deployment."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Each overlay, rendered once. Without a kubectl that can, the tests are skipped, and say so."""
+"""Renders each Kustomize overlay once. Without a suitable kubectl, the tests are skipped."""
 
 from __future__ import annotations
 

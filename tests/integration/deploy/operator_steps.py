@@ -1,5 +1,4 @@
-"""What an operator does before the first `kubectl apply`: a copy of the
-manifests, with certificates and keys where the overlay wants them."""
+"""Prepares a copy of the manifests with certificates and keys, as an operator would."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a rendered pod template gives its container: variables and files."""
+"""Derives a container's environment variables and files from a rendered pod template."""
 
 from __future__ import annotations
 

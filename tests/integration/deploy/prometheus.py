@@ -1,4 +1,4 @@
-"""A Prometheus server of this machine that asks nodes every second, and answers queries."""
+"""Runs a local Prometheus server that scrapes the nodes every second."""
 
 from __future__ import annotations
 

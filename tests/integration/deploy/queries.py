@@ -1,4 +1,4 @@
-"""Every query of Prometheus in the manifests: of alerts, panels and autoscaling. Pure."""
+"""Extracts the Prometheus queries of all alerts, panels and autoscalers from the manifests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The objects of an overlay, as `kubectl kustomize` renders them."""
+"""Renders an overlay with `kubectl kustomize`, and returns its objects."""
 
 from __future__ import annotations
 

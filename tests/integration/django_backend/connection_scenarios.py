@@ -1,4 +1,4 @@
-"""Runs of an app that use Django's connections. Django's settings need a process of their own."""
+"""Tests tasks that use Django's connections. Django's settings require a separate process."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""A reader of the documentation, in an empty folder, with whatever he has started."""
+"""Provides a simulated reader, who follows a page of the documentation in an empty folder."""
 
 from __future__ import annotations
 

@@ -1,18 +1,17 @@
-"""Plays a page of the documentation: writes its files, types its commands, compares outputs.
+"""Tests a page of the documentation by writing its files and running its commands.
 
-What a page may hold, and what is done with it, in order:
+The code blocks are processed in order:
 
-- a `python` block becomes the file that the paragraph before it names last (`shop.py`), or
-  its end if that paragraph begins with "Append";
-- a `console` block is typed into the terminal that the paragraph before it names ("first", "second"
-  ... "terminal"; else the one in use). `$ ` begins a command, `^C` is Ctrl-C, and what follows is
-  the output: all of it for a command that ends, a part for one that stays in front;
-- a `text` block is shown only. Any other block fails the test: nothing on a page is left untried.
+- A `python` block is written to the last file name in the preceding paragraph, such as `shop.py`.
+  If that paragraph begins with "Append", the block is appended.
+- A `console` block is typed into the current terminal, unless the preceding paragraph names
+  another, such as "second terminal". `$ ` begins a command, and `^C` is Ctrl-C. The following lines
+  are the expected output. They may be partial if the command keeps running.
+- A `text` block is ignored. Any other block fails the test, so that nothing stays untested.
 
-In outputs `...` stands for anything; the width of columns and the time of day do not count. What
-differs from run to run (ids, addresses, process ids, who leads) is learnt where it is first seen,
-must be the same from then on and no other's, and is put into the commands that follow, as a reader
-would.
+In expected output, `...` matches anything. Column widths and times of day are ignored. Values that
+vary between runs, such as ids, addresses and the leader, are captured where they first appear. They
+must then stay the same and distinct, and are substituted into later commands.
 """
 
 from __future__ import annotations

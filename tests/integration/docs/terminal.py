@@ -1,4 +1,4 @@
-"""A terminal as a reader has it: an interactive bash on a pseudo terminal."""
+"""Runs an interactive bash on a pseudo-terminal, for testing the documentation's commands."""
 
 from __future__ import annotations
 

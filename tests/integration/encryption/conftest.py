@@ -1,4 +1,4 @@
-"""Apps with keys on a broker in memory."""
+"""Fixtures for apps with encryption keys, on the in-memory broker."""
 
 from __future__ import annotations
 

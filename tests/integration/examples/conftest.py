@@ -1,4 +1,4 @@
-"""An example as a reader tries it: its folder copied, the commands of its README in processes."""
+"""Fixtures that copy an example's folder, and run the commands of its README."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A node with its gateway, as an operator starts it, and a client of its REST port."""
+"""Starts a real node with its gateway, and provides a client for its REST port."""
 
 from __future__ import annotations
 

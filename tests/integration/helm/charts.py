@@ -1,4 +1,4 @@
-"""The objects of the chart, as `helm template` renders them."""
+"""Renders the Helm chart with `helm template`, and returns its objects."""
 
 from __future__ import annotations
 

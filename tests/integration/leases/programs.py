@@ -1,9 +1,10 @@
-"""A worker, a kombu consumer and a gRPC client that treat a task as the gateway treats a webhook.
+"""Runs a worker, a kombu consumer or a gRPC client, so that tests can compare their leases.
 
     python programs.py KIND ADDRESS PORT
 
-A run connects to PORT and succeeds when it is answered. A run that is told to stop hangs up. Each
-program takes two tasks at once from the queue KIND, and stops in its own way at SIGTERM.
+Like a webhook delivery, each task connects to PORT, and succeeds when it gets a response. A task
+that is asked to stop closes its connection. Each program runs two tasks at once from the queue
+KIND, and handles SIGTERM in its own way.
 """
 
 from __future__ import annotations

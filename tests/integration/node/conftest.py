@@ -1,4 +1,4 @@
-"""Folders that real nodes filled, made once for each module that asks."""
+"""Provides data folders that real nodes have filled. Each is created once per test module."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Runs a node that believes what a file says about its free disk space: FREE_BYTES names it."""
+"""Runs a node that reads its free disk space from the file named in FREE_BYTES."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""A data folder that a real node filled through its clients and was killed over; what it must say.
+"""Fills a data folder through a real node, kills the node, and verifies the contents later.
 
-Two lives of one node: the first leaves tables, the second write-ahead files with many records.
+The node runs twice. The first run leaves LevelDB tables, and the second leaves write-ahead files
+with many records.
 """
 
 from __future__ import annotations

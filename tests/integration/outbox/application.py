@@ -1,4 +1,4 @@
-"""Commits one order for each number of a range, among rollbacks. Goes on where it was killed.
+"""Commits an order for each number in a range, mixed with rollbacks. Resumes after a kill.
 
 python application.py URL LIBRARY FIRST END
 """

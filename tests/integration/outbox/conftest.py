@@ -1,4 +1,4 @@
-"""Databases with an outbox, and an app on the broker in memory."""
+"""Fixtures for databases with an outbox table, and for an app on the in-memory broker."""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""The packages, built once for a run of the tests, and an environment with nothing but the base
-install. Nothing is fetched: the build runs in our environment, which has its backend, and what the
-base install needs is copied from there."""
+"""Builds the packages once per test run, and provides an environment with only the base install.
+
+Nothing is downloaded. The build uses the current environment's backend, and the dependencies are
+copied from that environment.
+"""
 
 from __future__ import annotations
 

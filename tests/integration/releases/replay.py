@@ -1,8 +1,8 @@
-"""Runs the tests with which a release played its own pages and examples, on other code.
+"""Runs a release's own tests of its documentation and examples against another version.
 
-Those tests use internal modules of their release, so pytest's process always imports the release.
-Every program that they start (nodes, workers, commands, the scripts of a page) runs in a virtual
-environment that has the code under test, and notes where it has found `taskq` and `cluster`.
+Those tests use internal modules of their release, so pytest itself imports the release. The nodes,
+workers, commands and scripts that they start use a virtual environment with the code under test.
+Each of these programs records where it imported `taskq` and `cluster` from.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Workflows that one version begins and another finishes. Workers of both import this module.
 
-Each workflow has a queue of its own, and its first step pauses that queue. So the first run goes on
-to a wait, and nothing more happens until the test has changed the workers. Each effect is a line
-in the file `effects`: the queue, the worker's version and what was done.
+Each workflow has its own queue, which its first step pauses. The first run continues until it
+waits, and the workflow stays there until the test has replaced the workers. Each effect adds a line
+to the file `effects`, with the queue, the worker's version and the action.
 """
 
 import asyncio

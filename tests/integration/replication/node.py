@@ -1,4 +1,4 @@
-"""A replica on a real folder, without a server, and disks that fail when told to."""
+"""Runs a replica on a real folder without a server, and injects disk failures on request."""
 
 from __future__ import annotations
 

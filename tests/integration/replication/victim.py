@@ -1,8 +1,8 @@
-"""A process that forks replicas on demand, to be killed: forking saves the imports of each.
+"""Forks replicas for tests to kill. Forking avoids importing the code for each replica.
 
-request, a line on stdin:   folder  number  sync interval  checkpoint size
-answer, lines on stdout:    pid, then by the child: `a <number>` submit acknowledged, `c <number>`
-                            completion acknowledged
+Each line on stdin requests a replica, with its folder, number, sync interval and checkpoint size.
+The reply on stdout is the process id. The child then prints `a <number>` for each acknowledged
+submit, and `c <number>` for each acknowledged completion.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""One node for the tests of a file, and programs that use it from processes of their own."""
+"""Provides one node per test file, and runs client programs against it in subprocesses."""
 
 from __future__ import annotations
 

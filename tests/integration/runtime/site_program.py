@@ -1,5 +1,7 @@
-"""A web program for `test_web_servers.py`. It submits through an app and through Celery, once while
-it is loaded and once for each request. The queues' names begin with `QUEUE`."""
+"""A web application for `test_web_servers.py`, which submits through an app and through Celery.
+
+It submits once at import, and once for each request. The queues' names begin with `QUEUE`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Folders with known content, and the ways in which disks damage them."""
+"""Builds data folders with known contents, and damages them as a failing disk would."""
 
 from __future__ import annotations
 

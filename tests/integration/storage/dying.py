@@ -1,6 +1,6 @@
-"""A process that dies between any two of its durable steps on plain files and databases.
+"""Simulates a crash between any two durable operations on files and databases.
 
-What runs after the death (a `finally`) changes nothing any more, as in a process that is gone.
+Code that runs after the simulated crash, such as a `finally` block, can no longer change the disk.
 """
 
 from __future__ import annotations

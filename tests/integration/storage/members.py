@@ -1,4 +1,4 @@
-"""The folder of a member of a group, with known content, opened as its node opens it."""
+"""Builds a cluster member's data folder with known contents, and opens it as a node would."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Three nodes, processes of their own, with TLS on every port; links between them can be tapped."""
+"""Runs three node processes with TLS on every port. Tests can observe the traffic between them."""
 
 from __future__ import annotations
 

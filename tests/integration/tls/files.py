@@ -1,4 +1,4 @@
-"""Files of certificates for tests, made by the authority that `taskq certs init` uses."""
+"""Generates certificate files for tests, with the same code as `taskq certs init`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Secrets as cert-manager writes them, in volumes that change as under a kubelet."""
+"""Simulates the secrets of cert-manager, and the way a kubelet updates their volumes."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Workers for these tests: on the broker in memory, or on a scripted link.
+"""Fixtures that run a worker against the in-memory broker, or against a scripted cluster.
 
-A test of what becomes of a task uses `work` and `tried`. `start` and `cluster` are for tests of
-what the worker says and when, and of answers that a sound cluster does not give.
+Use `work` and `tried` to test the outcome of a task. Use `start` and `cluster` to test the worker's
+requests and their timing, or replies that a healthy cluster would never send.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What the workers of these tests run; loaded by name in pool processes, too."""
+"""The task functions for the worker tests. Pool processes also import them by name."""
 
 from __future__ import annotations
 

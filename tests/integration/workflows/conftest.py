@@ -1,4 +1,7 @@
-"""An app on a broker in memory. Tests that take `work` run twice: the second time with replays."""
+"""Fixtures for workflows on the in-memory broker.
+
+A test that uses the fixture `work` runs twice, the second time with replays.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Calls whose keys were right in version 0.2.0. That version runs this module, too:
+"""Calls whose generated keys must stay as in version 0.2.0. To record them with that version:
 
 python -m tests.unit.app.key_calls > tests/unit/app/keys-0.2.0.json
 """

@@ -1,4 +1,4 @@
-"""Small backups of made-up clusters."""
+"""Creates small backups of fictitious clusters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An app with the usual kinds of arguments, and the ways from a task to its published function."""
+"""Defines an app with common argument types, and looks up its tasks' catalogue entries."""
 
 from dataclasses import dataclass, field
 from datetime import date, timedelta

@@ -1,7 +1,8 @@
-"""Lies told in a true history: what a broken product would have made of it.
+"""Corrupts a correct history as a bug in taskq would, to prove that the checkers notice.
 
-Each one changes one thing, in a place drawn by `chance`, and keeps the rest as consistent as such a
-product would: a lost task is missing in the counts, too. False where the history has no such place.
+Each function makes one change at a place that `chance` selects, and keeps the rest consistent. For
+example, a lost task is also missing from the counts. A function returns False if the history has no
+suitable place.
 """
 
 from __future__ import annotations

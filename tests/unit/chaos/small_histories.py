@@ -1,4 +1,4 @@
-"""Small histories, made by hand, for the tests of the rules."""
+"""Builds small histories of calls for testing the checkers."""
 
 from __future__ import annotations
 

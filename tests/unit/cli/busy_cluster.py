@@ -1,4 +1,4 @@
-"""A cluster at work, as a client would tell of it: for pictures and for what is made of them."""
+"""Sample status data of a busy cluster, for testing how the command line displays it."""
 
 from __future__ import annotations
 

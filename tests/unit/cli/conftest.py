@@ -1,8 +1,8 @@
-"""The command line in this process, and the two things that it can talk to.
+"""Fixtures that run the command line in this process, against a test broker or a fake client.
 
-`broker` is the test broker, for everything that a cluster would answer. `fake` is a client that
-answers from a table, for what one broker in memory cannot show: several members, an older version,
-a failure of the network, and values that only a damaged or hostile node would send.
+Use `broker` for normal cluster behaviour. `fake` is a client that answers from a table. Use it for
+several members, older versions, network failures, and values that only a damaged or hostile node
+would send.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The documents of `--json` that the pages promise, and whether one that was printed is such.
+"""Checks the output of `--json` against the formats that the documentation promises.
 
 Any page under `docs/` may have a section "## Documents", written as in `docs/command-line.md`.
 """

@@ -1,4 +1,4 @@
-"""Nodes that hold the records of young tasks back, and write their states at different moments."""
+"""Simulates nodes that delay writing new tasks' records, and that flush at different times."""
 
 from cluster.replication.state.overlay import Overlay
 from taskq.machine.machine import Machine

@@ -1,8 +1,10 @@
-"""A small queue to compare the machine with: dictionaries and sorted lists, written from the rules
-for users and not from the code. Slow on purpose: it looks at every task, every time.
+"""A simple reference implementation of the queue, for comparison with the state machine.
 
-Each verb returns what the machine should answer, with a refusal as its code alone. What it cannot
-know is the jitter of a retry: `Task.due` is then None until `settle` is told.
+It is written from the user documentation, independently of the real code. For simplicity, it scans
+all tasks in every operation.
+
+Each method returns the expected reply, or only the error code for a refusal. The model cannot
+predict the jitter of a retry, so `Task.due` is None until the test calls `settle`.
 """
 
 from __future__ import annotations

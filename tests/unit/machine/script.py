@@ -1,14 +1,15 @@
-"""The language of `tests/unit/scripts/*.txt`: commands, `----`, what is expected.
+"""Parses and runs the state machine's test scripts in `tests/unit/scripts/*.txt`.
 
-A block is some lines, `----`, the expected text, and an empty line; `#` starts a comment. Lines of
-a block that stand beside each other are the commands of ONE log entry; clocks and questions end
-an entry. What the entry caused (tasks ready, ended, leases lost, cancellations) follows its
-results. Ids are words; `3s`, `250ms`, `2h`, `7d` are times, `4KiB`, `1MiB` sizes.
+A block consists of commands, `----`, the expected output, and an empty line. `#` starts a comment.
+Adjacent commands form one log entry, which a clock change or a query ends. The output has the
+commands' results, followed by the entry's events, such as ended tasks and lost leases. Ids are
+words. Durations look like `250ms` or `7d`, and sizes like `4KiB`.
 
-Clocks move for the entries that follow: `tick 5s` both, `elapsed +5s` cluster time alone, and
-`wall +1h` the log's wall time alone; from feature level 2 on that may go back, `wall -1h`.
-`repeat 25 line ; line` runs lines many times, each as an entry of its own, with `{n}` for the
-number, and shows what the last round said.
+- `tick 5s` advances both clocks for the following entries.
+- `elapsed +5s` advances only cluster time.
+- `wall +1h` moves only wall time. From feature level 2 on, `wall -1h` is also allowed.
+- `repeat 25 line ; line` repeats the lines, each as a separate entry, with `{n}` replaced by the
+  round's number. Only the output of the last round is shown.
 """
 
 from __future__ import annotations

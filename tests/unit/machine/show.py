@@ -1,4 +1,4 @@
-"""How the scripts show replies and the state: short, and only what is not as usual."""
+"""Formats replies and state briefly for the test scripts, omitting default values."""
 
 from __future__ import annotations
 

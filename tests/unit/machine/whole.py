@@ -1,6 +1,8 @@
-"""Whether a view is whole: every task in exactly the indices that belong to its state, no key
-without an owner, every count equal to a recount. Written from the table of keys, and reads the
-view alone."""
+"""Checks that the stored records of a state machine are consistent.
+
+Each task must be in exactly the indexes for its state, each key must have an owner, and each
+counter must match a recount. The checks follow the table of keys, and read only the stored records.
+"""
 
 from __future__ import annotations
 

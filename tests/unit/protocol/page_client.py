@@ -1,6 +1,6 @@
-"""A client written from docs/protocol.md alone: no import from the project, msgpack and struct.
+"""A client that is written only from docs/protocol.md, to prove that the page is complete.
 
-It reads the tables of the page as a person would, so that what the page lacks, it lacks.
+It reads the message definitions from the page's tables, and imports nothing from the project.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Legal, extreme and just illegal values of every kind of field, as they come off the wire."""
+"""Generates valid, extreme and barely invalid wire values for every kind of field."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rig, closed after each test."""
+"""Provides test rigs for one node and for a group of nodes, and closes them after each test."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""A disk in memory: log and state that survive a crash exactly as far as their writes returned.
+"""In-memory replacements for `LogStore` and `StateStore`.
 
-They stand in for `LogStore` and `StateStore` and keep their rules: a log batch goes through the
-real `plan_batch`, a write that was not carried out leaves nothing, and a failed handle is dead.
+Only completed writes survive a simulated crash. As in the real stores, log batches go through
+`plan_batch`, and a handle is unusable after a failure.
 """
 
 from __future__ import annotations

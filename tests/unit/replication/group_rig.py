@@ -1,10 +1,12 @@
-"""A group of nodes on one loop with a clock of its own: real Raft, journal, consensus, driver and
-applier over disks in memory. The test decides what each connection does and when a disk answers.
+"""Runs a group of nodes with real replication code, virtual time and in-memory disks.
+
+The test controls each connection, and decides when disk writes finish:
 
     group.elect("n1")   group.hold("n1", "n2")   group.deliver("n1", "n2")   group.cut("n1", "n2")
     group.slow.add("n2")   group.crash("n3")   group.tick(0.3)   group.flow()
 
-Within a connection messages come once and in order (A13); across connections in any order.
+On one connection, messages arrive once and in order (rule A13 in `cluster/DESIGN.md`). Messages on
+different connections can arrive in any order.
 """
 
 from __future__ import annotations

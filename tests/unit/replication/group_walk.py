@@ -1,7 +1,7 @@
-"""A random walk of a group: anything that may happen, in any order, from one seed.
+"""Applies a random sequence of events and faults to a group of nodes, determined by a seed.
 
-Each seed draws how often each step is taken, so that some walks are full of crashes and others of
-links that break; a uniform mixture of everything reaches few of the states that matter.
+The seed also sets the frequency of each event. Some walks therefore have many crashes, and others
+many broken links. A uniform mix would reach few of the interesting states.
 """
 
 from __future__ import annotations

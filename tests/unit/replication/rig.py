@@ -1,5 +1,6 @@
-"""A node whose disk answers when the test says so: real Raft, journal, applier and driver on an
-event loop with a clock of its own; nothing sleeps and no thread runs.
+"""Runs one node's real replication code in virtual time, without threads or sleeping.
+
+The test decides when disk writes finish:
 
     rig.propose(...)   rig.log.finish()   rig.state.finish()   rig.tick(0.25)   rig.crash()
 """

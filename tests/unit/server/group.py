@@ -1,6 +1,7 @@
-"""Several servers in one process: real dispatchers, sessions and machines; one log, links of lists.
+"""Runs several real servers in one process, with a shared log and in-memory links.
 
-A test says who leads, who knows it, which links break, and when messages and entries arrive.
+The test decides which node leads, which nodes know that, which links break, and when messages and
+log entries arrive.
 """
 
 from __future__ import annotations

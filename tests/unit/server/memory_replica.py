@@ -1,4 +1,4 @@
-"""A replica in memory: the real machine, entries as the driver makes them, no disk and no peers.
+"""An in-memory replica with the real state machine, but without a disk or peers.
 
 All commands that arrive in one round of the loop become one entry.
 """

@@ -1,4 +1,4 @@
-"""A server whose sockets are lists: real sessions, real dispatcher, real protocol on both ends."""
+"""Runs a server's real sessions, dispatcher and protocol, with lists in place of sockets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A loop without a clock: time moves when a test says so. The part of asyncio's that we use."""
+"""A minimal replacement for asyncio's event loop, whose time only the test advances."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""LevelDB in memory, which keeps deleted keys and counts what a read pays for them.
+"""An in-memory LevelDB that keeps tombstones, and counts how many of them each read skips.
 
-As in LevelDB, a move of an iterator passes every deleted key until it finds one that exists,
-whatever range the caller wants. Nothing is ever compacted.
+As in LevelDB, an iterator skips deleted keys until it finds a live one, even beyond the caller's
+range. Nothing is ever compacted.
 """
 
 from bisect import bisect_left

@@ -1,4 +1,4 @@
-"""OpenTelemetry is configured in these tests."""
+"""Enables OpenTelemetry, and records its data for the tests in this folder."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tasks for the tests of this folder."""
+"""Creates sample tasks for the telemetry tests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Random annotations, each with a function that makes values of it."""
+"""Generates random type annotations, each with a function that creates matching values."""
 
 import collections
 import dataclasses

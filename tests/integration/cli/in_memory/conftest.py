@@ -1,4 +1,4 @@
-"""The command line in this process, connected to a broker in memory."""
+"""Fixtures that run the command line in this process, against the in-memory broker."""
 
 from __future__ import annotations
 

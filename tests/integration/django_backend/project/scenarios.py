@@ -1,4 +1,4 @@
-"""What a Django project expects of a backend. A worker with one slot runs meanwhile."""
+"""Tests the task backend from inside a Django project, while a worker with one slot runs."""
 
 import asyncio
 import contextlib

@@ -1,5 +1,8 @@
-"""A model behind OpenAI's Responses API, on loopback. It calls its first tool for each number in
-the question, all in one response, and then answers with the tool's results."""
+"""A fake language model that serves OpenAI's Responses API on loopback.
+
+In one response, it calls its first tool for each number in the question. It then answers with the
+tool's results.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Workflows that others talk to, for the tests of the outbox, the command line and the gateway."""
+"""Workflows that receive signals, for tests of the outbox, the command line and the gateway."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A real browser: Debian's chromium, without a window."""
+"""Fixtures for testing the web UI in Debian's Chromium, in headless mode."""
 
 from __future__ import annotations
 

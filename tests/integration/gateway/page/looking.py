@@ -1,4 +1,4 @@
-"""Somebody who looks at the page."""
+"""Opens the web UI in a browser, and interacts with it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The workflows of a shop: what the command line and the page show in tests and pictures."""
+"""Sample workflows of a shop, for tests and screenshots of the command line and the web UI."""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
-"""Takes pictures of the page, to look at them after a change.
+"""Takes screenshots of the web UI, for reviewing a change.
 
     python -m tests.integration.gateway.page.pictures FOLDER [SCENE ...] [--dark]
 
-stages each scene of `scenes.py` on a node of its own, and writes every view at 390 and at 1,440
-pixels into FOLDER, with contact sheets. The scene `workflows` shows only those, and `docs` writes
-the pictures of the manual.
+Each scene of `scenes.py` gets its own node. Every view is saved in FOLDER at widths of 390 and
+1,440 pixels, along with contact sheets. The scene `workflows` shows only workflows, and `docs`
+creates the screenshots for the manual.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Real nginx in front of the page."""
+"""Runs a real nginx as a reverse proxy for the web UI."""
 
 from __future__ import annotations
 

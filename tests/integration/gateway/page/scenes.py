@@ -1,5 +1,7 @@
-"""Content that is hard to draw: none, huge, long, right-to-left and failing. Each scene fills an
-empty node through its client, and names what to search for."""
+"""Sample data that is hard to display: empty, huge, long, right-to-left or failing.
+
+Each scene fills an empty node through a client, and specifies what to search for.
+"""
 
 from __future__ import annotations
 

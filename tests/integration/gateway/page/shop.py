@@ -1,4 +1,4 @@
-"""The app of a shop with a bad day: what the page shows in tests and pictures."""
+"""A sample shop app with failing tasks, for tests and screenshots of the web UI."""
 
 from __future__ import annotations
 

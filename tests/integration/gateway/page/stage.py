@@ -1,4 +1,4 @@
-"""A real cluster with REST on each node, a real worker, and work of all kinds."""
+"""Sets up a real cluster with REST, a worker and varied tasks, for tests of the web UI."""
 
 from __future__ import annotations
 

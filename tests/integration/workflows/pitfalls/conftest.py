@@ -1,4 +1,4 @@
-"""Ways in which workflow systems fail their users. Each test shows that taskq does not."""
+"""Shared code for the tests that show how taskq avoids common pitfalls of workflow systems."""
 
 from __future__ import annotations
 

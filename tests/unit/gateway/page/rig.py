@@ -1,4 +1,4 @@
-"""The page's side of the gateway, with the real state machine in memory."""
+"""Connects the gateway's web UI code to a real state machine in memory."""
 
 from __future__ import annotations
 

@@ -1,3 +1,5 @@
+"""Provides the fixture `desk`, for testing operators' actions on the state machine."""
+
 import pytest
 
 from tests.unit.machine.actions.desk import Desk

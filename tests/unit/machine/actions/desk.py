@@ -1,4 +1,4 @@
-"""Twins with what an operator does."""
+"""Extends `Twins`, a pair of state machines that must agree, with an operator's commands."""
 
 from taskq import commands
 from taskq.errors import Refusal

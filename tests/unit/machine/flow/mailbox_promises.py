@@ -1,8 +1,9 @@
-"""The random lives of `slot_promises.py`, with signals that start their receivers.
+"""Extends the random scenarios of `slot_promises.py` with signals that start their receivers.
 
-The rules: such a signal reaches one unfinished task of its unique key, which has not closed it and
-is not being cancelled. A repeat reaches no other. Its answer is open until it is given or the task
-ends. If that completes or is replaced, an unread signal may move to the next task of the key.
+Such a signal must reach one unfinished task with its unique key. That task must not have closed the
+signal, or be in cancellation. A duplicate must reach no other task. The answer stays pending until
+it is given or the task ends. If the task completes or is replaced, an unread signal may move to the
+next task with the key.
 """
 
 from taskq.errors import Refusal

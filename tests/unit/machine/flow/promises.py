@@ -1,6 +1,6 @@
-"""A model of what submits were promised, and random lives that are held against it.
+"""Runs random scenarios (`Life`), and checks them against a model of the promises to submitters.
 
-The rule: a submit runs with its own arguments and terms, or joins a task that will still do that
+A submit must either run with its own arguments and options, or join a task that will still do that
 work. The model sees only replies and statuses.
 """
 

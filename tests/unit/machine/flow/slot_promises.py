@@ -1,7 +1,7 @@
-"""The random lives of `workflow_promises.py`, in which tasks may have `until_end`.
+"""Extends the random scenarios of `workflow_promises.py` with the option `until_end`.
 
-The rules: such a task takes room from its first start to its end, and a child that needs the room
-of such an ancestor is refused. `test_random_lives.py` checks the order of each claim.
+A task with this option must occupy its slot from its first start until it ends. A child that needs
+an ancestor's slot must be refused. `test_random_lives.py` checks the order of each claim.
 """
 
 from taskq.machine.store.task import BEGUN

@@ -1,4 +1,4 @@
-"""Random mixes of tenants that always have work, and the share of time that each gets."""
+"""Generates random mixes of busy tenants, and measures each tenant's share of worker time."""
 
 import random
 from collections import Counter

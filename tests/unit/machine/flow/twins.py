@@ -1,5 +1,7 @@
-"""Two machines that get the same entries; one is restarted again and again. They must answer alike,
-and write the same in the same order."""
+"""Applies the same log entries to two state machines, and restarts one of them repeatedly.
+
+Both must give the same replies, and make the same writes in the same order.
+"""
 
 from taskq import commands
 from taskq.errors import Refusal

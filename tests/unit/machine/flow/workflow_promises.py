@@ -1,8 +1,9 @@
-"""The random lives of `promises.py`, in which any run may turn its task into a workflow.
+"""Extends the random scenarios of `promises.py`, so that any task may become a workflow.
 
-The rules: a task that has begun its steps keeps its arguments and its key, and only its own run,
-force or a purge ends it as cancelled. It is suspended exactly until it reaches its counts, and
-holds nothing else back meanwhile. A step gets one result, and that of a child is the child's end.
+A task that has stored steps must keep its arguments and its unique key. Only its own run, a forced
+cancellation or a purge can end it as cancelled. It stays suspended exactly until its awaited events
+have arrived, and holds nothing else back meanwhile. Each step gets one result, which for a child
+task is that child's outcome.
 """
 
 from dataclasses import dataclass, field, replace

@@ -1,4 +1,4 @@
-"""A state in which only the lanes with a rate differ in number: throttled ones and idle ones."""
+"""Builds states that differ only in their number of rate-limited lanes, throttled or idle."""
 
 from taskq import commands as c
 from taskq.machine.flow.rules import rates_due

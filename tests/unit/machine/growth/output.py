@@ -1,4 +1,4 @@
-"""A state in which only the output differs: the tasks that have some, and how much each has."""
+"""Builds states that differ only in how many tasks have output, and how much each has."""
 
 from taskq import commands as c
 from taskq.machine.output.memory import Outputs

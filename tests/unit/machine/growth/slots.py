@@ -1,5 +1,7 @@
-"""A state in which only the ordered lanes differ in number. In each, one task sleeps and one waits.
-The sleepers fill a limit."""
+"""Builds states that differ only in their number of ordered lanes.
+
+In each lane, one task sleeps and another waits. Together, the sleeping tasks fill a limit.
+"""
 
 from taskq import commands as c
 from taskq.messages import flow, steps

@@ -1,4 +1,4 @@
-"""States with a given number of everything, on a disk that counts what a request costs."""
+"""Builds states of a given size, on a fake disk that counts the cost of each request."""
 
 import random
 import sys

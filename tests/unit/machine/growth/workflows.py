@@ -1,4 +1,4 @@
-"""A state in which only the workflows differ in number and size."""
+"""Builds states that differ only in the number and size of their workflows."""
 
 from taskq import commands as c
 from taskq.machine.records.due import NEVER

@@ -1,4 +1,4 @@
-"""Twins with what runs write and readers read."""
+"""Extends `Twins`, a pair of state machines that must agree, with writing and reading output."""
 
 from collections import Counter
 

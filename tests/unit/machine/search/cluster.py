@@ -1,4 +1,4 @@
-"""A machine with short ways to fill and to search it."""
+"""Wraps a state machine with shortcuts for adding and searching tasks."""
 
 from itertools import count
 from random import Random

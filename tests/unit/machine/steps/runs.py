@@ -1,4 +1,4 @@
-"""Twins with what the runs of workflows do."""
+"""Extends `Twins`, a pair of state machines that must agree, with the commands of workflows."""
 
 from taskq import commands
 from taskq.errors import Refusal

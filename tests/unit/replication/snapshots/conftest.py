@@ -1,4 +1,4 @@
-"""Worlds, closed after each test."""
+"""Provides simulated groups of nodes (`World`), and closes them after each test."""
 
 from __future__ import annotations
 

@@ -1,9 +1,10 @@
-"""Nodes that send each other snapshots, on a loop whose time stands still, over connections that
-lie in a test's hand, with states of dictionaries; nothing sleeps and no thread runs.
+"""Simulates nodes that exchange snapshots, in virtual time and without threads or sleeping.
 
-    world.run()              everything that is due: messages arrive, disks answer
-    world.advance(secs)      time passes in steps of a driver's round
-    world.cut(a, b)          the connections between the two are lost, and there again
+Each node's state is a dictionary, and the test controls the connections:
+
+- `world.run()` delivers all due messages, and finishes disk operations.
+- `world.advance(secs)` advances time, one round of the driver at a time.
+- `world.cut(a, b)` drops the connections between two nodes, and reconnects them.
 """
 
 from __future__ import annotations
