@@ -83,7 +83,7 @@ IDS_FORGOTTEN_TOGETHER = 2
 
 # A submit joins only a task that will still do its work.
 JOIN_ONLY_LIVING = 3
-# A debounced submit replaces all options of the waiting task, but keeps any hold on that task.
+# A debounced submit replaces the waiting task's options, but inherits its delay and its limits.
 DEBOUNCE_TAKES_OVER = 3
 # A task is not retried if a later submit with the same unique key has replaced it.
 SUCCESSOR_REPLACES_RETRY = 3
@@ -103,7 +103,7 @@ RECEIVER_LANES = 3
 SCHEDULE_DEBOUNCE_BOUNDED = 3
 # Versions of an app are compared as in PEP 440.
 PEP_440_VERSIONS = 3
-# A write to a map that is refused evicts nothing.
+# A refused write to a map evicts no keys.
 REFUSED_WRITES_EVICT_NOTHING = 3
 # A script that claims through REST is alive while it holds a lease.
 SCRIPT_WORKERS = 3
@@ -121,7 +121,7 @@ WORKFLOW_SETTINGS = 3
 # Queues and lanes can cap their number of waiting tasks. Resumed workflows are not counted, and a
 # submit can be exempt.
 CAPS = 4
-# Tasks that are scheduled far ahead have bounds of their own.
+# Tasks that are scheduled far ahead have a separate capacity from other waiting tasks.
 DELAYED_BOUND = 4
 # All commands of a log entry share one budget for incidental clean-up of tasks and keys.
 SHARED_SPARE_WORK = 4
@@ -134,7 +134,7 @@ REPEAT_IGNORES_TTL = 4
 HELD_WORKFLOWS = 4
 # A run can say that its task is a workflow, without storing a step (`StepKind.WORKFLOW`).
 WORKFLOW_ANNOUNCED = 4
-# A cancelled workflow whose first run failed or was lost runs again, so that it can compensate.
+# If a workflow is cancelled after a failed or lost first run, it runs again to compensate.
 # A cancellation that arrives during the first step is delivered before any later signal.
 UNDO_FIRST_RUN = 4
 # Storing a bookkeeping step (`StepKind.NOTE`) does not reset a task's failure counts.
@@ -209,7 +209,7 @@ CLAIMS_BY_ID = 5
 ONE_SIZE_LIMIT = 5
 # Large ended tasks and large values of maps have retention budgets of their own.
 LARGE_BUDGETS = 5
-# Leaders propose `limits.CONTENT_SIZE_DEFAULT` for the size limits that their configuration omits.
+# Size limits that the leader's configuration omits default to `limits.CONTENT_SIZE_DEFAULT`.
 LARGE_DEFAULTS = 5
 # A claim returns at most one large task, so that its reply never occupies the leader for long.
 LARGE_TASK_ENDS_CLAIM = 5

@@ -26,7 +26,7 @@ CONTENT_SIZE_MAX: Final = FRAME_SIZE_MAX - FRAME_MARGIN
 CONTENT_SIZE_DEFAULT: Final = 3 * MIB
 # Ended tasks and map values above this size count against a separate retention budget.
 SMALL_SIZE_MAX: Final = MIB
-# A log entry is written and sent in one piece, so it must be too small to delay a Raft heartbeat.
+# A log entry is written and sent in one piece. A larger entry could delay Raft's heartbeats.
 ENTRY_SIZE_MAX: Final = 4 * MIB
 # The maximum number of tasks in a batch request. A full batch is applied in about 10 ms.
 BATCH_COUNT_MAX: Final = 1_000
@@ -71,7 +71,7 @@ UNKNOWN_RELEASES_MAX: Final = 10
 # The failure reason of such a task begins with this word.
 UNKNOWN_TASK: Final = "UNKNOWN_TASK"
 # The delay after each such return doubles from 1 s up to 64 s. The delays add up to four minutes,
-# which gives a rolling deploy time to start workers that know the task.
+# so that a rolling deploy can start workers that know the task.
 UNKNOWN_DELAY_MS_DEFAULT: Final = 1_000
 UNKNOWN_DELAY_MS_MAX: Final = 64_000
 # A shorter lease would end between two heartbeats of a busy worker.
