@@ -145,7 +145,7 @@ def large_value_size(write: ValueWrite) -> int:
     return size if size > PIECE_SIZE_MAX else 0
 
 
-def _weight_of_all(command: Any) -> int:
+def _weight_of_all(command: WriteOutput | WriteValues) -> int:
     """Returns the total weight of a command's writes, in units of `PART_WEIGHT`."""
     return sum([weight_of(ValueWrite(*fields)) for fields in command.writes]) // PART_WEIGHT
 

@@ -8,7 +8,7 @@ A *failure group* consists of the tasks that failed with the same error type and
 
 from __future__ import annotations
 
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, NamedTuple
 
 from taskq import limits
 from taskq.commands import ListLimit, MaybeName, MaybeQueue, Stale
@@ -88,7 +88,7 @@ class Filter(NamedTuple):
     waits_for: OfWait = None
 
 
-def filter_of(request: Any) -> Filter:
+def filter_of(request: object) -> Filter:
     """Extracts the filter fields from a request."""
     return Filter(*[getattr(request, name) for name in Filter._fields])
 

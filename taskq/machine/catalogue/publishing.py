@@ -12,6 +12,9 @@ The catalogue stores its own programs, and matches them differently in three way
 Several apps may publish the same function, and are then its *holders*. The latest publication
 defines the function. It is removed when its last holder drops it.
 
+A release's *standing* says whether it is newer or older than the program's current release. The
+*roster* lists an app's running workers.
+
 A worker first sends only a *digest*, which is a hash of its functions. It sends the functions
 themselves only if the answer has `wanted` set.
 """
@@ -88,10 +91,10 @@ class _Publisher:
         a program with exactly the same queues matches. With `force`, one shared queue is always
         enough. All matching programs are merged.
         """
-        marks = list(map(mark, names))
+        marks = list(map(mark, names))  # Programs store short hashes of the names.
         queues = set(map(_queue_of, names))
         similar = [
-            program.resembles(marks) or any(map(program.release, releases))
+            program.resembles(marks) or any(program.release(release) for release in releases)
             for program in self.programs
         ]
         may_match_by_queues = not any(similar) and bool(queues - _COMMON_QUEUES)

@@ -22,6 +22,7 @@ from taskq.limits import LIMITS_PER_TASK_MAX
 from taskq.machine.flow.lines.memory import Flow
 from taskq.machine.flow.lines.traffic import is_blocked, join_line, line_name, quit_line
 from taskq.machine.flow.unique import (
+    REPLACED_BY,
     Hold,
     delay_ms_of,
     is_waiting,
@@ -62,7 +63,7 @@ def must_stay(state: State, task: Task, new: Task) -> bool:
     return is_blocked(state, task) or state.memory(Flow).blocks_lane(task.name, old_terms.lane)
 
 
-def why_no_place(state: State, hold: Hold, new: Task) -> Refusal | None:
+def why_no_successor(state: State, hold: Hold, new: Task) -> Refusal | None:
     """Returns a refusal if `new` would have to become a second successor of the key."""
     if not hold.successor or state.lacks(levels.DEBOUNCE_TAKES_OVER):
         return None
@@ -90,6 +91,7 @@ def can_merge(state: State, task: Task, new: Task) -> bool:
 
 
 def _both_limits(old_terms: Terms, new_terms: Terms) -> list[str]:
+    """Returns the sorted names of the limits that either task has."""
     return sorted({*limit_names(old_terms.limits), *limit_names(new_terms.limits)})
 
 
@@ -199,7 +201,7 @@ def renew(state: State, key: bytes, hold: Hold, task: Task, draft: Draft) -> Ref
         task.renewed_wall = state.wall
     else:
         task.moved_wall = state.wall
-    set_ttl(state, task, new.ttl_left, is_running=task.state == READY)
+    set_ttl(state, task, new.ttl_left, starts_now=task.state == READY)
     hold = hold._replace(since_ms=_since_ms(state, hold, task), token=task.token, wanted_until=0)
     if hold.successor:
         hold = hold._replace(due_clock=clock, due_ms=due, keeps_holder=False)
@@ -234,11 +236,14 @@ def _drop_outdated(state: State, hold: Hold, successor: Task) -> None:
     holder = state.tasks.load(hold.holder)
     assert holder is not None, "a key without its task"
     if is_waiting(holder) and holder.token and not must_stay(state, holder, successor):
-        cancel_waiting(state, holder, f"replaced by {shown(successor.id)}")
+        cancel_waiting(state, holder, REPLACED_BY + shown(successor.id))
 
 
 def take_content(state: State, task: Task, draft: Draft, head_size: int) -> None:
-    """Gives a waiting task the payload and headers of a later submit."""
+    """Gives a waiting task the payload and headers of a later submit.
+
+    `head_size` is the new size of the task's metadata, which includes its headers and terms.
+    """
     new = draft.task
     growth = new.payload_size + head_size - task.payload_size - task.head_size
     state.tasks.replace_payload(task, draft.payload)

@@ -26,18 +26,19 @@ from taskq.machine.flow.lines.line import LineName
 from taskq.machine.flow.lines.memory import Flow
 from taskq.machine.flow.lines.slots import why_no_slot
 from taskq.machine.flow.lines.traffic import line_name
-from taskq.machine.flow.room import may_pass_caps, why_no_room, why_no_room_for_all
+from taskq.machine.flow.room import may_exceed_caps, why_no_room, why_no_room_for_all
 from taskq.machine.flow.unique import (
+    REPLACED_BY,
     Hold,
+    extend_ttl,
     find_hold,
     is_unjoinable,
     key_in,
     key_is_taken,
-    living_hold,
     newest_waiting,
-    outlast,
     save_hold,
     take_key,
+    unexpired_hold,
 )
 from taskq.machine.flow.webhooks import keep_webhook_queue
 from taskq.machine.live.queue import Queue, ensure_queue
@@ -81,7 +82,6 @@ from taskq.messages.terms import (
 from taskq.results import BatchReply
 
 _TERMS_INDEX: Final[int] = NewTask._fields.index("terms")
-_REPLACED_BY: Final = "replaced by "
 
 
 def enqueue(state: State, command: Enqueue) -> BatchReply | Refusal:
@@ -162,7 +162,7 @@ def enqueue_one(
     hold: Hold | None = None
     if key:
         is_legacy = state.lacks(levels.JOIN_ONLY_LIVING)
-        hold = find_hold(state, key) if is_legacy else living_hold(state, key)
+        hold = find_hold(state, key) if is_legacy else unexpired_hold(state, key)
     if hold is not None and new.parent:
         return _refuse_child(terms, hold)
     if hold is not None and may_join:
@@ -219,7 +219,7 @@ def _attach_terms(state: State, draft: Draft, raw_terms: dict[str, str]) -> Term
         if PAST_CAPS in raw_terms and state.runs(levels.CAPS):
             raw_terms = dict(raw_terms)
             wants_exemption = raw_terms.pop(PAST_CAPS) == "1"
-            draft.is_past_caps = wants_exemption and may_pass_caps(state, draft.task.queue)
+            draft.is_past_caps = wants_exemption and may_exceed_caps(state, draft.task.queue)
         terms = read_terms(raw_terms, state.level)
     except ValueError as error:
         return refuse(ErrorCode.INVALID_REQUEST, f"terms: {error}")
@@ -329,7 +329,7 @@ def _why_key_conflicts(
     if terms.on_conflict == REFUSE and holder != new.id:
         return key_is_taken(holder)
     if terms.debounce_ms and hold is not None:
-        return debounce.why_no_place(state, hold, new)
+        return debounce.why_no_successor(state, hold, new)
     return None
 
 
@@ -363,7 +363,7 @@ def _resolve_conflict(
     if terms.on_conflict == REFUSE:
         return key_is_taken(hold.newest)
     if terms.debounce_ms:
-        refusal = debounce.why_no_place(state, hold, new)
+        refusal = debounce.why_no_successor(state, hold, new)
         if refusal is not None:
             return refusal
         task = newest_waiting(state, hold)
@@ -374,7 +374,7 @@ def _resolve_conflict(
         if refusal is not None:
             return refusal
     else:
-        outlast(state, key, hold, draft)
+        extend_ttl(state, key, hold, draft)
     # A schedule's submit is remembered only briefly, so that a later backfill can still create a
     # task for the same due time.
     repeats.keep_joined(state, new.id, hold.newest, briefly=DUE_HEADER in new.headers)
@@ -393,7 +393,7 @@ def _displace(state: State, draft: Draft, key: bytes, hold: Hold | None) -> Hold
             if debounce.must_stay(state, old, new):
                 break
             debounce.take_over(state, hold, old, draft)
-        cancel_waiting(state, old, _REPLACED_BY + shown(new.id))
+        cancel_waiting(state, old, REPLACED_BY + shown(new.id))
         hold = find_hold(state, key)
     return hold
 
@@ -409,7 +409,7 @@ def _roll_back_holder(state: State, hold: Hold) -> None:
 
 def was_displaced(task: Task) -> bool:
     """Returns whether a task was cancelled in favour of a later submit with its unique key."""
-    return task.state == CANCELLED and task.reason.startswith(_REPLACED_BY)
+    return task.state == CANCELLED and task.reason.startswith(REPLACED_BY)
 
 
 def _add_successor(state: State, draft: Draft, key: bytes, hold: Hold) -> None:

@@ -119,7 +119,7 @@ def _settle(state: State) -> None:
         for task_id in state.ended:
             memory.waits.task_ended(task_id)
     if state.step_counts.is_used:
-        rules.follow_steps(state)
+        rules.update_held_workflows(state)
     if memory.opened or memory.readied:
         # The leader retries the waiting claims of these queues.
         state.readied |= memory.readied
@@ -167,7 +167,7 @@ def _check_pause_run(state: State, command: flow.PauseRun, scope: KeyScope) -> R
 
 
 def _check_note_wait(state: State, command: flow.NoteWait, scope: KeyScope) -> Refusal | None:
-    """Allows reporting a wait if the scope covers the awaited task and all waiting tasks."""
+    """Allows a `NoteWait` if the scope covers the awaited task and all waiting tasks."""
     tasks = [state.tasks.load(command.task_id)]
     for token in command.tokens:
         lease = state.leases.by_token.get(token)
@@ -213,7 +213,7 @@ FLOW = Feature(
     tally=records.FlowTally,
     redrive=_redrive,
     keeps_id=keep_longer,
-    cause=questions.what_holds,
+    cause=questions.why_waiting,
     flow=FlowHooks(
         watches_all=_watches_all,
         admitted=_admitted,
@@ -224,14 +224,14 @@ FLOW = Feature(
         erased=unique.forget_holder,
         replaced_by=unique.after_run,
         paused=lambda state, queue: state.memory(Flow).end_reservations_in(queue),
-        wants=traffic.must_step_aside,
+        wants=traffic.is_blocked_or_held,
         enter=traffic.line_up,
         take=traffic.step_out,
         leave=traffic.leave_line,
         open_due=_open_due,
         concerns=traffic.concerns,
         next_in_turn=traffic.next_in_turn,
-        ready_ids=traffic.lined_up,
+        ready_ids=traffic.ready_ids_in_lines,
         front=lambda state, line: state.memory(Flow).lines[line].front[0],
         fronts=questions.fronts_of,
         startable_count=traffic.startable_count,

@@ -50,7 +50,7 @@ _STEPS_FULL = Cause(WaitCode.STEPS_FULL.value)
 _DEADLOCK_SIZE_MAX = 2_000
 
 
-def what_holds(state: State, task: Task) -> Cause | None:
+def why_waiting(state: State, task: Task) -> Cause | None:
     """Returns why flow control prevents a task from starting, or None if it does not."""
     if task.state != READY:
         holder = holder_before(state, task)
@@ -140,6 +140,7 @@ def _line_cause(state: State, line: Line) -> Cause | None:
 
 
 def _used_up(state: State, rate: Rate, code: WaitCode, held_by: str) -> Cause:
+    """Returns the cause for a rate that allows no further start in its current period."""
     return Cause(
         code.value,
         until_wall_ms=_wall_at(state, rate.due()),
@@ -168,6 +169,7 @@ def _reservation_cause(state: State, line: Line) -> Cause | None:
 
 
 def _reserved(state: State, reserver: Line, held_by: str) -> Cause:
+    """Returns the cause for capacity that is being kept free for the line `reserver`."""
     until = _wall_at(state, reserver.reserved_until)
     return Cause(WaitCode.RESERVED.value, held_by=held_by, until_wall_ms=until)
 

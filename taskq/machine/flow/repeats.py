@@ -31,7 +31,7 @@ from taskq.messages.keyed_ids import ANOTHER_BODY, FINGERPRINT, FINGERPRINT_SIZE
 _RECEIPTS: Final = "/receipts"
 
 # The longest interval between two checks, six hours. A note may outlive its task by this much.
-_STEP_MS_MAX: Final = 21_600_000
+_CHECK_INTERVAL_MS_MAX: Final = 21_600_000
 # Marks a note whose lifetime is never extended. The marker follows the task's id.
 _BRIEF: Final = b"-"
 _RECEIPT_SIZE: Final[int] = ID_SIZE + FINGERPRINT_SIZE
@@ -53,7 +53,7 @@ def joined_by(state: State, task_id: bytes) -> bytes:
     return state.tasks.forgotten_ids.note_of(task_id)[:ID_SIZE]
 
 
-def task_behind(state: State, task_id: bytes) -> Task | None:
+def task_of_submit(state: State, task_id: bytes) -> Task | None:
     """Returns the task that the submit `task_id` has created or joined, or None."""
     return state.tasks.load(joined_by(state, task_id) or task_id)
 
@@ -76,7 +76,7 @@ def take_fingerprint(state: State, draft: Draft, raw_terms: dict[str, str]) -> b
         return b""
     del raw_terms[FINGERPRINT]
     derived_id = keyed_id(new.queue, new.id)
-    earlier = None if state.tasks.knows(derived_id) else task_behind(state, new.id)
+    earlier = None if state.tasks.knows(derived_id) else task_of_submit(state, new.id)
     if earlier is None or earlier.queue != new.queue:
         new.id = derived_id
     return fingerprint
@@ -144,14 +144,14 @@ def keep_longer(state: State, task_id: bytes) -> bool:
         since = keys.u64(state.elapsed)
         state.tasks.forgotten_ids.change_note(task_id, note + since)
         records.joined_count += 1
-    look_again(state, task_id, keys.from_u64(since))
+    schedule_check(state, task_id, keys.from_u64(since))
     return True
 
 
-def look_again(state: State, task_id: bytes, since_ms: int) -> None:
-    """Schedules the next check of an id, roughly doubling its lifetime since `since_ms`."""
-    step_ms = min(state.elapsed - since_ms, _STEP_MS_MAX)
-    state.tasks.forgotten_ids.due.add(state.window_end(state.elapsed + step_ms + 1), task_id)
+def schedule_check(state: State, task_id: bytes, since_ms: int) -> None:
+    """Schedules the next check of an id. The interval grows with the time since `since_ms`."""
+    interval_ms = min(state.elapsed - since_ms, _CHECK_INTERVAL_MS_MAX)
+    state.tasks.forgotten_ids.due.add(state.window_end(state.elapsed + interval_ms + 1), task_id)
 
 
 def _is_needed(state: State, joined: bytes) -> bool:

@@ -61,7 +61,7 @@ def why_no_room_for_all(state: State, drafts: list[Draft]) -> Refusal | None:
     return refusal
 
 
-def may_pass_caps(state: State, name: str) -> bool:
+def may_exceed_caps(state: State, name: str) -> bool:
     """Returns whether a submit to the queue `name` may be exempted from caps.
 
     Exemptions stop when the queue uses half of the cluster's capacity, to protect other queues.
@@ -78,11 +78,11 @@ class Bound(NamedTuple):
     is_for_delayed: bool = False  # Whether this is the cluster's bound for delayed tasks.
 
 
-def passed_bound(state: State, children: list[NewTask]) -> Bound | None:
+def exceeded_bound(state: State, children: list[NewTask]) -> Bound | None:
     """Returns an exceeded bound that applies to any of a workflow's children, or None.
 
-    Children are accepted until a bound is exceeded, while other submits are refused as soon as it
-    is reached. Children are therefore the first to get capacity that becomes free.
+    A bound that is exactly full refuses ordinary submits, but still accepts children. Children
+    are therefore the first to get capacity that becomes free.
     """
     bounds: set[Bound] = set()
     for child in children:
@@ -91,12 +91,12 @@ def passed_bound(state: State, children: list[NewTask]) -> Bound | None:
     # A child in a lane is also subject to the cap of its queue.
     bounds |= {Bound(bound.queue) for bound in bounds if bound.lane}
     for bound in sorted(bounds, reverse=True):
-        if why_passed(state, bound):
+        if why_exceeded(state, bound):
             return bound
     return None
 
 
-def why_passed(state: State, bound: Bound, count: int = 0, size: int = 0) -> Refusal | None:
+def why_exceeded(state: State, bound: Bound, count: int = 0, size: int = 0) -> Refusal | None:
     """Returns a refusal if `count` more tasks with a total of `size` bytes exceed a bound."""
     if bound.lane:
         return _why_lane_capped(state, bound.queue, bound.lane, count)

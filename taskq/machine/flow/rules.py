@@ -22,8 +22,8 @@ from taskq.machine.flow.lines.line import Line
 from taskq.machine.flow.lines.memory import NUMBER_BITS, Flow
 from taskq.machine.flow.lines.rates import LaneRate, Rate, RunLimit
 from taskq.machine.flow.lines.records import BLOCK, HOLDS, WEIGHT, key_of
-from taskq.machine.flow.lines.reservations import ask_in_rate, start_anew
-from taskq.machine.flow.lines.traffic import let_go
+from taskq.machine.flow.lines.reservations import clear_starvation, request_rate_reservations
+from taskq.machine.flow.lines.traffic import release_held
 from taskq.machine.live.state import State
 from taskq.machine.records.due import NEVER
 from taskq.machine.records.record import pack, unpack
@@ -160,7 +160,7 @@ def note_wait(state: State, command: NoteWait) -> Done | Refusal:
             if not command.waits:
                 waits.remove(token, task_id)
         elif command.waits and lease and awaited and awaited.state < COMPLETED:
-            let_go(state, awaited)
+            release_held(state, awaited)
             run_line = state.leases.task_of(lease).line
             # If the run occupies a lane or limit, the awaited task may use reserved capacity.
             privileged_line = awaited.line if run_line else 0
@@ -187,7 +187,7 @@ def open_rates(state: State, count_max: int) -> int:
         rate = flow.rates_due.at[flow.rates_due.first()]
         _refresh(state, rate)
         if isinstance(rate, LaneRate):
-            ask_in_rate(state, rate)
+            request_rate_reservations(state, rate)
             count += len(flow.lane_of(rate).lines)
         else:
             count += 1
@@ -277,12 +277,12 @@ def _follow_block(state: State, name: str, lane: str) -> None:
             line.is_blocked = flow.blocks_lane(line.name.name, lane)
             line.rerank()
             if line.is_blocked:
-                start_anew(flow, line)
+                clear_starvation(flow, line)
     if not lane:
         follow_name(flow, name)
 
 
-def follow_steps(state: State) -> None:
+def update_held_workflows(state: State) -> None:
     """Starts or stops holding back new workflows. Called after each log entry.
 
     While the workflows in progress exceed `steps_max_bytes`, each workflow name gets a share of the
@@ -315,7 +315,7 @@ def follow_name(flow: Flow, name: str, queue: str = "") -> None:
     for kinds in flow.follow_name(name, queue):
         if not kinds.barrier.is_open:
             for line in list(kinds.reserved):
-                start_anew(flow, line)
+                clear_starvation(flow, line)
 
 
 def _no_limit(name: str) -> Refusal:

@@ -26,7 +26,8 @@ A workflow counts as running from its first step on, even if it has died with co
 Only `replace` cancels such a workflow, and only if it has compensations pending. A workflow's child
 whose key is taken is always refused.
 
-`legacy.py` has the older rules of feature level 2.
+A *feature level* is a version of the rules that all nodes follow. `legacy.py` has the older rules
+of level 2.
 """
 
 from __future__ import annotations
@@ -58,6 +59,10 @@ from taskq.machine.store.task import (
 )
 from taskq.messages.terms import SUBMITTER, Terms, read_tokens
 
+# Begins the stored `reason` of a task that was cancelled in favour of a later submit with its key.
+# `rules/ending.py` writes the same text. It must not change, because `was_displaced` in
+# `enqueue.py` recognises such tasks by it.
+REPLACED_BY = "replaced by "
 # The number of fields that a `Hold` has at feature level 2.
 _LEVEL_2_COUNT = 6
 
@@ -102,7 +107,7 @@ def find_hold(state: State, key: bytes) -> Hold | None:
     return hold
 
 
-def living_hold(state: State, key: bytes) -> Hold | None:
+def unexpired_hold(state: State, key: bytes) -> Hold | None:
     """Expires the key's waiting tasks whose TTL has passed, and returns the remaining hold."""
     hold = find_hold(state, key)
     while hold is not None:
@@ -274,7 +279,7 @@ def is_unjoinable(state: State, hold: Hold, raw_terms: dict[str, str]) -> bool:
     return lease.cancel_requested or any(low <= lease.token <= high for low, high in token_ranges)
 
 
-def outlast(state: State, key: bytes, hold: Hold, draft: Draft) -> None:
+def extend_ttl(state: State, key: bytes, hold: Hold, draft: Draft) -> None:
     """Extends a joined task's TTL, so that it expires no earlier than the joining submit would."""
     if hold.kept_until:
         return  # The task has already completed.
@@ -291,7 +296,7 @@ def outlast(state: State, key: bytes, hold: Hold, draft: Draft) -> None:
     current_deadline = task.ttl_deadline or (state.elapsed + task.ttl_left)
     if until > current_deadline:
         ttl_ms = NO_TTL if until == NEVER else until - state.elapsed
-        set_ttl(state, task, ttl_ms, is_running=bool(task.ttl_deadline))
+        set_ttl(state, task, ttl_ms, starts_now=bool(task.ttl_deadline))
         state.tasks.save(task)
 
 
@@ -302,9 +307,9 @@ def delay_ms_of(state: State, draft: Draft) -> int:
     return draft.run_at_wall_ms - state.wall
 
 
-def set_ttl(state: State, task: Task, ttl_ms: int, *, is_running: bool) -> None:
-    """Replaces a waiting task's TTL. If `is_running` is true, the countdown starts at once."""
+def set_ttl(state: State, task: Task, ttl_ms: int, *, starts_now: bool) -> None:
+    """Replaces a waiting task's TTL. With `starts_now`, the countdown starts at once."""
     stop_ttl(state, task)
     task.ttl_left = ttl_ms
-    if is_running:
+    if starts_now:
         start_ttl(state, task)

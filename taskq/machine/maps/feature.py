@@ -7,7 +7,6 @@ records, and `live/feature.py` documents the fields of `Feature`.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.live.feature import Feature, Tally
@@ -33,8 +32,10 @@ from taskq.machine.records.keys import u64
 from taskq.machine.records.record import pack, unpack
 from taskq.messages.maps import AddToKey, ClearMap, DeleteKey, GetKeys, ListKeys, ListMaps, SetKey
 
+_MapRequest = SetKey | AddToKey | DeleteKey | ClearMap | GetKeys | ListKeys
 
-def _by_map(_state: State, message: Any, scope: KeyScope) -> Refusal | None:
+
+def _check_scope(_state: State, message: _MapRequest, scope: KeyScope) -> Refusal | None:
     """Returns a refusal unless the map's name matches the pattern of a limited API key."""
     if scope.covers(message.map):
         return None
@@ -110,7 +111,7 @@ MAPS = Feature(
     },
     questions={GetKeys: get_keys, ListKeys: list_keys, ListMaps: list_maps},
     scope_rules={
-        **dict.fromkeys((SetKey, AddToKey, DeleteKey, ClearMap, GetKeys, ListKeys), _by_map),
+        **dict.fromkeys((SetKey, AddToKey, DeleteKey, ClearMap, GetKeys, ListKeys), _check_scope),
         ListMaps: lambda _state, _message, _scope: None,  # The handler filters the list.
     },
     memory=Maps,

@@ -80,7 +80,7 @@ def list_maps(state: State, question: ListMaps, scope: KeyScope | None = None) -
     count_max = question.limit + 1 if covers_all else LIST_SCAN_MAX
     after = HEAD + (question.after or "").encode()
     records = state.view.scan(HEAD + prefix.encode(), after, count_max)
-    views = [MapView(key[1:].decode(), *unpack(record)) for key, record in records]
+    views = [MapView(key.removeprefix(HEAD).decode(), *unpack(record)) for key, record in records]
     if scope is not None:
         views = [view for view in views if scope.covers(view.map)]
     if len(views) <= question.limit and len(records) < count_max:

@@ -167,7 +167,7 @@ class _OutputTally:
         elif key[:1] == HEAD:
             head = OutputHead.decode(record)
             self._sizes[head.phase] += head.size
-            task_id = key[1:]
+            task_id = key.removeprefix(HEAD)
             self._balances[_HEADS] -= hash((task_id, head.phase))
             self._expect_parts(head)
         elif key[:1] == ERASURE:

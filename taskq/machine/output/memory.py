@@ -42,7 +42,7 @@ VALUE = b"v"
 # The estimated size of a head without its rings. Each named value is charged the same overhead.
 _HEAD_SIZE: Final = 100
 # The number of heads in the cache. Each takes at most 64 KiB.
-_KEPT_COUNT: Final = 512
+_CACHED_COUNT_MAX: Final = 512
 
 
 class KeptValue(NamedTuple):
@@ -155,28 +155,28 @@ class Outputs:
     def save(self, state: State, task: Task, head: OutputHead, phase: int = OPEN) -> None:
         """Writes a head, and counts its bytes against the size limit of `phase`."""
         write = self._view.put if head.counted else self._view.create
-        self._count_out(state, task, head)
+        self._uncount(state, task, head)
         head.phase = phase
         head.counted = head.size
         state.output_counts.sizes[phase] += head.counted
         write(HEAD + task.id, head.encode())
         if phase == OPEN:
             self.recent[task.id] = head
-            if len(self.recent) > _KEPT_COUNT:
+            if len(self.recent) > _CACHED_COUNT_MAX:
                 oldest_id = next(iter(self.recent))
                 del self.recent[oldest_id]
 
     def delete(self, state: State, task: Task) -> None:
         """Deletes a task's head, and queues its Q records for deletion in the background."""
         head = self.head_of(task)
-        self._count_out(state, task, head)
+        self._uncount(state, task, head)
         self._view.delete(HEAD + task.id)
         if head.has_parts:
             head.output.tail = []
             head.log.tail = []
             self.erasures.add(state.elapsed, keys.u64(head.origin), head.encode())
 
-    def _count_out(self, state: State, task: Task, head: OutputHead) -> None:
+    def _uncount(self, state: State, task: Task, head: OutputHead) -> None:
         """Removes a head from the cache, and its bytes from the counters."""
         self.recent.pop(task.id, None)
         state.output_counts.sizes[head.phase] -= head.counted

@@ -53,7 +53,7 @@ def read_output(state: State, question: ReadOutput, scope: KeyScope | None) -> O
         return no_task(question.task_id)
     head = state.memory(Outputs).head_of(task)
     origin = _origin(state, head)
-    refusal = _why_foreign(head, origin, question)
+    refusal = _why_invalid_cursor(head, origin, question)
     if refusal is not None:
         return refusal
     entries, after = _missed(state, head, question.after)
@@ -94,7 +94,7 @@ def _origin(state: State, head: OutputHead) -> int:
     return head.origin + jump_count * SKIPPED_TOKEN_COUNT
 
 
-def _why_foreign(head: OutputHead, origin: int, question: ReadOutput) -> Refusal | None:
+def _why_invalid_cursor(head: OutputHead, origin: int, question: ReadOutput) -> Refusal | None:
     """Returns a refusal if the reader's cursor does not belong to this output."""
     if question.origin not in (0, origin):
         reason = "the cursor is of another task, an earlier one with this id, or predates a restore"
@@ -140,14 +140,17 @@ def awaited(state: State, question: ReadOutput) -> list[bytes]:
     if task is None or task.state >= COMPLETED:
         return []
     head = state.memory(Outputs).head_of(task)
-    has_all = question.after == head.output.last and question.origin in (0, _origin(state, head))
-    if has_all and question.progress_version in (None, head.progress_version):
+    has_read_all = question.after == head.output.last and question.origin in (
+        0,
+        _origin(state, head),
+    )
+    if has_read_all and question.progress_version in (None, head.progress_version):
         return [task.id, HEAD + task.id]
     return []
 
 
 def continues(state: State, question: ReadOutput) -> bool:
-    """Returns whether a read may skip the barrier that proves this node to be up to date.
+    """Returns whether a read can be answered without confirming that this node is up to date.
 
     That is safe for a long-polling reader if this node knows its cursor, and the task has not
     ended. Entries never change, so any that this node lacks simply arrive in a later answer. The

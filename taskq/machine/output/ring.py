@@ -77,7 +77,7 @@ class Ring:
             self.overhead, self.tail_overhead = fields[6:8]
 
     @property
-    def fields(self) -> list[Any]:
+    def fields(self) -> list[object]:
         """The values that the ring's owner must store."""
         fields = [self.dropped, self.last, self.size, self.tail_count, self.tail_size, self.tail]
         if self.overhead:

@@ -12,8 +12,6 @@ cannot reuse their names. A *declaration* is a command with all schedules of an 
 
 from __future__ import annotations
 
-from typing import Any
-
 from taskq.cron.due_times import zone_of
 from taskq.cron.expression import Effort, expression_of
 from taskq.cron.schedules import canonical, timing_of
@@ -24,14 +22,29 @@ from taskq.machine.schedules.changes import invalid, not_found
 from taskq.machine.schedules.memory import Schedules
 from taskq.machine.schedules.programs import Declaration, load_app, puts_of, schedules_of
 from taskq.messages.schedules import (
+    BackfillSchedule,
     DeclareRelease,
     DeclareSchedules,
     DeclareWorker,
+    DeleteSchedule,
+    GetSchedule,
     ListSchedules,
+    PauseSchedule,
     PutSchedule,
+    ResumeSchedule,
+    TriggerSchedule,
     check_schedule,
 )
 
+# The requests that name an existing schedule.
+_ScheduleRequest = (
+    BackfillSchedule
+    | DeleteSchedule
+    | GetSchedule
+    | PauseSchedule
+    | ResumeSchedule
+    | TriggerSchedule
+)
 # The commands that must pass through `admitted`.
 WITH_TIMINGS = (PutSchedule, DeclareSchedules, DeclareRelease, DeclareWorker)
 # Bounds the search for due times in one command, in the steps that `Effort` counts. It is enough
@@ -81,8 +94,10 @@ def _check(
     existing = state.memory(Schedules).by_name.get(put.name)
     if existing is not None and existing.timing._replace(anchor=timing.anchor) == timing:
         return  # The timing is unchanged.
-    if effort.steps >= STEPS_MAX or timing.following(wall, effort):
-        return
+    if effort.steps >= STEPS_MAX:
+        return  # The command has used up its budget for searching.
+    if timing.following(wall, effort):
+        return  # The schedule has a future due time.
     reason = timing.why_never(wall, effort)
     if reason:
         raise ValueError(reason)
@@ -90,7 +105,7 @@ def _check(
         raise ValueError("end: the schedule is never due between now and its end. Give a later end")
 
 
-def by_name(state: State, message: Any, scope: KeyScope) -> Refusal | None:
+def by_name(state: State, message: _ScheduleRequest, scope: KeyScope) -> Refusal | None:
     """Allows a request about an existing schedule if the scope covers the schedule's queue."""
     schedule = state.memory(Schedules).by_name.get(message.name)
     if schedule is None or not scope.covers(schedule.queue):

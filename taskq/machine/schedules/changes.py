@@ -115,7 +115,7 @@ def changed(state: State, command: PutSchedule, app: str) -> Schedule | None:
         timing = timing._replace(anchor=schedule.timing.anchor)
     if timing != schedule.timing:
         schedule.timing = timing
-        schedule.begin_anew(state.wall)
+        schedule.reset_plan(state.wall)
     if schedule == existing:
         stored_template = state.memory(Schedules).template(command.name)
         if stored_template == _template(command):
@@ -142,7 +142,7 @@ def pause_schedule(state: State, command: PauseSchedule) -> Done | Refusal:
         return not_found(command.name)
     schedule.paused = True
     schedule.note = command.note
-    schedule.begin_anew(state.wall)
+    schedule.reset_plan(state.wall)
     state.memory(Schedules).revise(schedule)
     return Done()
 
@@ -155,7 +155,7 @@ def resume_schedule(state: State, command: ResumeSchedule) -> Done | Refusal:
     if schedule.paused:
         schedule.paused = False
         schedule.note = ""
-        schedule.begin_anew(state.wall)
+        schedule.reset_plan(state.wall)
         state.memory(Schedules).revise(schedule)
     return Done()
 

@@ -43,7 +43,7 @@ class _ScheduleTally(Tally):
         """Counts one stored record."""
         if key.startswith(ROSTER):
             return  # Rosters need no check, because running workers recreate a missing roster.
-        name = key[1:]
+        name = key[1:]  # The first byte identifies the kind of record.
         if key == COUNTS:
             self._stored_counts = unpack(record)[:2]
         elif key.startswith(APP):

@@ -17,7 +17,7 @@ from taskq import levels
 from taskq.commands import CancelTask, SubmitTask
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.flow.enqueue import enqueue_one
-from taskq.machine.flow.repeats import task_behind
+from taskq.machine.flow.repeats import task_of_submit
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.due import NEVER
@@ -102,7 +102,7 @@ def _run(state: State, schedule: Schedule, due: int) -> None:
         return
     task_id = _available_id(state, schedule, run_id(schedule.name, due))
     if overlaps and not state.tasks.knows(task_id):
-        # Under the remaining overlap policy, the new task replaces the previous task.
+        # Under the overlap policy "cancel", the new task replaces the previous task.
         cancel_task(state, CancelTask(previous))
     answer = _submit(state, schedule, task_id, due)
     if isinstance(answer, Triggered):
@@ -184,7 +184,7 @@ def _available_id(state: State, schedule: Schedule, task_id: bytes) -> bytes:
     fallback_id = keyed_id(f"/schedules/{schedule.name}", task_id)
     if state.tasks.knows(fallback_id):
         return fallback_id
-    other = task_behind(state, task_id) if state.tasks.knows(task_id) else None
+    other = task_of_submit(state, task_id) if state.tasks.knows(task_id) else None
     is_taken = other is not None and other.queue != schedule.queue
     # The other task may be this schedule's own run, from before the schedule changed its queue.
     if is_taken and task_id not in schedule.recent:

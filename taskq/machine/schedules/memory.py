@@ -41,7 +41,7 @@ LATE_MS = 5_000
 # The number of records that are read at a time during startup.
 _SCAN_COUNT = 1_000
 # Templates up to this size are cached. They take less memory than the `Schedule` itself.
-_KEPT_SIZE_MAX = 256
+_CACHED_SIZE_MAX = 256
 
 
 @dataclass(slots=True)
@@ -59,7 +59,7 @@ class Schedule:
     grace_ms: int = 0
     app: str = ""  # The app that declares the schedule. Empty if a client created it directly.
     size: int = 0  # The size of the template.
-    revision: int = 0  # Changes with each change by a client. It is unique across schedules.
+    revision: int = 0  # Increases whenever a client edits the schedule. Never reused.
     paused: bool = False
     note: str = ""  # The reason for the pause.
 
@@ -92,7 +92,7 @@ class Schedule:
             return 0
         return max(wall - self.due - self.jitter_ms, 0)
 
-    def begin_anew(self, wall: int) -> None:
+    def reset_plan(self, wall: int) -> None:
         """Makes the schedule unplanned. The leader will compute the first due time after `wall`."""
         self.since = max(self.since, wall)
         self.planned = False
@@ -173,7 +173,7 @@ class Schedules:
         self._cache_template(name, record)
 
     def _cache_template(self, name: str, record: bytes) -> None:
-        if len(record) <= _KEPT_SIZE_MAX:
+        if len(record) <= _CACHED_SIZE_MAX:
             self._templates[name] = record
         else:
             self._templates.pop(name, None)

@@ -30,7 +30,7 @@ JUMP_MS = 60_000
 # The leader polls the planner at least this often while any schedule exists.
 LOOK_MS = 1_000
 # A longer gap between two polls is taken to mean that the clock was set forward.
-LOOK_GAP_MS = 5 * LOOK_MS
+POLL_GAP_MS = 5 * LOOK_MS
 # The missed due times of a cron expression must be counted one by one. Counting stops here.
 MISSED_COUNT_MAX = 1_000
 # The maximum number of schedules that one call of `plan` reviews.
@@ -47,7 +47,7 @@ class Planner:
         # The name of the last reviewed schedule. "" starts a review, and None means it is finished.
         self._reviewed: str | None = ""
         # The latest revision of any schedule when this node became the leader.
-        self._inherited = 0
+        self._inherited_revision = 0
         # The time of the last poll.
         self._wall = 0
         # The latest clock adjustment that the state had recorded at the last poll.
@@ -58,13 +58,13 @@ class Planner:
     def begin(self, state: State) -> None:
         """Starts a review of all schedules. Called when this node becomes the leader."""
         self._reviewed = ""
-        self._inherited = state.memory(Schedules).revision
+        self._inherited_revision = state.memory(Schedules).revision
 
     def next_wake(self, state: State, wall: int) -> int:
         """Checks for changes of the clock, and returns when `plan` next has work, or `NEVER`."""
         if wall < self._wall or state.wall_moved != self._wall_moved:
             self._reviewed = ""
-        if wall - self._wall > LOOK_GAP_MS:
+        if wall - self._wall > POLL_GAP_MS:
             self._jump_ms = wall - self._wall - LOOK_MS
         self._wall = wall
         self._wall_moved = state.wall_moved
@@ -78,7 +78,7 @@ class Planner:
         """Returns the command to propose now, or None. The command is sized for one log entry."""
         if self.next_wake(state, wall) > wall:
             return None
-        batch = _Batch(wall, self._inherited, self._jump_ms)
+        batch = _Batch(wall, self._inherited_revision, self._jump_ms)
         if self._reviewed is not None:
             self._review_some(state, self._reviewed, batch)
         for schedule in state.memory(Schedules).awake(wall):
@@ -102,17 +102,17 @@ class Planner:
 
 
 class _Batch:
-    """Collects the firings of one command. `Planner` explains `inherited` and `jump_ms`."""
+    """Collects the firings of one command. `Planner.__init__` explains the arguments."""
 
-    def __init__(self, wall: int, inherited: int, jump_ms: int) -> None:
+    def __init__(self, wall: int, inherited_revision: int, jump_ms: int) -> None:
         self.wall = wall
-        self._inherited = inherited
+        self._inherited_revision = inherited_revision
         self._jump_ms = jump_ms
         self.firings: list[Firing] = []
         self._size = 0  # The bytes of the tasks to submit.
         self.effort = Effort()
-        # The cached results of `_outage`, by its arguments.
-        self._outages: dict[tuple[Timing, int, int], tuple[int, int]] = {}
+        # The cached results of `_overdue_times`, by its arguments.
+        self._overdue_cache: dict[tuple[Timing, int, int], tuple[int, int]] = {}
 
     @property
     def is_full(self) -> bool:
@@ -146,7 +146,7 @@ class _Batch:
         within that jump must not count as overdue.
         """
         age_ms = self.wall - schedule.since
-        jumped_forward = age_ms > JUMP_MS and schedule.revision > self._inherited
+        jumped_forward = age_ms > JUMP_MS and schedule.revision > self._inherited_revision
         jumped_back = age_ms < -JUMP_MS
         if jumped_forward and 0 <= age_ms - self._jump_ms <= JUMP_MS:
             return schedule.since + self._jump_ms
@@ -162,32 +162,32 @@ class _Batch:
         if schedule.catch_up == "all" or schedule.late_ms(wall) <= schedule.grace_ms:
             return _firing(schedule, effort, since=due, run=due)
         if schedule.catch_up == "last":
-            last, count = self._outage(schedule.timing, due, wall)
+            last, count = self._overdue_times(schedule.timing, due, wall)
             return _firing(schedule, effort, since=last, run=last, missed=count - 1)
         # Otherwise, drop all due times whose grace period is over.
-        last, count = self._outage(schedule.timing, due, wall - schedule.grace_ms - 1)
+        last, count = self._overdue_times(schedule.timing, due, wall - schedule.grace_ms - 1)
         return _firing(schedule, effort, since=last, missed=count)
 
-    def _outage(self, timing: Timing, first: int, until: int) -> tuple[int, int]:
+    def _overdue_times(self, timing: Timing, first: int, until: int) -> tuple[int, int]:
         """Returns the last due time between `first` and `until`, and the number of due times."""
         if timing.every_ms is not None:
             end = min(until, timing.end or until)
             steps = (end - first) // timing.every_ms
             return first + steps * timing.every_ms, steps + 1
         key = timing, first, until
-        if key not in self._outages:
+        if key not in self._overdue_cache:
             passed = takewhile(lambda due: due <= until, timing.times(first, self.effort))
             times = list(islice(passed, MISSED_COUNT_MAX))
             last = times[-1]
             if len(times) == MISSED_COUNT_MAX:
                 last = timing.latest(last, until, self.effort)
-            self._outages[key] = last, len(times)
-        return self._outages[key]
+            self._overdue_cache[key] = last, len(times)
+        return self._overdue_cache[key]
 
 
 def _correction(schedule: Schedule, effort: Effort, wall: int) -> Firing | None:
     """Returns a firing that corrects a wrong due time, or None. The firing submits no task."""
-    if schedule.since > wall + JUMP_MS:
+    if schedule.since > wall + JUMP_MS:  # The clock was set back.
         return _firing(schedule, effort, since=wall)
     timing = schedule.timing
     since = schedule.since

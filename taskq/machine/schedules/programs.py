@@ -208,7 +208,7 @@ class Program:
     certain: bool = True  # False if it became current with `Standing.UNCERTAIN`.
     workers: list[bytes] = field(default_factory=list)  # Its workers. Some may have stopped.
 
-    def encode(self) -> list[Any]:
+    def encode(self) -> list[object]:
         """Returns the fields that are stored in `AppRecord.programs`."""
         owners = [[name, *self.owners[name]] for name in sorted(self.owners)]
         current = [self.current, self.started, self.certain, self.workers]
@@ -285,7 +285,7 @@ class Program:
             is_deploy = has_just_started and roster.is_local(command.worker_id)
             return Standing.NEW if is_deploy else Standing.EARLIER
         is_running = any(roster.is_declaring(state, worker_id) for worker_id in self.workers)
-        if is_running or not any(command.worker_id):
+        if is_running or not is_from_worker(command):
             return Standing.EARLIER
         return Standing.NEW if is_later else Standing.RETURNED
 
@@ -318,7 +318,7 @@ class Program:
         if _is_new_code(state, command, known, current):
             return Standing.NEW
         workers_are_gone = bool(self.workers) and not any(map(state.workers.find, self.workers))
-        if workers_are_gone and any(command.worker_id):
+        if workers_are_gone and is_from_worker(command):
             return Standing.UNCERTAIN
         return Standing.EARLIER
 
@@ -348,7 +348,7 @@ class Program:
             self.current = declared_id
             self.version = command.version
             self.certain = standing is not Standing.UNCERTAIN
-        if declared_id == self.current and any(command.worker_id):
+        if declared_id == self.current and is_from_worker(command):
             others = [worker_id for worker_id in self.workers if worker_id != command.worker_id]
             alive = [worker_id for worker_id in others if state.workers.find(worker_id)]
             self.workers = [*alive, command.worker_id][-WORKER_COUNT_MAX:]
@@ -415,6 +415,11 @@ class Process:
                 return True
         queues = release.queues if release else map(mark, known_queues)
         return mark(queue) not in self._queues and not self._queues.issubset(queues)
+
+
+def is_from_worker(command: Deploy) -> bool:
+    """Returns whether a worker sent the command. Other senders use a worker id of all zeros."""
+    return any(command.worker_id)
 
 
 def release_id(command: Deploy) -> bytes:

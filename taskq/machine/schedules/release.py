@@ -36,6 +36,7 @@ from taskq.machine.schedules.programs import (
     Program,
     Standing,
     is_another_program,
+    is_from_worker,
     is_taken,
     load_app,
     mark,
@@ -126,7 +127,7 @@ def declare_worker(state: State, command: DeclareWorker) -> Declared | Refusal:
     known = load_app(state, command.app)
     rosters = state.memory(Schedules).rosters
     roster = rosters.load(command.app)
-    if any(command.worker_id) and command.worker_id in roster.withdrawn:
+    if is_from_worker(command) and command.worker_id in roster.withdrawn:
         return unchanged  # This delayed command was sent before the worker began to stop.
     if command.stopping:
         if known is not None:
@@ -155,7 +156,7 @@ class _Declaration:
         self._known = known  # The app's stored record, or None for a new app.
         self._schedules = state.memory(Schedules)
         self._release = release_id(command)
-        self._puts = puts_of(command)
+        self._puts = puts_of(command)  # The declared schedules.
         # Schedule name -> the module that defines the schedule.
         self._modules = dict(zip((put.name for put in self._puts), command.modules, strict=True))
         self._process = Process(command)
@@ -167,11 +168,12 @@ class _Declaration:
         self._declared: set[int] = set()
         # The marks in `_declared` that come from newer groups, whose definitions take precedence.
         self._overruled: set[int] = set()
-        if state.runs(levels.RUNNING_CODE) and any(command.worker_id):
+        if state.runs(levels.RUNNING_CODE) and is_from_worker(command):
             self._join()
         # The releases that `taskq up` has run, if it started this worker.
         self._replaced_releases = self._roster.replaced_releases(command.worker_id)
         self._program, self._others = self._choose(_programs(state, command, known))
+        # Whether the declared release is newer or older than the current release.
         self._standing = self._program.standing(state, command, self._roster)
 
     def _join(self) -> None:
@@ -200,6 +202,7 @@ class _Declaration:
             else:
                 others.append(program)
         if len(others) >= PROGRAM_COUNT_MAX:
+            # Make space by forgetting the programs that have no schedules.
             others = [program for program in others if program.owners]
         return merged(own), others
 
@@ -284,15 +287,17 @@ class _Declaration:
             return []
         if self._standing is Standing.UNCERTAIN and self._program.current and stored:
             return rolled_back
-        if self._standing is Standing.CURRENT and any(self._command.worker_id):
+        if self._standing is Standing.CURRENT and is_from_worker(self._command):
             return self._warning(_SAME_CODE, list(filter(self._is_of_this_release, stored)))
         return []
 
     def _is_of_this_release(self, name: str) -> bool:
+        """Returns whether a stored schedule was last declared by the sender's release."""
         owner = self._program.owners.get(name)
         return owner is not None and owner.release == self._release
 
     def _is_overruled(self, put: PutSchedule) -> bool:
+        """Returns whether a newer group of the same release has defined this schedule."""
         return mark(put.name) in self._overruled and self._is_of_this_release(put.name)
 
     @cached_property
@@ -352,7 +357,7 @@ class _Declaration:
             # The same code has declared the schedule before, so it must depend on settings. These
             # may differ between workers, so only `taskq schedules sync` may delete the schedule.
             has_task = mark(_task_of(self._schedules.by_name[name])) in self._marks
-            is_sync = not any(self._command.worker_id)
+            is_sync = not is_from_worker(self._command)
             if has_task and is_sync and self._program.certain:
                 return Fate.DELETED
             return Fate.UNCERTAIN

@@ -205,6 +205,7 @@ class Roster:
         return len(list(self.live_groups(state))) < stored_count
 
     def _is_full(self) -> bool:
+        """Returns whether the number of groups, or the size of any group, is at its maximum."""
         sizes = [len(group.workers) for group in self.groups if group.workers]
         return len(sizes) == GROUP_COUNT_MAX or WORKER_COUNT_MAX in sizes
 

@@ -98,7 +98,7 @@ def _split(version: str) -> _Parts:
     return _Parts(prefix.removesuffix("v"), number, commits)
 
 
-def _pep_440_rank(version: str) -> tuple[Any, ...] | None:
+def _pep_440_rank(version: str) -> tuple[object, ...] | None:
     """Returns a sort key for a PEP 440 version, or None if the version has another form."""
     match = _PEP_440.fullmatch(version)
     if match is None:

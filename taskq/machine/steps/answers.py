@@ -30,7 +30,7 @@ from taskq.machine.live.state import State
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.steps.memory import Workflows
-from taskq.machine.steps.records import SIGNAL, StepsHead, StoredStep, name_key, timer_rest
+from taskq.machine.steps.records import SIGNAL, StepsHead, StoredStep, name_key, timer_key_suffix
 from taskq.machine.steps.signals import awaits_redrive, is_unread, was_dropped
 from taskq.machine.steps.waking import wake_if_reached
 from taskq.machine.store.task import COMPLETED, DEAD, Task, no_task, shown
@@ -39,6 +39,9 @@ from taskq.messages.keyed_ids import keyed_id
 from taskq.messages.mailbox import RECEIVER_DEAD, Answer, ReadAnswer
 from taskq.messages.steps import SEPARATOR, StepOutcome, answer_name
 from taskq.results import TaskState
+
+# A workflow that waits for an answer, stored as [task id, `StepsHead.origin`, timer position].
+Asker = list[Any]
 
 FAILED: Final[str] = StepOutcome.FAILED.value
 # A reserved receipt name. This receipt records which workflow died while holding a unique key.
@@ -54,11 +57,11 @@ _SIGNAL_POSITION: Final = re.compile(r"([0-9]{1,18})\)\Z")
 # --- receipts -------------------------------------------------------------------------------------
 
 
-def keep_receipt(state: State, owner: bytes, name: str, *fields: Any) -> None:
+def keep_receipt(state: State, owner: bytes, name: str, *fields: object) -> None:
     """Creates or updates the receipt for the signal `name`. `owner` is a task id or a unique key.
 
     Receipts are stored among the ids of deleted tasks, which also expire after the repeat window.
-    A receipt's note begins with its own id, which distinguishes it from the note of a task.
+    Each such id can carry some bytes, its *note*. Only a receipt's note begins with its own id.
     """
     digest = _digest(owner, name)
     ids = state.tasks.forgotten_ids
@@ -244,8 +247,8 @@ def note_outcome(state: State, task_id: bytes, signal: StoredStep) -> None:
     state.memory(Workflows).asks += [(task_id, signal.name, asker) for asker in signal.askers]
 
 
-def open_ask(state: State, asker: Any) -> StoredStep | None:
-    """Returns the timer of an element of `StoredStep.askers`, or None if it no longer waits."""
+def open_ask(state: State, asker: Asker) -> StoredStep | None:
+    """Returns an asker's timer, or None if the asker is no longer waiting."""
     task_id, origin, position = asker
     memory = state.memory(Workflows)
     head = memory.read_head(task_id)
@@ -254,7 +257,7 @@ def open_ask(state: State, asker: Any) -> StoredStep | None:
     return memory.step_at(task_id, position)
 
 
-def tell_askers(state: State) -> None:
+def notify_askers(state: State) -> None:
     """Stores final outcomes in the timers of the asking workflows, and resumes those workflows."""
     memory = state.memory(Workflows)
     asks = memory.asks
@@ -266,12 +269,12 @@ def tell_askers(state: State) -> None:
         answer = find_answer(state, task_id, name)
         if isinstance(answer, Refusal):
             answer = Answer(task_id, FAILED, error="it was deleted")
-        asker_id = asker[0]
+        asker_id, _, _ = asker
         if not is_final(state, answer, asker_id):
             continue
         head = memory.find_head(state, asker_id)
         if head is not None:
-            memory.timers[timer.due_clock].remove(timer.due_ms, timer_rest(head.id, timer))
+            memory.timers[timer.due_clock].remove(timer.due_ms, timer_key_suffix(head.id, timer))
             memory.resolve(state, head, timer, _with_answer(state, head, timer, answer))
             head.told += 1
             wake_if_reached(state, head)

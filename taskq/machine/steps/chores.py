@@ -232,7 +232,7 @@ def _drop(state: State, head: StepsHead) -> bool:
     head.read_signals = None
     cancellation_count = 1 if head.cancel else 0
     if state.runs(levels.SIGNAL_BACKLOG) and head.count == head.signal_count + cancellation_count:
-        _keep_backlog(state, head)
+        _note_skippable_positions(state, head)
     _restore_undos(state, head)
     wake(state, head)
     return True
@@ -335,7 +335,7 @@ def _note_read(head: StepsHead, signal: StoredStep) -> None:
         head.read_since = head.generation
 
 
-def _keep_backlog(state: State, head: StepsHead) -> None:
+def _note_skippable_positions(state: State, head: StepsHead) -> None:
     """Records the positions that later scans can skip, after a drop that has kept only signals."""
     if not head.kept_to:
         head.read_to = {}

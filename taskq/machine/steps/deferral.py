@@ -87,7 +87,8 @@ def _outlasting(children: list[str]) -> str:
 def _why_deferred(state: State, task: Task, head: StepsHead) -> str:
     """Returns the words that follow "Its cancellation is deferred", or an empty string."""
     is_waiting = bool(task.steps & SUSPENDED) or is_backing_off(task)
-    if head.wanted_ended or not is_waiting:
+    awaits_children = head.wanted_ended > 0
+    if awaits_children or not is_waiting:
         children = _shielded_children(state, head)
         if children:
             return f"while it waits for {_listed(children)}"
@@ -126,7 +127,10 @@ def _shielded_children(state: State, head: StepsHead) -> list[str]:
         if child is None or SHIELDED_HEADER not in child.headers:
             continue
         step = memory.step_at(head.id, memory.position_at(key))
-        if step is None or 0 < head.cancel_point < step.made:
+        if step is None:
+            continue
+        is_compensation = 0 < head.cancel_point < step.made
+        if is_compensation:
             continue
         kind = "task" if step.name == child.name else child.name
         descriptions.append((step.made, f'"{step.name}" ({kind} {shown(child.id)})'))

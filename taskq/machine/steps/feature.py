@@ -78,7 +78,7 @@ _NOTHING_DUE: Final = NEVER, NEVER
 # that it dropped become valid again, unless they have been replaced.
 _FATAL_RUNS_MAX: Final = 100
 # How much longer the id of a deleted task stays reserved if its steps still exist.
-_KEPT_MS: Final = 10_000
+_ID_RESERVATION_MS: Final = 10_000
 
 
 def _next_due(state: State) -> tuple[int, int]:
@@ -114,7 +114,7 @@ def _settle(state: State) -> None:
     if memory.has_new_chores:
         do_chores(state)
     store_ends(state)
-    answers.tell_askers(state)
+    answers.notify_askers(state)
     memory.save(state)
 
 
@@ -297,7 +297,7 @@ def _keep_until_erased(state: State, task_id: bytes) -> bool:
     is_idle = memory.erasures.next() == NEVER and memory.chores.next() == NEVER
     if is_idle or memory.read_head(task_id) is None:
         return False
-    state.tasks.forgotten_ids.due.add(state.elapsed + _KEPT_MS, task_id)
+    state.tasks.forgotten_ids.due.add(state.elapsed + _ID_RESERVATION_MS, task_id)
     return True
 
 

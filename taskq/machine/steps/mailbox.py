@@ -39,8 +39,15 @@ from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.flow.enqueue import enqueue_one, was_displaced
 from taskq.machine.flow.lines.slots import keepers_from, why_no_slot
-from taskq.machine.flow.repeats import look_again
-from taskq.machine.flow.unique import Hold, find_hold, key_in, key_is_taken, living_hold, outlast
+from taskq.machine.flow.repeats import schedule_check
+from taskq.machine.flow.unique import (
+    Hold,
+    extend_ttl,
+    find_hold,
+    key_in,
+    key_is_taken,
+    unexpired_hold,
+)
 from taskq.machine.live.state import State
 from taskq.machine.reads.queries import has_given_up
 from taskq.machine.records.record import pack, unpack
@@ -98,7 +105,12 @@ def deliver(
     if earlier:
         keep_key(state, earlier, name)
         return Signalled(_reader_of(state, queue, name, earlier), known=True)
-    receiver = asked_before or _why_not_yet(state, key) or _addressee(state, command)
+    receiver: bytes | Refusal = asked_before
+    if not asked_before:
+        refusal = _why_not_yet(state, key)
+        if refusal is not None:
+            return refusal
+        receiver = _addressee(state, command)
     if isinstance(receiver, Refusal):
         return receiver
     start = pack(*command.start) if command.start else b""
@@ -170,12 +182,12 @@ def _receiver(
 ) -> bytes | Refusal:
     """Returns the id of the task that should receive a signal, submitting `new_task` if needed."""
     key = key_in(new_task.queue, new_task.terms["unique"])
-    hold = living_hold(state, key)
+    hold = unexpired_hold(state, key)
     draft = Draft(list(new_task))
     if hold is not None:
         task_id = hold.holder if _is_for_holder(state, hold, signal) else hold.successor
         if task_id:
-            outlast(state, key, hold, draft)
+            extend_ttl(state, key, hold, draft)
             return task_id
     else:
         refusal = _why_dead(state, key, signal)
@@ -249,8 +261,9 @@ def _keep_receiver(state: State, key: bytes, name: str, task_id: bytes) -> None:
 def _earlier_receiver(state: State, key: bytes, name: str) -> bytes:
     """Returns the id of the task that has already received this signal, or empty bytes."""
     receipt = answers.find_receipt(state, key, name)
-    if receipt and _still_counts(state, *receipt):
-        return bytes(receipt[0])
+    if receipt and _is_duplicate(state, *receipt):
+        receiver_id, _, _ = receipt
+        return bytes(receiver_id)
     hold = find_hold(state, key)
     if hold is not None:
         for task_id in (hold.holder, hold.newest):
@@ -265,7 +278,7 @@ def _knows(state: State, task_id: bytes, name: str) -> bool:
     return head is not None and waking.knows_signal(state, head, name)
 
 
-def _still_counts(state: State, task_id: bytes, name: str, since_ms: int) -> bool:
+def _is_duplicate(state: State, task_id: bytes, name: str, since_ms: int) -> bool:
     """Returns whether sending a signal again still counts as a duplicate.
 
     Duplicates are recognized for a period called the repeat window. An answer may take days, so the
@@ -299,12 +312,12 @@ def keep_longer(state: State, digest: bytes) -> bool:
         return False
     # The cases are the receipts of `_keep_receiver`, `note_end` and `set_handing_tasks`.
     match answers.fields_of(state, digest):
-        case [bytes(task_id), str(name), int(since)] if _still_counts(state, task_id, name, since):
-            look_again(state, digest, since)
+        case [bytes(task_id), str(name), int(since)] if _is_duplicate(state, task_id, name, since):
+            schedule_check(state, digest, since)
         case [bytes(task_id), int(since)] if _is_dead(state, task_id):
-            look_again(state, digest, since)
+            schedule_check(state, digest, since)
         case [list()] as receipt if _handing(state, receipt):
-            look_again(state, digest, state.elapsed)
+            schedule_check(state, digest, state.elapsed)
         case _:
             return False
     return True
@@ -322,11 +335,11 @@ def deliver_from_run(state: State, command: DeliverFromRun) -> Signalled | Refus
     if lease is None:
         return stale(state, command.sender)
     earlier_receiver = b""
-    asker: list[Any] | Refusal = []
+    asker: answers.Asker | Refusal = []
     if command.ask is not None:
         timer = Timer(*command.ask)
         earlier_receiver = _unanswered_receiver(state, command.sender, timer)
-        asker = _add_asker(state, command, timer)
+        asker = _start_ask_timer(state, command, timer)
     if isinstance(asker, Refusal):
         return asker
     reply = deliver(state, command, earlier_receiver)
@@ -341,7 +354,7 @@ def deliver_from_run(state: State, command: DeliverFromRun) -> Signalled | Refus
     waking.admit_receiver(state, state.leases.task_of(lease), reply.task_id)
     if asker:
         name = command.name + SEPARATOR + command.key
-        refusal = _note_asker(state, reply.task_id, name, asker)
+        refusal = _register_asker(state, reply.task_id, name, asker)
         if refusal is not None:
             return refusal
     return reply
@@ -359,24 +372,26 @@ def _unanswered_receiver(state: State, sender: bytes, timer: Timer) -> bytes:
     return bytes.fromhex(step.child_name)  # See `_note_receiver`.
 
 
-def _note_receiver(state: State, asker: list[Any], receiver: bytes) -> None:
+def _note_receiver(state: State, asker: answers.Asker, receiver: bytes) -> None:
     """Stores the receiver's id in the asker's timer, whose `child_name` is still unused."""
     _change_timer(state, asker, child_name=receiver.hex())
 
 
-def _change_timer(state: State, asker: list[Any], **fields: Any) -> None:
+def _change_timer(state: State, asker: answers.Asker, **fields: object) -> None:
     """Updates fields of an asker's timer, if the timer is still waiting."""
     memory = state.memory(Workflows)
     timer = answers.open_ask(state, asker)
     if timer is None:
         return
-    asker_id = asker[0]
+    asker_id, _, _ = asker
     head = memory.find_head(state, asker_id)
     if head is not None:
         memory.change(state, head, timer, **fields)
 
 
-def _add_asker(state: State, command: DeliverFromRun, timer: Timer) -> list[Any] | Refusal:
+def _start_ask_timer(
+    state: State, command: DeliverFromRun, timer: Timer
+) -> answers.Asker | Refusal:
     """Starts the timer with which the sender waits for an answer.
 
     Returns an element for `StoredStep.askers`, or an empty list if the timer has already ended.
@@ -415,11 +430,14 @@ def _why_deadlock(state: State, command: DeliverFromRun) -> Refusal | None:
     return None
 
 
-def _note_asker(state: State, task_id: bytes, name: str, asker: list[Any]) -> Refusal | None:
+def _register_asker(
+    state: State, task_id: bytes, name: str, asker: answers.Asker
+) -> Refusal | None:
     """Adds an asker to a signal, or schedules its notification if the outcome is already final."""
     memory = state.memory(Workflows)
     answer = answers.find_answer(state, task_id, name)
-    if isinstance(answer, Refusal) or answers.is_final(state, answer, asker_id=asker[0]):
+    asker_id, _, _ = asker
+    if isinstance(answer, Refusal) or answers.is_final(state, answer, asker_id):
         memory.asks.append((task_id, name, asker))
         return None
     signal = memory.find_step(answer.task_id, name_key(answer.task_id, name, SIGNAL))
@@ -433,7 +451,7 @@ def _note_asker(state: State, task_id: bytes, name: str, asker: list[Any]) -> Re
     return None
 
 
-def _set_askers(state: State, task_id: bytes, name: str, askers: list[Any]) -> None:
+def _set_askers(state: State, task_id: bytes, name: str, askers: list[answers.Asker]) -> None:
     """Stores a signal's askers, and points their timers to the task that has the signal."""
     memory = state.memory(Workflows)
     signal = memory.find_step(task_id, name_key(task_id, name, SIGNAL))
@@ -514,7 +532,7 @@ def _begin_handing_on(state: State, key: bytes, task: Task, head: StepsHead) -> 
         if first and first.start and NewTask(*unpack(first.start)).id == head.id:
             memory.change(state, head, first, start=b"")
     if hold and hold.kept_until:
-        return
+        return  # The option `unique_for` still forbids another task with this key.
     task_ids = backlog.release(state, head)
     if head.start_count:
         head.hands_on = True

@@ -38,7 +38,7 @@ from taskq.machine.steps.records import (
     signal_read_by,
     size_of,
     step_key,
-    timer_rest,
+    timer_key_suffix,
 )
 from taskq.machine.store.counters import StepCounts
 from taskq.machine.store.task import BY_ELAPSED, BY_WALL, HAS_STEPS, Task
@@ -203,7 +203,7 @@ class Workflows:
         view.create(STEP + head.id + position, encode_step(step))
         view.create(name_key(head.id, step.name, step.kind), position)
         if not step.outcome and step.kind == TIMER:
-            self.timers[step.due_clock].add(step.due_ms, timer_rest(head.id, step))
+            self.timers[step.due_clock].add(step.due_ms, timer_key_suffix(head.id, step))
         elif not step.outcome and step.child_id is not None:
             view.create(child_key(head.id, step.child_id), position)
             head.open_children += 1
@@ -244,7 +244,7 @@ class Workflows:
         self.view.delete(step_key(head.id, position))
         self.view.delete(name_key(head.id, step.name, step.kind))
         if not step.outcome and step.kind == TIMER:
-            self.timers[step.due_clock].remove(step.due_ms, timer_rest(head.id, step))
+            self.timers[step.due_clock].remove(step.due_ms, timer_key_suffix(head.id, step))
         self._close_child(head, step)
         _count_step(state, head, step, sign=-1)
         if head.turn_note_count and is_turn_note(step.kind, step.name):

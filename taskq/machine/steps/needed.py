@@ -24,7 +24,7 @@ from typing import Final
 from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.flow.lines.memory import Flow
-from taskq.machine.flow.questions import tasks_ahead, what_holds
+from taskq.machine.flow.questions import tasks_ahead, why_waiting
 from taskq.machine.flow.unique import find_hold, holder_before, key_in
 from taskq.machine.live.scope import KeyScope, covers
 from taskq.machine.live.state import State
@@ -185,7 +185,7 @@ def _may_start(state: State, task: Task, queues: Collection[str]) -> bool:
     """Returns whether a worker that serves these queues may claim the task ahead of others."""
     if task.state != READY or task.queue not in queues or state.queues.of(task).paused:
         return False
-    return what_holds(state, task) is None and _first_in_lane(state, task) == task.id
+    return why_waiting(state, task) is None and _first_in_lane(state, task) == task.id
 
 
 def _first_in_lane(state: State, task: Task) -> bytes:

@@ -13,7 +13,7 @@ In this table, `<id>` is the workflow's task id, and "8" marks an integer of 8 b
     H <id> n <name>             the position of the step with this name
     H <id> s <name/key>         the position of a signal, then of the step that has read it, if any
     H <id> c <child's id>       the position of an open child's step
-    H <id> k <hash>             the workflow has had, and dropped, the signal with this hash
+    H <id> k <hash>             a signal with this hash was received and later dropped
     H <id> o <number 8>         the hash of a dropped signal; the oldest has the lowest number
     Y <id> <position 8>         a step
     V <due 8> <id> <made 8>     an open timer that is due at a cluster time
@@ -229,7 +229,7 @@ class StepsHead:
         self.passed = 0
         # The number of signals that are marked as read (`signals.py`).
         self.read_count = 0
-        # Whether those marks are complete.
+        # Whether those marks are complete: `UNKNOWN`, `SEARCHING` or `KNOWN`.
         self.reads = UNKNOWN
         # The hashes of dropped signals have the numbers in `range(key_low, key_high)`.
         self.key_low = 0
@@ -419,6 +419,6 @@ def age_key(task_id: bytes, number: int) -> bytes:
     return HEAD + task_id + b"o" + keys.u64(number)
 
 
-def timer_rest(task_id: bytes, step: StoredStep) -> bytes:
+def timer_key_suffix(task_id: bytes, step: StoredStep) -> bytes:
     """Returns the part of a timer's key that follows the due time."""
     return task_id + keys.u64(step.made)

@@ -20,7 +20,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from taskq.machine.flow.lines.traffic import is_kept_back
-from taskq.machine.flow.room import Bound, why_passed
+from taskq.machine.flow.room import Bound, why_exceeded
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
@@ -35,9 +35,9 @@ from taskq.messages.flow import NewTask
 _PAUSE_MS_MIN: Final = 20
 _PAUSE_MS_MAX: Final = 1_000
 # How long capacity is reserved for a resumed parent, whose queue may have no worker.
-_KEPT_MS: Final = 10_000
+_RESERVATION_MS: Final = 10_000
 # The maximum number of parents that one poll examines.
-_SEEN_MAX: Final = 200
+_PARENTS_PER_POLL_MAX: Final = 200
 
 
 class _Parent(NamedTuple):
@@ -77,7 +77,7 @@ def poll_waiting_lists(state: State, limit: int) -> int:
     count = 0
     while count < limit and polls.next() <= state.elapsed:
         (due,) = polls.take(state.elapsed, 1)
-        count += 1 + _poll(state, due.rest, min(limit - count, _SEEN_MAX))
+        count += 1 + _poll(state, due.rest, min(limit - count, _PARENTS_PER_POLL_MAX))
         state.step_counts.is_changed = True
     return count
 
@@ -93,10 +93,10 @@ def _poll(state: State, packed_bound: bytes, count_max: int) -> int:
     reserved_size = 0
     examined_count = 0
     start = list_key + keys.u64(oldest)
-    is_exceeded = why_passed(state, bound) is not None
+    is_exceeded = why_exceeded(state, bound) is not None
     candidates = [] if is_exceeded else view.scan(list_key, start, count_max)
     for key, record in candidates:
-        if why_passed(state, bound, reserved_count, reserved_size):
+        if why_exceeded(state, bound, reserved_count, reserved_size):
             break
         examined_count += 1
         stored = _Parent(*unpack(record))
@@ -131,7 +131,7 @@ def _offer_capacity(state: State, task_id: bytes, parent: _Parent) -> _Parent | 
     is_still_waiting = task.steps & SUSPENDED and task.token == parent.token and head.wanted_told
     if is_still_waiting:
         wake(state, memory.head_of(state, task))
-        parent = parent._replace(kept_until=state.elapsed + _KEPT_MS, last=head.last)
+        parent = parent._replace(kept_until=state.elapsed + _RESERVATION_MS, last=head.last)
         task = state.tasks.load(task_id) or task  # `wake` has changed the stored task.
     can_run = task.state == LEASED or (task.state == READY and not is_kept_back(state, task))
     has_reservation = head.last == parent.last and state.elapsed < parent.kept_until

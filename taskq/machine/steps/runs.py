@@ -5,6 +5,8 @@ results, children and timers. `PutSteps` only stores them. `Wait` also ends the 
 the workflow until something happens.
 
 - A *head* is the summary record of a workflow's steps.
+- A step is stored under a sequence number, its *position*.
+- A *shielded* child is not cancelled together with its parent.
 - An *open* step has no result yet.
 - A *dropped* step was invalidated when its task died, so a redrive executes it again.
 - `state.runs(level)` and `state.lacks(level)` test the cluster's feature level. A new rule applies
@@ -19,7 +21,7 @@ from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.flow.lines.memory import Flow
 from taskq.machine.flow.lines.slots import keepers_from
-from taskq.machine.flow.room import Bound, passed_bound, why_passed
+from taskq.machine.flow.room import Bound, exceeded_bound, why_exceeded
 from taskq.machine.flow.rules import follow_name
 from taskq.machine.live.moves import stop_ttl
 from taskq.machine.live.state import State
@@ -52,7 +54,7 @@ from taskq.machine.steps.records import (
     name_key,
     size_of,
     step_key,
-    timer_rest,
+    timer_key_suffix,
 )
 from taskq.machine.steps.room import wait_for_room
 from taskq.machine.steps.signals import CLOSE, close, mark_read
@@ -178,9 +180,10 @@ def put_steps(state: State, command: PutSteps) -> StepsStored | Refusal:
     if refusal is None:
         bound = _exceeded_bound(state, task, new_steps)
         if bound is not None:
-            refusal = why_passed(state, bound)
+            refusal = why_exceeded(state, bound)
     if refusal is not None:
         return refusal
+    # An announcement only reports that tasks of this name are workflows. It is not stored.
     has_single_result = count_in(command) == 1 and len(new_steps.results) == 1
     is_announcement = has_single_result and new_steps.results[0].kind == _WORKFLOW
     if is_announcement and state.runs(levels.WORKFLOW_ANNOUNCED):
@@ -234,7 +237,7 @@ def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
     refusal = _why_refused(state, task, new_steps, count_in(command))
     bound = _exceeded_bound(state, task, new_steps) if refusal is None else None
     if bound is not None:
-        refusal = why_passed(state, bound)
+        refusal = why_exceeded(state, bound)
         if state.runs(levels.PARENTS_WAIT_FOR_ROOM) and not command.cancelled:
             wait_for_room(state, task, bound, [child.task for child in new_steps.children])
             # Store only the results. The next run sends the children and timers again.
@@ -250,9 +253,11 @@ def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
     head.wanted_ended = command.ended
     head.wanted_told = command.told
     head.waited_wall = 0
+    # Record the position below which the workflow's code has processed all results.
     for progress in passed:
         number = int.from_bytes((progress.value or b"")[:POSITION_SIZE], "big")
         head.passed = max(head.passed, min(number, head.last + 1))
+    # Each failed step that is waiting for its retry counts as a failed attempt.
     for error in [backoff.error for backoff in backoffs if backoff.error]:
         task.attempt += 1
         record_failure(state, task, "failed", error)
@@ -384,7 +389,7 @@ def _exceeded_bound(state: State, task: Task, new_steps: _NewSteps) -> Bound | N
     is_cancelled = task.cancel_requested or (head and head.cancel and not head.cancel_point)
     if is_cancelled and state.runs(levels.PARENTS_WAIT_FOR_ROOM):
         children = [child for child in children if steps.SHIELDED_HEADER in child.headers]
-    bound = passed_bound(state, children) if children else None
+    bound = exceeded_bound(state, children) if children else None
     # A workflow is exempt if it or an ancestor keeps a concurrency slot. All waiting tasks might
     # need that slot, so waiting for them to start could cause a deadlock.
     if bound is None or keepers_from(state, task.id):
@@ -584,9 +589,10 @@ def _add_result(state: State, task: Task, head: StepsHead, result: StepResult, d
         answered(state, task, step)
     if head.cancel and not head.cancel_point and result.kind == StepKind.CANCEL_POINT:
         head.cancel_point = number
+    # A result may name a timer that is no longer needed, such as the timeout of a wait.
     timer = memory.find_step(head.id, name_key(head.id, result.timer)) if result.timer else None
     if timer is not None and timer.kind == TIMER and not timer.outcome:
-        memory.timers[timer.due_clock].remove(timer.due_ms, timer_rest(head.id, timer))
+        memory.timers[timer.due_clock].remove(timer.due_ms, timer_key_suffix(head.id, timer))
         stopped = timer._replace(outcome=StepOutcome.CANCELLED.value, ended_wall=state.wall)
         memory.resolve(state, head, timer, stopped)
     return number

@@ -36,7 +36,7 @@ from taskq.machine.steps.records import (
     dropped_key,
     name_key,
     size_of,
-    timer_rest,
+    timer_key_suffix,
 )
 from taskq.machine.store.counters import StepCounts
 from taskq.machine.store.task import (
@@ -152,7 +152,7 @@ class StepTally:
         index_hash = hash(name_key(task_id, step.name, step.kind) + position)
         open_children = 0
         if not step.outcome and step.kind == TIMER:
-            key = TIMERS[step.due_clock] + keys.u64(step.due_ms) + timer_rest(task_id, step)
+            key = TIMERS[step.due_clock] + keys.u64(step.due_ms) + timer_key_suffix(task_id, step)
             balances[_OPEN_TIMERS] += hash(key)
         elif not step.outcome and step.child_id is not None:
             index_hash += hash(child_key(task_id, step.child_id) + position)

@@ -80,7 +80,7 @@ def follow_entry(state: State, task: Task, head: StepsHead, step: StoredStep) ->
     if step.kind in RUNNING_STATES:
         head.told += 1  # Counting this as an event makes the workflow run again immediately.
     if step.kind == UndoState.ROLLING_BACK:
-        memory.add_sweep(state, head, SPARING)
+        memory.add_sweep(state, head, SPARING)  # Cancels children whose work is to be undone.
     elif step.kind == UndoState.ROLLED_BACK:
         head.marks_children = True
         memory.add_chore(state, head)

@@ -64,9 +64,9 @@ class _Node(NamedTuple):
 
 
 class _Needs(NamedTuple):
-    """The dependencies of a node. The node is stuck if `least` or more of `others` are stuck."""
+    """The dependencies of a node. The node is stuck if `threshold` of the `others` are stuck."""
 
-    least: int
+    threshold: int
     others: list[_Node]
 
 
@@ -158,9 +158,9 @@ class WaitGraph:
             needs = self._needs_of(node) if self.size < self._size_max else _NOTHING
             self._needs[node] = needs
             undecided = [other for other in needs.others if not self._is_free(other)]
-            self._spare[node] = len(undecided) - needs.least
+            self._spare[node] = len(undecided) - needs.threshold
             if self._is_free(node):
-                self._spread_freedom(node)
+                self._propagate_free(node)
                 continue
             for other in undecided:
                 self._waiters[other].append(node)
@@ -169,13 +169,13 @@ class WaitGraph:
     def _is_free(self, node: _Node) -> bool:
         return self._spare.get(node, 0) < 0
 
-    def _spread_freedom(self, node: _Node) -> None:
+    def _propagate_free(self, node: _Node) -> None:
         """Updates all nodes that wait, directly or indirectly, for a node that is now free."""
         freed = [node]
         while freed:
             for waiter in self._waiters[freed.pop()]:
                 self._spare[waiter] -= 1
-                if self._spare[waiter] == -1:
+                if self._spare[waiter] == -1:  # The waiter has just become free.
                     freed.append(waiter)
 
     def _needs_of(self, node: _Node) -> _Needs:
@@ -292,7 +292,9 @@ class WaitGraph:
             first_task_id = first.front[0][PLACE_SIZE:]
             obstacles.append(_Node(_TASK, first_task_id))
         if 0 < line.concurrency <= line.lane.kept:
-            obstacles.append(_Node(_LANE, b"", line.name.lane, task.queue, line.concurrency))
+            obstacles.append(
+                _Node(_LANE, name=line.name.lane, queue=task.queue, size=line.concurrency)
+            )
         for limit in line.kind.limits:
             if 0 < limit.concurrency <= limit.kept:
                 obstacles.append(_Node(_LIMIT, name=limit.name, size=limit.concurrency))
@@ -363,6 +365,7 @@ class WaitGraph:
         return [node for node in reached if node in waiting]
 
     def _describe(self, members: list[_Node]) -> Cycle:
+        """Converts the nodes of a cycle to a `Cycle`, which lists only tasks."""
         inside = set(members)
         tasks = [node for node in members if node.kind == _TASK]
         holders = [node for node in tasks if self._is_holder(node, inside)]

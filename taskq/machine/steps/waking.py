@@ -21,7 +21,7 @@ from typing import Final
 
 from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine.flow.lines.traffic import let_go
+from taskq.machine.flow.lines.traffic import release_held
 from taskq.machine.live.state import State
 from taskq.machine.live.value_limit import value_size_max
 from taskq.machine.records import keys
@@ -45,7 +45,7 @@ from taskq.machine.steps.records import (
     StoredStep,
     name_key,
     size_of,
-    timer_rest,
+    timer_key_suffix,
 )
 from taskq.machine.steps.signals import awaits_redrive, is_closed, keep_key, may_expire, was_dropped
 from taskq.machine.store.task import (
@@ -133,7 +133,7 @@ def end_backoff(state: State, task: Task) -> None:
     head = memory.head_of(state, task)
     timer = open_timer(state, head)
     if timer is not None:
-        memory.timers[timer.due_clock].remove(timer.due_ms, timer_rest(head.id, timer))
+        memory.timers[timer.due_clock].remove(timer.due_ms, timer_key_suffix(head.id, timer))
         _fire(state, head, timer)
     head.wanted_told = 0
 
@@ -233,7 +233,7 @@ def signal(
             head.phase = EARLY
         save_task(state, task)
     if not head.signal_count and head.reads != SEARCHING and state.runs(levels.UNREAD_SIGNALS):
-        head.reads = KNOWN
+        head.reads = KNOWN  # Without older signals, it is known exactly which signals are unread.
     memory.add(state, head, step)
     head.has_mailbox = head.has_mailbox or bool(start)
     head.told += 1
@@ -319,7 +319,7 @@ def admit_receiver(state: State, sender: Task, task_id: bytes) -> None:
         receiver = state.tasks.load(task_id)
         assert receiver is not None, "signals without their task"
         memory.set_phase(state, memory.head_of(state, receiver), OPEN)
-        let_go(state, receiver)
+        release_held(state, receiver)
 
 
 def why_invalid(command: Signal) -> Refusal | None:

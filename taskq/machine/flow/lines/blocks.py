@@ -58,6 +58,7 @@ def _expiry(block: Block) -> int:
 
 
 def _cursor(blocked: Blocked) -> bytes:
+    """Returns the pagination cursor with which a listing continues after this block."""
     name, lane = blocked
     # The separator is unambiguous, because UTF-8 text never contains the byte FF.
     return name.encode() + b"\0\xff" + lane.encode()

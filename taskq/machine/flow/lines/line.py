@@ -103,7 +103,7 @@ class Band:
         self.priority = priority
         self.clock = Clock(queue, priority, since_token)  # The state of fair queueing.
         self.ready = 0  # The number of ready tasks in all lines.
-        # The set of lines that have ready tasks. Its order differs between nodes.
+        # The set of lines that have ready tasks. Its order differs between replicas.
         self.waiting: dict[Line, None] = {}
         # The working time of each lane. The key "" stands for tasks without a lane, and always
         # exists.
@@ -153,7 +153,7 @@ class Kind:
         self, band: Band, name: KindName, named: KindsOfName, limits: list[RunLimit]
     ) -> None:
         self.queue = band.queue
-        self.named = named
+        self.named = named  # The state that all kinds with this task name share.
         self.barrier = named.barrier  # Closed while the task name is blocked.
         self.name = name
         self.limits = limits
@@ -197,6 +197,7 @@ class Kind:
 
 
 def _most_shared_first(limit: RunLimit) -> int:
+    """Returns a sort key that puts first the limits that the most kinds need."""
     return -limit.kind_count
 
 
@@ -232,7 +233,7 @@ class Line:
         self.running = 0
 
         # A cache of the first ready tasks, each as its place followed by its id. It is empty only
-        # if no task is ready. Its length differs between nodes, so only its first item is stored.
+        # if no task is ready. Its length varies by replica, so only its first item is stored.
         self.front: list[bytes] = []
         self.free = 0  # The number of ready tasks for which the lane has capacity.
         self.rank = OUT  # The rank within the kind. It is `OUT` if and only if `free` is 0.

@@ -107,7 +107,7 @@ class Flow:
         # A starved line asks for a reservation, which keeps capacity free (`reservations.py`).
         self.asking: dict[str, list[int]] = {}  # The sorted numbers of such lines, by queue.
         self.reservations: Ranking[Line] = Ranking()  # Lines with a reservation, by its expiry.
-        self.waits = Waits(self.records, self.lines, self.follow_privilege)
+        self.waits = Waits(self.records, self.lines, self.update_privilege)
 
         # Temporary data about the log entry that is being applied.
         # For each limit that has opened, the queues that were waiting for it. The key "" is used
@@ -168,7 +168,7 @@ class Flow:
             if line.name.is_held:
                 self._count_held(line.name.queue, line.ready, line.held_size)
         line.count_slots(line.slots)
-        if asks(line):
+        if wants_reservation(line):
             self.asking.setdefault(line.name.queue, []).append(number)
 
     def limit(self, name: str) -> RunLimit:
@@ -245,7 +245,8 @@ class Flow:
             if queue_name in held_by_queue:
                 kinds = held_by_queue[queue_name]
                 affected.append(kinds)
-                self._set_barrier("", kinds.barrier, is_open and not self.holds(queue_name, name))
+                may_start = is_open and not self.holds(queue_name, name)
+                self._set_barrier("", kinds.barrier, may_start)
         return affected
 
     def blocks_lane(self, name: str, lane: str) -> bool:
@@ -292,7 +293,7 @@ class Flow:
             rate.reserved_by = line.number if until else 0
         if line.concurrency:
             line.lane.reserved_by = line if until else None
-        self.follow_privilege(line)
+        self.update_privilege(line)
         self.withhold(line)
 
     def end_reservations_in(self, queue: str) -> None:
@@ -318,7 +319,7 @@ class Flow:
         withholds = bool(line.reserved_until) and not any(limit.closed_until for limit in limits)
         for rate in sorted(line.rates(), key=_longest_period_first):
             rate.is_withheld = withholds
-            if 0 < rate.rate <= rate.started:
+            if 0 < rate.rate <= rate.started:  # The rate is used up.
                 withholds = False
             self._update_rate(rate)
         if line.concurrency and line.lane.is_withheld != withholds:
@@ -326,7 +327,7 @@ class Flow:
             line.lane.rerank()
             self.readied.add(line.name.queue)
 
-    def follow_privilege(self, line: Line) -> None:
+    def update_privilege(self, line: Line) -> None:
         """Moves a line to a privileged kind or back, as necessary.
 
         A privileged line may use withheld capacity. A line is privileged while it has a
@@ -339,12 +340,12 @@ class Flow:
             self._leave_kind(line.band, old)
             self.readied.add(line.name.queue)
 
-    def add_line(self, name: LineName, token: int, now: int, *, keeps_sums: bool) -> Line:
+    def add_line(self, name: LineName, token: int, now: int, *, keeps_idle_shares: bool) -> Line:
         """Creates and stores a line, along with any missing band, shares and lane rate.
 
         - `token`: the latest lease token that was issued.
         - `now`: the cluster time.
-        - `keeps_sums`: whether idle lanes keep their shares, as they do from feature level 3 on.
+        - `keeps_idle_shares`: whether idle lanes keep their shares (from feature level 3 on).
         """
         bands = self.bands.setdefault(name.queue, {})
         band = bands.get(name.priority)
@@ -356,10 +357,10 @@ class Flow:
             share = band.shares.get(lane)
             if share is None:
                 share = Share(name.queue, name.priority, lane, band.clock.admit(now))
-                if keeps_sums:
+                if keeps_idle_shares:
                     self.records.changed[band.clock.key] = band.clock.encode
                 share.owed = max(0, band.clock.served - share.worked)
-                share.is_new = keeps_sums and bool(lane)
+                share.is_new = keeps_idle_shares and bool(lane)
                 band.shares[lane] = share
                 self.records.add(share.key, share.encode)
             elif share.kept_until:  # An idle lane has tasks again.
@@ -451,7 +452,7 @@ class Flow:
             limit.kind_count -= 1
             self.forget_if_unused(limit)
 
-    def remove_line(self, line: Line, now: int, *, keeps_sums: bool) -> None:
+    def remove_line(self, line: Line, now: int, *, keeps_idle_shares: bool) -> None:
         """Deletes an empty line, and all objects that no other line needs."""
         name = line.name
         band = line.band
@@ -472,9 +473,10 @@ class Flow:
             if not self.lanes[name.lane]:
                 del self.lanes[name.lane]
             del self.lane_names[bisect_left(self.lane_names, (name.queue, name.lane))]
+        # A lane needs its share for as long as it has another line in the same band.
         if not name.lane or any(other.band is band for other in lane.lines):
             self._drop_if_unused(band)
-        elif keeps_sums:
+        elif keeps_idle_shares:
             self._keep_idle(band, name.lane, now)
         else:
             self._drop_share(band, name.lane)
@@ -501,7 +503,10 @@ class Flow:
 
     def idle_due(self) -> int:
         """Returns the cluster time at which the next share of an idle lane expires, or `NEVER`."""
-        return self.idle[0][0] if self.idle else NEVER
+        if not self.idle:
+            return NEVER
+        kept_until, _, _, _ = self.idle[0]
+        return kept_until
 
     def forget_idle(self, now: int, count_max: int) -> int:
         """Deletes up to `count_max` expired shares of idle lanes, and returns their number."""
@@ -533,8 +538,8 @@ class Flow:
         self.front_max = max(_FRONT_MIN, min(FRONT_MAX, FRONT_TOTAL // (len(self.lines) + 1)))
 
 
-def asks(line: Line) -> bool:
-    """Returns whether a line asks for a reservation, because two bits of `overtaken` are set."""
+def wants_reservation(line: Line) -> bool:
+    """Returns whether a line is starved, which means that `overtaken` has several bits set."""
     # `bits & (bits - 1)` clears the lowest set bit.
     return bool(line.overtaken & (line.overtaken - 1))
 

@@ -3,14 +3,14 @@
 A *lane* is one tenant of a queue. A *line* is a group of tasks with the same queue, priority, lane,
 name and limits. These keys are used:
 
-    F                             the head, which has the counters of `Records`
+    F                             the *head*: the counters of the class `Records`
     F b <name, lane>              a block, which stops tasks from starting
     F c <name>                    a limit
     F w <lane>                    the weight of a lane
     F p <queue, priority>         the state of fair queueing between lanes
     F s <queue, priority, lane>   the working time that a lane has used
     F l <number>                  a line, whose ready tasks are under `r <queue>/<number> 00`
-    F h                           `Flow.name_share`, while `steps_max_bytes` is exceeded
+    F h                           the bytes allowed per workflow name while step storage is full
     F a <token, task id>          a running task waits for another task
     F r <queue, lane, rate>       the recent starts of a lane's tasks with that `lane_rate`
     F e <line> <task id>          a task with `until_end` occupies capacity

@@ -38,7 +38,7 @@ from zlib import crc32
 from taskq.limits import LIMITS_PER_TASK_MAX
 from taskq.machine.flow.lines.gates import OUT
 from taskq.machine.flow.lines.line import Line, first_line, ready_since
-from taskq.machine.flow.lines.memory import NUMBER_BITS, Flow, asks
+from taskq.machine.flow.lines.memory import NUMBER_BITS, Flow, wants_reservation
 from taskq.machine.flow.lines.rates import PLENTY, LaneRate, RunLimit
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
@@ -52,16 +52,16 @@ FIRST_MS: Final = 30_000
 # How often that duration may double. The longest reservation lasts 34 hours.
 _DOUBLINGS_MAX: Final = 12
 # Each start examines a sample of this many of the lines that wait for a limit.
-_SEEN_COUNT: Final = 4
+_SAMPLE_SIZE: Final = 4
 # A line asks for a reservation after losing the last capacity of a limit this many times.
 MISSED_COUNT: Final = 4
 # The number of requests for a reservation that a claim decides before it takes its next task.
 _ASKING_COUNT: Final = 8
 
-# The bits of `Line.overtaken`. Each lower bit stands for one of the line's limits.
-_IN_LANE: Final = 1 << LIMITS_PER_TASK_MAX
+# The bits of `Line.overtaken`. Each bit below `_IN_LANE` stands for one of the line's limits.
+_IN_LANE: Final = 1 << LIMITS_PER_TASK_MAX  # The line was overtaken in its lane.
 _EVERYWHERE: Final = _IN_LANE | (_IN_LANE << 1)  # Two bits, so the line asks at once.
-_IN_RATE: Final = _IN_LANE << 2
+_IN_RATE: Final = _IN_LANE << 2  # The line was overtaken in its `lane_rate`.
 
 
 def note_overtakes(state: State, line: Line, task: Task) -> None:
@@ -69,12 +69,12 @@ def note_overtakes(state: State, line: Line, task: Task) -> None:
     if len(line.lane.lines) > 1:
         _note_in_lane(state, line, task)
     for limit in line.kind.limits:
-        for number in sample(limit.contenders, _SEEN_COUNT, task.token):
+        for number in sample(limit.contenders, _SAMPLE_SIZE, task.token):
             other = state.memory(Flow).lines[number]
             if _is_before(other, line, task) and _waits_elsewhere(other, line):
                 _mark(state, other, 1 << other.kind.limits.index(limit))
         if limit.room() == 1:  # The task takes the limit's last capacity.
-            for number in sample(limit.waiting, _SEEN_COUNT, task.token):
+            for number in sample(limit.waiting, _SAMPLE_SIZE, task.token):
                 _note_missed(state, state.memory(Flow).lines[number], line, limit)
     rate = line.rate
     if rate is not None and rate.line_count > 1 and rate.room() == 1:
@@ -93,7 +93,7 @@ def _note_in_rate(state: State, line: Line, task: Task) -> None:
             other.overtaken = _IN_RATE
 
 
-def ask_in_rate(state: State, rate: LaneRate) -> None:
+def request_rate_reservations(state: State, rate: LaneRate) -> None:
     """Requests reservations for the lines that were overtaken in a lane rate that has reopened."""
     for line in state.memory(Flow).lane_of(rate).lines:
         if line.rate is rate and line.overtaken & _IN_RATE:
@@ -102,10 +102,12 @@ def ask_in_rate(state: State, rate: LaneRate) -> None:
 
 def _note_missed(state: State, other: Line, line: Line, limit: RunLimit) -> None:
     """Records that `other` loses the last capacity of `limit` to `line`, if that is unfair."""
+    # A line is not starved if it could not start anyway, or if it has a running task.
     if other is line or not other.free or other.running or _is_blocked(other):
         return
-    if other.name.priority < line.name.priority or other.reserved_until or asks(other):
+    if other.name.priority < line.name.priority or other.reserved_until or wants_reservation(other):
         return
+    # Within one queue, fair queueing normally gives the line its turn.
     if other.name.queue == line.name.queue and not _works_elsewhere(state, other, line, limit):
         return
     other.missed += 1
@@ -129,15 +131,16 @@ def _works_elsewhere(state: State, other: Line, line: Line, limit: RunLimit) -> 
 def _note_in_lane(state: State, line: Line, task: Task) -> None:
     """Marks the lines that `task` overtakes in its own lane."""
     lane = line.lane
-    # Find the lowest `lane_concurrency` among the running tasks. A line with a lower bound than all
-    # of them could wait forever, because such tasks can keep the lane too busy for it.
+    # Find the lowest `lane_concurrency` among the running tasks. A line whose own value is even
+    # lower could wait forever, because the other tasks may never leave the lane idle enough.
     strictest = PLENTY
     for other in lane.lines:
         if other.slots and other.concurrency:
             strictest = min(strictest, other.concurrency)
     for other in lane.lines:
         if other.concurrency > lane.kept and other.ready and _is_before(other, line, task):
-            if other.concurrency <= lane.running and other.concurrency < strictest:
+            lane_is_too_busy = other.concurrency <= lane.running
+            if lane_is_too_busy and other.concurrency < strictest:
                 _mark(state, other, _EVERYWHERE)
             elif _waits_elsewhere(other, line):
                 _mark(state, other, _IN_LANE)
@@ -184,12 +187,12 @@ def _waits_elsewhere(other: Line, line: Line) -> bool:
 def _mark(state: State, line: Line, bits: int) -> None:
     """Sets bits in `line.overtaken`, and requests a reservation once two bits are set."""
     already_set = (line.overtaken & bits) == bits
-    if line.reserved_until or asks(line) or already_set:
+    if line.reserved_until or wants_reservation(line) or already_set:
         return
     flow = state.memory(Flow)
     line.overtaken |= bits
     flow.records.changed[line.key] = line.encode
-    if asks(line):
+    if wants_reservation(line):
         insort(flow.asking.setdefault(line.name.queue, []), line.number)
         state.readied.add(line.name.queue)
 
@@ -279,7 +282,7 @@ def _order(line: Line) -> tuple[int, int]:
 
 def _unmark(flow: Flow, line: Line) -> None:
     """Forgets that a line was overtaken, and withdraws its request for a reservation."""
-    if asks(line):
+    if wants_reservation(line):
         numbers = flow.asking[line.name.queue]
         del numbers[bisect_left(numbers, line.number)]
         if not numbers:
@@ -289,7 +292,7 @@ def _unmark(flow: Flow, line: Line) -> None:
     flow.records.changed[line.key] = line.encode
 
 
-def start_anew(flow: Flow, line: Line) -> None:
+def clear_starvation(flow: Flow, line: Line) -> None:
     """Ends the line's reservation, and clears all signs of starvation.
 
     Called when the line starts a task, is blocked, or has no ready task left.

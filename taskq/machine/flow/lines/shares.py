@@ -51,20 +51,20 @@ KEPT_MS_MAX: Final = 3_600_000
 # A *step* is the amount by which a short-lived lane raises the initial sum of new lanes. It is at
 # most this multiple of the usual step, so that one long task does not delay the next tenant.
 _STEP_GROWTH: Final = 4
-# In that bound, the usual step counts as at least this much.
+# When that maximum is computed, a smaller usual step is rounded up to this value.
 _STEP_MIN: Final = 25 * UNITS
 # A steady stream of new lanes gets the share of at most this many lanes.
-_CROWD_COUNT: Final = 8
+_NEW_LANE_SHARES_MAX: Final = 8
 # A raised initial sum applies for twice the duration of a step, and at least for this time.
-_ENTRY_MS_MIN: Final = 1_000
+_INITIAL_SUM_MS_MIN: Final = 1_000
 # A long run is forgotten once `Clock.served` has advanced by this multiple of its duration.
 _STRIDE_DECAY: Final = 8
 # The bounds of the factor by which the clock slows down. A factor of 2 is normal even without
 # prefetching, because a worker's next claim can arrive before its last result.
-_SLOWER_MIN: Final = 3
-_SLOWER_MAX: Final = 128
+_SLOWDOWN_MIN: Final = 3
+_SLOWDOWN_MAX: Final = 128
 # How long the clock stays slow after a claim. By then, the worker has run or returned the tasks.
-_SLOWER_MS: Final = 400
+_SLOWDOWN_MS: Final = 400
 
 
 class Share:
@@ -124,20 +124,28 @@ class Clock:
         self.served = 0  # The highest sum at which a task has started.
         # Runs up to this lease token began before the band existed, and are not charged.
         self.since_token = since_token
-        self._entry = 0  # The initial sum of new lanes, as raised by short-lived lanes.
-        self._entry_until = 0  # The cluster time until which `_entry` applies.
+        self._initial_sum = 0  # The initial sum of new lanes, as raised by short-lived lanes.
+        self._initial_sum_until = 0  # The cluster time until which `_initial_sum` applies.
         self._usual_step = 0  # A moving average of the work of short-lived lanes.
-        self._crowd = 0  # A lower bound for the initial sum, which rises with each new lane.
+        self._initial_sum_min = 0  # A lower bound that rises with each new lane.
         self._stride = 0  # An estimate of how far one long run takes a sum beyond `served`.
-        self._slower = 1  # The factor of the latest slowdown.
+        self._slowdown = 1  # The factor of the latest slowdown.
         self._slowed_at = 0  # The cluster time at which the latest slowdown began.
         self._skipped = 0  # The units that the clock lost in all earlier slowdowns.
 
     def encode(self) -> bytes:
         """Returns the clock's record. Unused fields at the end are omitted."""
-        if self._entry_until or self._stride or self._slower > 1:
-            optional = (self._entry, self._entry_until, self._usual_step, self._stride, self._crowd)
-            slowdown = [self._slower, self._slowed_at, self._skipped] if self._slower > 1 else []
+        if self._initial_sum_until or self._stride or self._slowdown > 1:
+            optional = (
+                self._initial_sum,
+                self._initial_sum_until,
+                self._usual_step,
+                self._stride,
+                self._initial_sum_min,
+            )
+            slowdown = (
+                [self._slowdown, self._slowed_at, self._skipped] if self._slowdown > 1 else []
+            )
             return pack(self.served, self.since_token, *optional, *slowdown)
         return pack(self.served, self.since_token)
 
@@ -145,27 +153,27 @@ class Clock:
         """Restores the clock from the fields that `encode` wrote."""
         self.served, self.since_token = fields[:2]
         if len(fields) > 2:
-            self._entry, self._entry_until, self._usual_step = fields[2:5]
-            self._stride, self._crowd = fields[5:7]
+            self._initial_sum, self._initial_sum_until, self._usual_step = fields[2:5]
+            self._stride, self._initial_sum_min = fields[5:7]
         if len(fields) > 7:
-            self._slower, self._slowed_at, self._skipped = fields[7:]
+            self._slowdown, self._slowed_at, self._skipped = fields[7:]
 
     def time(self, now: int) -> int:
         """Converts the cluster time `now` to units, minus the time lost in slowdowns."""
-        slow_ms = min(now - self._slowed_at, _SLOWER_MS)
-        lost_per_ms = UNITS - UNITS // self._slower
+        slow_ms = min(now - self._slowed_at, _SLOWDOWN_MS)
+        lost_per_ms = UNITS - UNITS // self._slowdown
         return now * UNITS - self._skipped - slow_ms * lost_per_ms
 
     def slow_down(self, now: int, factor: int) -> None:
         """Slows the clock down by `factor`, unless a much stronger slowdown is in effect."""
-        if factor >= max(_SLOWER_MIN, self._factor(now) // 2):
+        if factor >= max(_SLOWDOWN_MIN, self._factor(now) // 2):
             self._skipped = now * UNITS - self.time(now)
-            self._slower = min(factor, _SLOWER_MAX)
+            self._slowdown = min(factor, _SLOWDOWN_MAX)
             self._slowed_at = now
 
     def _factor(self, now: int) -> int:
         """Returns the factor of the current slowdown, or 1 if there is none."""
-        return self._slower if now < self._slowed_at + _SLOWER_MS else 1
+        return self._slowdown if now < self._slowed_at + _SLOWDOWN_MS else 1
 
     def take_back(self, share: Share, weight: int, started: int, now: int) -> None:
         """Refunds the estimated charge for a task that was claimed at `started`, but never ran."""
@@ -176,11 +184,13 @@ class Clock:
 
     def admit(self, now: int) -> int:
         """Counts the arrival of a new lane, and returns its initial sum."""
-        if now >= self._entry_until:
+        if now >= self._initial_sum_until:
             return self.served
         lowest = self.served - self._stride
-        self._crowd = max(lowest, self._crowd + self._usual_step // _CROWD_COUNT)
-        return max(self._entry, self._crowd)
+        self._initial_sum_min = max(
+            lowest, self._initial_sum_min + self._usual_step // _NEW_LANE_SHARES_MAX
+        )
+        return max(self._initial_sum, self._initial_sum_min)
 
     def catch_up(self, share: Share) -> None:
         """Raises the sum of a lane that has fallen behind, so that it has no saved-up credit."""
@@ -213,12 +223,12 @@ class Clock:
             step_max = _STEP_GROWTH * max(self._usual_step, _STEP_MIN)
             step = min(share.worked - share.first_worked, step_max)
             self._usual_step = (self._usual_step + step) // 2
-            if now >= self._entry_until:
-                self._entry = 0
-                self._crowd = 0
-            self._entry = max(self._entry, share.first_worked + step)
+            if now >= self._initial_sum_until:
+                self._initial_sum = 0
+                self._initial_sum_min = 0
+            self._initial_sum = max(self._initial_sum, share.first_worked + step)
             step_twice_ms = 2 * max(step, self._usual_step) // UNITS
-            self._entry_until = now + max(step_twice_ms, _ENTRY_MS_MIN)
+            self._initial_sum_until = now + max(step_twice_ms, _INITIAL_SUM_MS_MIN)
         if share.first_worked >= 0 or not share.is_new:
             ahead_ms = (share.worked - self.served) // UNITS
             until = now + min(max(ahead_ms, KEPT_MS_MIN), KEPT_MS_MAX)

@@ -28,7 +28,12 @@ from typing import Any, Final
 from taskq import levels
 from taskq.machine.flow.lines.line import KEEPS, WILL_KEEP, Band, Kind, Line, LineName, first_line
 from taskq.machine.flow.lines.memory import Flow
-from taskq.machine.flow.lines.reservations import note_overtakes, reserve_for, sample, start_anew
+from taskq.machine.flow.lines.reservations import (
+    clear_starvation,
+    note_overtakes,
+    reserve_for,
+    sample,
+)
 from taskq.machine.flow.lines.shares import START_UNITS, Share
 from taskq.machine.flow.lines.slots import keeps_slot, note_slot
 from taskq.machine.live.queue import Queue
@@ -37,11 +42,11 @@ from taskq.machine.records import keys
 from taskq.machine.store.task import BEGUN, DID_COMPLETE, READY, Task
 from taskq.messages.terms import NO_TERMS
 
-# The number of nodes that `startable_count` examines in each search tree.
+# The number of nodes that `startable_count` examines in each search tree (`gates.py`).
 _KINDS_SEEN = 16
 
 # The size of the sample of lanes that `_by_weight` examines. The sample changes with each start.
-_RIVALS_SEEN: Final = 16
+_RIVAL_SAMPLE_SIZE: Final = 16
 
 
 def line_name(task: Task, is_held: bool = False) -> Any:
@@ -88,8 +93,10 @@ def _join(state: State, task: Task, name: Any) -> None:
     flow = state.memory(Flow)
     line = flow.line_by_name.get(name)
     if line is None:
-        keeps_sums = state.runs(levels.FAIR_SHORT_LANES)
-        line = flow.add_line(LineName(*name), state.token, state.elapsed, keeps_sums=keeps_sums)
+        keeps_idle_shares = state.runs(levels.FAIR_SHORT_LANES)
+        line = flow.add_line(
+            LineName(*name), state.token, state.elapsed, keeps_idle_shares=keeps_idle_shares
+        )
     line.tasks += 1
     if task.line:
         quit_line(state, task)
@@ -107,8 +114,8 @@ def quit_line(state: State, task: Task) -> None:
     if line.tasks:
         state.memory(Flow).records.changed[line.key] = line.encode
     else:
-        keeps_sums = state.runs(levels.FAIR_SHORT_LANES)
-        state.memory(Flow).remove_line(line, state.elapsed, keeps_sums=keeps_sums)
+        keeps_idle_shares = state.runs(levels.FAIR_SHORT_LANES)
+        state.memory(Flow).remove_line(line, state.elapsed, keeps_idle_shares=keeps_idle_shares)
 
 
 def is_blocked(state: State, task: Task) -> bool:
@@ -116,8 +123,8 @@ def is_blocked(state: State, task: Task) -> bool:
     return (task.name, "") in state.memory(Flow).blocks
 
 
-def must_step_aside(state: State, task: Task) -> bool:
-    """Returns whether a ready task is blocked or held, and so must be moved out of claims' way."""
+def is_blocked_or_held(state: State, task: Task) -> bool:
+    """Returns whether a ready task must wait in a line, because it is blocked or held."""
     return is_blocked(state, task) or is_held(state, task)
 
 
@@ -144,7 +151,7 @@ def is_kept_back(state: State, task: Task) -> bool:
     return line.is_blocked or is_blocked(state, task) or not has_room
 
 
-def let_go(state: State, task: Task) -> None:
+def release_held(state: State, task: Task) -> None:
     """Releases and saves a held workflow (see `is_held`), because work in progress needs it."""
     if task.line and state.memory(Flow).lines[task.line].name.is_held and task.state == READY:
         step_out(state, task).rerank()
@@ -170,12 +177,13 @@ def line_up(state: State, task: Task) -> None:
 
 
 def _line_up(state: State, task: Task, held: bool) -> None:
+    """Implements `line_up`. If `held` is true, the task joins a line of held workflows."""
     flow = state.memory(Flow)
     if not task.line or flow.lines[task.line].name.is_held != held:
         join_line(state, task, held)
     line = flow.lines[task.line]
     if task.steps & BEGUN and state.runs(levels.CAPS):
-        line.woken += 1
+        line.woken += 1  # The task is a resumed workflow.
     state.tasks.add_place(task, line.prefix, line.ready)
     line.push(task.place, task.id, flow.front_max)
     if held:
@@ -200,7 +208,7 @@ def step_out(state: State, task: Task) -> Line:
         _update_lane_order(state, line)
     flow.records.changed[line.key] = line.encode
     if not line.ready:
-        start_anew(flow, line)
+        clear_starvation(flow, line)
         if line.share.rival_at:
             line.band.drop_rival(line.name.lane)
             flow.records.changed[line.share.key] = line.share.encode
@@ -217,7 +225,7 @@ def _update_lane_order(state: State, line: Line) -> None:
         state.readied.add(line.name.queue)
         if previous is not None:
             # A reservation of the previous line would hold up the line that is now first.
-            start_anew(state.memory(Flow), previous)
+            clear_starvation(state.memory(Flow), previous)
 
 
 def leave_line(state: State, task: Task) -> None:
@@ -238,7 +246,7 @@ def count_run(state: State, task: Task, step: int) -> None:
         return
     line = flow.lines[task.line]
     if step > 0 and not line.keeps_slots and state.runs(levels.RESERVATIONS):
-        start_anew(flow, line)
+        clear_starvation(flow, line)
         note_overtakes(state, line, task)
         if line.share.rival_at or (line.has_lane and line.kind.limits):
             line.share.charge(line.band.clock.time(now), line.lane.weight)
@@ -332,6 +340,7 @@ def _next_line(state: State, bands: dict[int, Band], plain: Task | None) -> Line
         if place and (not best_place or place < best_place):
             best = line
             best_place = place
+    # If the chosen lane competes with others for the same limits, their weights decide.
     if best is not None and best.share.rival_at and best.share.rival_at == best.name.limits:
         return _by_weight(state, best)
     return best
@@ -428,7 +437,7 @@ def _is_ahead(band: Band, share: Share) -> bool:
 
 
 def _some_rivals(state: State, band: Band, limits: str) -> list[str]:
-    return sample(band.rivals.get(limits, []), _RIVALS_SEEN, state.token)
+    return sample(band.rivals.get(limits, []), _RIVAL_SAMPLE_SIZE, state.token)
 
 
 def _startable(state: State, band: Band, name: str) -> Line | None:
@@ -472,7 +481,7 @@ def startable_count(state: State, queue: Queue) -> int:
     return ready
 
 
-def lined_up(state: State, queue: str, count_max: int) -> list[bytes]:
+def ready_ids_in_lines(state: State, queue: str, count_max: int) -> list[bytes]:
     """Returns the ids of up to `count_max` ready tasks in a queue's lines, deterministically."""
     ids: list[bytes] = []
     for line in state.memory(Flow).lines_of.get(queue, {}).values():

@@ -24,12 +24,12 @@ class Waits:
     """All reported waits, indexed by the waiting run and by the awaited task."""
 
     def __init__(
-        self, records: Records, lines: dict[int, Line], follow_privilege: Callable[[Line], None]
+        self, records: Records, lines: dict[int, Line], update_privilege: Callable[[Line], None]
     ) -> None:
         self._records = records
         self._lines = lines
         # Called with a line whose `wait_count` has changed.
-        self._follow_privilege = follow_privilege
+        self._update_privilege = update_privilege
         # Token -> id of the awaited task -> (the run's line, the privileged line).
         self.of_run: dict[int, dict[bytes, tuple[int, int]]] = {}
         # Id of the awaited task -> the tokens of the waiting runs, as an ordered set.
@@ -85,7 +85,7 @@ class Waits:
         line = self._lines.get(privileged_line)
         if line is not None:
             line.wait_count += step
-            self._follow_privilege(line)
+            self._update_privilege(line)
 
     def _waiting_sets(self, run_line: int) -> list[set[int]]:
         """Returns the `waiting_runs` sets of a line's lane and limits."""
