@@ -257,7 +257,7 @@ class PoolChild:
         self._is_closed = False
         self._current: TaskContext | None = None
         self._coroutine: asyncio.Task[Ended] | None = None
-        # The unanswered lease extensions, by token.
+        # The unanswered lease extensions, by request number. A run may have several.
         self._extensions: dict[int, Future[int]] = {}
         self._outlet = PipeOutlet(parent)
         self._host = Host(self._ask, outlet=self._outlet)
@@ -463,12 +463,13 @@ class PoolChild:
 
     def _extend(self, token: int, lease_ms: int | None) -> Future[int]:
         future: Future[int] = Future()
-        self._extensions[token] = future
-        self._parent.send([pipe.EXTEND, token, lease_ms])
+        number = next(self._numbers)
+        self._extensions[number] = future
+        self._parent.send([pipe.EXTEND, number, token, lease_ms])
         return future
 
-    def _extended(self, token: int, lease_ms: int | None, code: str, text: str) -> None:
-        future = self._extensions.pop(token, None)
+    def _extended(self, number: int, lease_ms: int | None, code: str, text: str) -> None:
+        future = self._extensions.pop(number, None)
         if future is None or future.cancelled():
             return
         if lease_ms is None:

@@ -26,7 +26,7 @@ RUN = 1
 CANCEL = 2
 # []: asks the child to give back its unstarted tasks.
 RECALL = 3
-# [token, lease ms or None, error code, error text]: answers EXTEND.
+# [number, lease ms or None, error code, error text]: answers EXTEND.
 EXTENDED = 4
 # [token]: raises RunStopped in the running task.
 STOP = 5
@@ -49,7 +49,7 @@ BROKEN = 1
 ENDED = 2
 # [tokens]: answers RECALL.
 BACK = 3
-# [token, lease ms or None]: requests a lease extension.
+# [number, token, lease ms or None]: requests a lease extension.
 EXTEND = 4
 # [token, begins, kind of wait, awaited task id]: the running task starts or stops waiting.
 WAITS = 5

@@ -467,17 +467,21 @@ class ProcessPool:
                 self._waiting.appendleft(run)
         self._send_soon()
 
-    def extension_wanted(self, process: PoolProcess, token: int, lease_ms: int | None) -> None:
+    def extension_wanted(
+        self, process: PoolProcess, number: int, token: int, lease_ms: int | None
+    ) -> None:
         """Handles a task's request for a lease extension."""
-        self._spawn(self._extend(process, token, lease_ms))
+        self._spawn(self._extend(process, number, token, lease_ms))
 
-    async def _extend(self, process: PoolProcess, token: int, lease_ms: int | None) -> None:
+    async def _extend(
+        self, process: PoolProcess, number: int, token: int, lease_ms: int | None
+    ) -> None:
         answer: list[object]
         try:
             answer = [await self._runs.extend(token, lease_ms), "", ""]
         except TaskqError as error:
             answer = [None, *pipe.refusal_of(error)]
-        process.send([pipe.EXTENDED, token, *answer])
+        process.send([pipe.EXTENDED, number, *answer])
 
     def asked(self, process: PoolProcess, number: int, code: int, fields: list[Any]) -> None:
         """Forwards a workflow's request to the cluster, and the answer back to the process."""

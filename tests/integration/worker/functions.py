@@ -128,6 +128,10 @@ async def extend_async(secs: float) -> float:
     return (await current_task().extend_async(secs)).total_seconds()
 
 
+async def extend_concurrently(*durations: float) -> list[float]:
+    return await asyncio.gather(*(extend_async(secs) for secs in durations))
+
+
 async def block_the_loop(secs: float) -> str:
     time.sleep(secs)  # noqa: ASYNC251 - the mistake that the test is about
     return "blocked"

@@ -110,6 +110,23 @@ async def test_a_run_extends_its_lease(
     assert cluster.extended == [(task.token, 90_500)]
 
 
+async def test_concurrent_lease_extensions_each_get_their_own_answer(
+    cluster: Any, start: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    second_answered = asyncio.Event()
+
+    async def answer_in_reverse(_task: object, lease_ms: int) -> int:
+        if lease_ms == 60_000:
+            await second_answered.wait()
+        second_answered.set()
+        return lease_ms
+
+    monkeypatch.setattr(cluster, "extend", answer_in_reverse)
+    await start("extend_concurrently", concurrency=1, executor="process")
+    outcome = await cluster.outcome(cluster.submit(60, 90))
+    assert json.loads(outcome.result) == [60, 90]
+
+
 @pytest.mark.parametrize("executor", ["process", "thread"])
 async def test_a_lost_lease_is_told_to_who_wants_to_extend_it(
     cluster: Any, start: Any, executor: str
