@@ -1,12 +1,16 @@
-"""Which tasks a search has to examine, and in which order. The index rules out the others.
+"""Chooses the index from which a search reads its candidates, the tasks that may match.
 
-a tag                    its keys, unless it has many tasks and the rest of the filter few
-suspended workflows      the index of their waits
-the state `leased`       the leases, if they are few enough to be sorted
-anything else            the sets of the states, queues and names that the filter allows
+    the filter asks for    the candidates come from
+    a tag                  the tag index, unless the tag is common and the other criteria are rare
+    suspended workflows    the index of what workflows wait for
+    running tasks          the leases, if there are few enough to sort
+    anything else          the task index, which has a *set* of ids per state, queue and name
 
-All of these give positions (`records/position.py`). Below feature level 3, and until older tasks
-are indexed after the upgrade, the sets give ids. The order is then that of the ids.
+A candidate is identified by its *position*, a sort key made of a time and the task id
+(`records/position.py`). The task index has positions only from feature level 3 on, once all older
+tasks have been added. Until then, its candidates are plain ids, sorted by id.
+
+A `scope` names the queues that the client's API key may see. None means all queues.
 """
 
 from __future__ import annotations
@@ -29,106 +33,132 @@ from taskq.messages.search import Filter
 from taskq.results import ONLY_SUSPENDED
 from taskq.text.tag import ANY_LABEL, split_tag
 
-# Sets, queues or labels that are read side by side. With more, a search passes the tasks of all.
+# The maximum number of index ranges that a search merges. If it would need more, it reads a broader
+# index instead, and filters the tasks afterwards.
 _MERGED_COUNT_MAX = 200
-# A tag with many tasks is not used if the rest of the filter leaves less than this part of all.
+# The index of a common tag is skipped if the other criteria match fewer than 1 in this many tasks.
 _NARROW_SHARE = 8
-# Leases are sorted if they are at most so many times the tasks that a page examines.
+# The leases are sorted only if their number is at most this multiple of `LIST_SCAN_MAX`.
 _SORTED_SHARE = 4
 
-# A position or an id, and the queue of its task if the index tells it.
+# A task's position or id, and its queue. The queue is None if the index does not store it.
 Candidate = tuple[bytes, str | None]
 
 _ALL_STATES = tuple(range(SCHEDULED, EXPIRED + 1))
 
-# Tasks by state, at its number.
+# Task counts, indexed by state.
 Counts = list[int]
 
 
 class Plan:
-    """Chooses the index for a filter, and reads the `candidates` from it.
-
-    `states`: those that the filter allows. `known_count`: how many tasks have such a state, the
-    queue, the name and the wait, if the state knows it. `total`: about how many tasks the search
-    examines. `by_tag`: the candidates are the tasks with the tag.
-    """
+    """Chooses the index for a filter, and reads the `candidates` from it."""
 
     def __init__(self, state: State, wanted: Filter, scope: KeyScope | None) -> None:
         self._state = state
         self._wanted = wanted
         self._scope = scope
         self._queue = asked_queue(wanted.queue, scope)
-        self.states = _states_of(wanted)
-        self._census = _census(state, self._queue, wanted.name, scope)
-        self.total = self.known_count = _count(self._census, self.states)
+        self.states = _states_of(wanted)  # the task states that the filter allows
+        self._counts = _stored_counts(state, self._queue, wanted.name, scope)
+        # The number of tasks that match the filter's state, queue, name and `waits_for`.
+        # None means that the stored counts do not provide this number.
+        self.known_count = _count(self._counts, self.states)
+        # An estimate of how many tasks the whole search examines, or None if that is unknown.
+        self.total = self.known_count
         self.only_suspended = wanted.state == ONLY_SUSPENDED or wanted.waits_for is not None
         if self.only_suspended and self.known_count != 0:
             self.known_count = self._suspended_count()
-            self.total = self.known_count if state.knows_waits else self.total
+            if state.knows_waits:
+                self.total = self.known_count
         self._queues = self._queues_to_read()
-        self._sets_have_order = state.tasks.knows_order
+        self._sets_have_positions = state.tasks.knows_order
         self._tags = None if wanted.tag is None else self._tags_to_read(wanted.tag)
+        # Whether the candidates come from the tag index.
         self.by_tag = self._tags is not None and self._prefers_tag()
 
     def _suspended_count(self) -> int | None:
-        """Queues count their suspended workflows, and the index those of a queue, name and wait."""
-        state, queue = self._state, self._queue
-        name, wait = self._wanted.name, self._wanted.waits_for
+        """Returns the number of matching suspended workflows, or None if it is not stored.
+
+        The state has a count for each queue, and for each combination of queue, name and wait.
+        """
+        state = self._state
+        queue = self._queue
+        name = self._wanted.name
+        wait = self._wanted.waits_for
         if name is None and wait is None:
             queues = state.queues.by_name
-            names = filter(self.is_in_sight, queues if queue is None else queues.keys() & {queue})
-            return sum(queues[one].suspended for one in names)
-        if queue and name is not None and wait and state.knows_waits and self.is_in_sight(queue):
+            existing = queues if queue is None else queues.keys() & {queue}
+            allowed = filter(self.allows_queue, existing)
+            return sum(queues[queue_name].suspended for queue_name in allowed)
+        if not queue or name is None or not wait:
+            return None
+        if state.knows_waits and self.allows_queue(queue):
             return state.waits.count_of(queue, name, wait)
         return None
 
     def _queues_to_read(self) -> list[str | None]:
-        """None stands for all."""
+        """Returns the queues whose indexes to read. `[None]` selects the cluster-wide index."""
         if self._queue is not None or self._scope is None:
             return [self._queue]
         queues = _queues_with_tasks(self._state, self._scope)
-        return [None] if queues is None or len(queues) > _MERGED_COUNT_MAX else [*queues]
+        if queues is None or len(queues) > _MERGED_COUNT_MAX:
+            return [None]
+        return list(queues)
 
     def _tags_to_read(self, tag: str) -> list[tuple[str, str | None]] | None:
-        """Each with its queue. None if a value has too many labels."""
+        """Returns the (tag, queue) pairs to look up, or None if there are too many.
+
+        A tag has a label and a value. `ANY_LABEL` expands to all labels that occur with the value.
+        """
         label, value = split_tag(tag)
         if label != ANY_LABEL:
             return [(tag, queue) for queue in self._queues]
-        found: list[tuple[str, str | None]] = []
+        pairs: list[tuple[str, str | None]] = []
         for queue in self._queues:
-            room = _MERGED_COUNT_MAX + 1 - len(found)
-            found += [(one, queue) for one in self._state.tasks.tags_with(value, queue, room)]
-        return found if len(found) <= _MERGED_COUNT_MAX else None
+            limit = _MERGED_COUNT_MAX + 1 - len(pairs)  # one extra, to detect an excess
+            for stored_tag in self._state.tasks.tags_with(value, queue, limit):
+                pairs.append((stored_tag, queue))
+        return pairs if len(pairs) <= _MERGED_COUNT_MAX else None
 
     def _prefers_tag(self) -> bool:
-        """Also sets `total` if it does."""
+        """Returns whether the tag index is the best source. If so, also updates `total`."""
         if self._scope is not None and self._queues == [None]:
-            self.total = None  # it would count the tasks of others
+            self.total = None  # a count would include tasks outside the scope
             return True
-        most = LIST_SCAN_MAX // 2
-        count = sum(1 for _ in islice(self._tagged(b""), most))
-        if count == most and self._sets_have_order and self.known_count is not None:
-            in_all = _count(_census(self._state, self._queue, None, self._scope), _ALL_STATES)
-            if self.known_count * _NARROW_SHARE < (in_all or 0):
+        count_max = LIST_SCAN_MAX // 2
+        tagged_count = sum(1 for _ in islice(self._tagged(before=b""), count_max))
+        is_common = tagged_count == count_max
+        if is_common and self._sets_have_positions and self.known_count is not None:
+            counts = _stored_counts(self._state, self._queue, name=None, scope=self._scope)
+            task_count = _count(counts, _ALL_STATES) or 0
+            if self.known_count * _NARROW_SHARE < task_count:
                 return False
-        self.total = count if count < most else None
+        self.total = None if is_common else tagged_count
         return True
 
     def can_follow(self, after: bytes | None) -> bool:
-        """Whether a search can go on from a cursor."""
+        """Returns whether this plan can continue from the cursor `after`, a position or an id."""
         if after is None:
             return True
         if len(after) == POSITION_SIZE:
-            return self.by_tag or self._sets_have_order
+            return self.by_tag or self._sets_have_positions
         return len(after) == ID_SIZE and not self.by_tag
 
     def candidates(self, after: bytes) -> Iterator[Candidate]:
-        """The tasks that may match, the newest first; those behind `after`, unless it is empty."""
+        """Iterates over the tasks that may match, newest first.
+
+        `after` is the cursor of the previous page, or empty for the first page.
+        """
         wanted = self._wanted
         if not self.states or self.known_count == 0:
             return iter(())
-        if not self.by_tag and (len(after) == ID_SIZE or not self._sets_have_order):
+        # A search that has begun in the order of ids must continue in that order.
+        needs_id_order = len(after) == ID_SIZE or not self._sets_have_positions
+        if needs_id_order and not self.by_tag:
             return zip(self._by_id(after), repeat(None))
+
+        # The order is descending, so the cursor is an upper bound. The filter's time range is
+        # widened, because the time in a position may differ slightly from the submission time.
         before = after
         if wanted.until_wall_ms:
             end = start_of(wanted.until_wall_ms + LATE_MS)
@@ -140,63 +170,82 @@ class Plan:
             found = self._state.waits.newest(wanted.waits_for or "", before)
         else:
             found = zip(self._by_time(before), repeat(None))
-        first = start_of(wanted.since_wall_ms - EARLY_MS)
-        return takewhile(lambda candidate: candidate[0] >= first, found)
+        lowest_position = start_of(wanted.since_wall_ms - EARLY_MS)
+        return takewhile(lambda candidate: candidate[0] >= lowest_position, found)
 
     def _tagged(self, before: bytes) -> Iterator[Candidate]:
-        """A task that has the value under several labels comes once."""
+        """Iterates over the candidates from the tag index, newest first."""
         found = [self._state.tasks.tagged(tag, queue, before) for tag, queue in self._tags or ()]
+        # `groupby` removes the duplicates of a task that has several of the tags.
         return (candidate for candidate, _ in groupby(merge(*found, reverse=True)))
 
     def _by_time(self, before: bytes) -> Iterable[bytes]:
+        """Returns positions from the task index or the leases, newest first."""
         leases = self._state.leases
         if self.states != (LEASED,) or len(leases.by_task) > _SORTED_SHARE * LIST_SCAN_MAX:
             return self._state.tasks.find_newest(self._sets(), before)
         tasks = map(leases.task_of, leases.by_task.values())
-        own = (one for one in tasks if self.is_in_sight(one.queue))
-        positions = [position_of(task.id, task.submitted_wall) for task in own]
-        return sorted((one for one in positions if not before or one < before), reverse=True)
+        allowed = (task for task in tasks if self.allows_queue(task.queue))
+        positions = [position_of(task.id, task.submitted_wall) for task in allowed]
+        if before:
+            positions = [position for position in positions if position < before]
+        return sorted(positions, reverse=True)
 
-    def is_in_sight(self, queue: str) -> bool:
-        """Whether both the filter and the asker's key allow a queue."""
+    def allows_queue(self, queue: str) -> bool:
+        """Returns whether both the filter and the scope allow a queue."""
         return self._queue in (None, queue) and (self._scope is None or self._scope.covers(queue))
 
     def _by_id(self, before: bytes) -> Iterable[bytes]:
+        """Returns ids from the task index or the leases, in descending order."""
         if self.states == (LEASED,):
             return self._state.leases.task_ids().descending(before or None)
         return self._state.tasks.find_back(self._sets(), before)
 
     def _sets(self) -> list[Wanted]:
-        """The sets to read. Running tasks are in those of the ready ones."""
-        name, counts = self._wanted.name, self._census
+        """Returns the sets of the task index that the search must read."""
+        sets: list[Wanted] = []
+        for queue in self._queues:
+            sets += self._sets_of(queue)
+        if len(sets) > _MERGED_COUNT_MAX:
+            return list(self._sets_of(queue=None))
+        return sets
 
-        def sets_of(queue: str | None) -> set[Wanted]:
-            known = None if counts is None else counts.get(queue)
-            states = [one for one in self.states if known is None or known[one]]
-            return {Wanted(READY if one == LEASED else one, queue, name) for one in states}
-
-        sets = [one for queue in self._queues for one in sets_of(queue)]
-        return sets if len(sets) <= _MERGED_COUNT_MAX else [*sets_of(None)]
+    def _sets_of(self, queue: str | None) -> set[Wanted]:
+        """Returns the sets for a queue, or for the cluster. Omits sets known to be empty."""
+        counts = None if self._counts is None else self._counts.get(queue)
+        sets = set()
+        for task_state in self.states:
+            if counts is None or counts[task_state]:
+                indexed_state = READY if task_state == LEASED else task_state
+                sets.add(Wanted(indexed_state, queue, self._wanted.name))
+        return sets
 
 
 def _states_of(wanted: Filter) -> tuple[int, ...]:
+    """Returns the states in which a task can match the filter."""
     by_failure = wanted.error is not None or wanted.message is not None
     states = (RETRYING, DEAD) if by_failure else _ALL_STATES
     if wanted.waits_for is not None:
+        # Only suspended workflows match, and they are stored as SCHEDULED.
         states = () if by_failure else (SCHEDULED,)
-    return tuple(one for one in states if stored_state(wanted.state) in (None, one))
+    wanted_state = stored_state(wanted.state)
+    return tuple(task_state for task_state in states if wanted_state in (None, task_state))
 
 
-def _count(counts: dict[str | None, Counts] | None, states: tuple[int, ...]) -> int | None:
-    return None if counts is None else sum(of[one] for of in counts.values() for one in states)
+def _count(by_queue: dict[str | None, Counts] | None, states: tuple[int, ...]) -> int | None:
+    """Returns the total number of tasks in these states, or None if the counts are unknown."""
+    if by_queue is None:
+        return None
+    return sum(counts[task_state] for counts in by_queue.values() for task_state in states)
 
 
-def _census(
+def _stored_counts(
     state: State, queue: str | None, name: str | None, scope: KeyScope | None
 ) -> dict[str | None, Counts] | None:
-    """Counts the tasks of a queue and a name, where these are given, that the asker may know of. It
-    uses the counts that the state keeps, and reads no task. They are by queue, or under None if all
-    queues count. Returns None if the state does not know them all.
+    """Returns the task counts of each queue in the scope, without reading any task.
+
+    `queue` and `name` are optional filters. If all queues are selected, the result has their total
+    under the single key None. Returns None if the stored counts are insufficient.
     """
     if queue is None and name is None and scope is None:
         return {None: state.counters.states}
@@ -204,20 +253,28 @@ def _census(
     if names is None or not names.is_complete:
         return None
     if queue is None and scope is None:
-        rows = filter(None, map(methodcaller("get", name), names.rows.values()))
-        return None if names.rests else {None: _sum([row.states for row in rows])}
-    found: dict[str | None, Counts] = {}
-    for one in _queues(names, scope) if queue is None else [queue]:
-        counts = _of_queue(names, one, name) if covers(scope, one) else _sum([])
+        if names.rests:
+            return None  # some tasks are in overflow rows, which are not split by name
+        rows = [queue_rows[name] for queue_rows in names.rows.values() if name in queue_rows]
+        return {None: _sum([row.states for row in rows])}
+    by_queue: dict[str | None, Counts] = {}
+    queue_names = _queues(names, scope) if queue is None else [queue]
+    for queue_name in queue_names:
+        if not covers(scope, queue_name):
+            by_queue[queue_name] = _zero_counts()
+            continue
+        counts = _queue_counts(names, queue_name, name)
         if counts is None:
             return None
-        found[one] = counts
-    return found
+        by_queue[queue_name] = counts
+    return by_queue
 
 
 def _queues_with_tasks(state: State, scope: KeyScope) -> list[str] | None:
-    """The queues that the asker may know of, also deleted ones whose tasks are still kept. None if
-    the state does not know them all."""
+    """Returns the scope's queues, including deleted queues whose ended tasks are still stored.
+
+    Returns None if the state does not know all such queues.
+    """
     names = state.names
     if names is None or not names.is_complete:
         return None
@@ -225,18 +282,28 @@ def _queues_with_tasks(state: State, scope: KeyScope) -> list[str] | None:
 
 
 def _queues(names: TaskNames, scope: KeyScope | None) -> list[str]:
-    alike = filter(methodcaller("startswith", prefix_of(scope)), names.rows.keys() | names.rests)
-    return sorted(queue for queue in alike if covers(scope, queue))
+    """Returns the sorted names of the queues that have counts and are in the scope."""
+    all_queues = names.rows.keys() | names.rests
+    # Testing the prefix first is cheaper than matching the scope's pattern against every name.
+    with_prefix = filter(methodcaller("startswith", prefix_of(scope)), all_queues)
+    return sorted(queue for queue in with_prefix if covers(scope, queue))
 
 
-def _of_queue(names: TaskNames, queue: str, name: str | None) -> Counts | None:
-    rows, rest = names.rows.get(queue, {}), names.rests.get(queue)
+def _queue_counts(names: TaskNames, queue: str, name: str | None) -> Counts | None:
+    """Returns a queue's counts, optionally for one task name. Returns None if they are unknown."""
+    rows = names.rows.get(queue, {})
+    overflow_row = names.rests.get(queue)  # counts the tasks whose names have no row
     if name is None:
-        return _sum([row.states for row in (*rows.values(), rest) if row is not None])
+        return _sum([row.states for row in (*rows.values(), overflow_row) if row is not None])
     if name in rows:
         return rows[name].states
-    return _sum([]) if rest is None else None
+    return _zero_counts() if overflow_row is None else None
+
+
+def _zero_counts() -> Counts:
+    return [0] * (EXPIRED + 1)
 
 
 def _sum(counts: Iterable[Counts]) -> Counts:
-    return list(map(sum, zip([0] * (EXPIRED + 1), *counts, strict=True)))
+    """Adds up several lists of counts, state by state."""
+    return list(map(sum, zip(_zero_counts(), *counts, strict=True)))

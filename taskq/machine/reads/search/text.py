@@ -1,8 +1,10 @@
-"""Whether a payload contains a text, in any of the forms in which users see arguments.
+"""Searches a task's payload for a text, in every form in which users may have seen the arguments.
 
-as it is                   also the strings of any binary format
-without escapes            `M\\u00fcller` is Müller
-decoded and written again  as a call, `order_id=4711`, and as JSON, `"order_id": 4711`
+The forms are tried from the cheapest to the most expensive:
+
+1. The raw payload. This also finds the strings inside binary formats.
+2. The payload with its JSON escapes resolved, so that "Müller" matches `M\\u00fcller`.
+3. The decoded payload, formatted as a call (`order_id=4711`) and as JSON (`"order_id": 4711`).
 """
 
 from __future__ import annotations
@@ -18,60 +20,62 @@ from taskq.limits import KIB
 from taskq.messages.search import SEARCHED_SIZE_MAX
 from taskq.text.call import CELERY_ID_HEADER, celery_body, celery_call, written_call
 
-# A backslash that begins no escape of JSON.
+# Matches a backslash that does not start a valid JSON escape.
 _STRAY = re.compile(r'\\(?![/"bfnrt]|u[0-9a-fA-F]{4})')
+# The JSON escape for a literal backslash.
 _BACKSLASH = r"\u005c"
 _read_json = json.JSONDecoder(strict=False).decode
-# In the time of searching so many bytes: a text is prepared, a byte is freed of escapes, a byte is
-# decoded and written again, and the same for msgpack, where each byte may be a value.
-_TEXT_COST = 1_000
-_ESCAPES_COST = 4
-_DECODING_COST = 16
-_UNPACKING_COST = 64
-# The same for a character of the arguments of a Celery task.
-_CALL_COST = 256
-# Of longer msgpack only the strings are searched.
+
+# The costs that `Needle.work` adds up. One unit is the time that it takes to search one byte.
+_TEXT_COST = 1_000  # the fixed overhead for each text
+_ESCAPES_COST = 4  # per byte, for resolving JSON escapes
+_DECODING_COST = 16  # per byte, for decoding and formatting JSON
+_UNPACKING_COST = 64  # per byte, for decoding and formatting msgpack, which is denser
+_CALL_COST = 256  # per character, for formatting the arguments of a Celery task
+
+# A larger msgpack payload is not decoded, so only its strings can match.
 _PACKED_SIZE_MAX = 32 * KIB
+# The maximum number of words that `_required_words` returns.
 _WORD_COUNT_MAX = 4
 
 
 class Needle:
-    """A text to search for, in upper or lower case. `work`: what that has cost, in bytes.
-    `was_partial`: the last payload was too large to be searched completely."""
+    """A text to search for, ignoring case."""
 
     def __init__(self, text: str) -> None:
-        # Both forms of accented letters. Normalizing a payload instead may take quadratic time.
+        # Search for both Unicode forms of accented letters. Normalizing each payload instead could
+        # take quadratic time.
         composed = _fold(unicodedata.normalize("NFC", text))
-        self._forms = {_fold(text), composed, _fold(unicodedata.normalize("NFD", text))}
-        # JSON that lacks one of these words lacks the text in every form. Only escapes and `None`
-        # are spelled differently.
-        words = [] if "\\" in text else re.findall(r"[a-z0-9_]+", composed)
-        self._words = [word for word in dict.fromkeys(words) if word not in "none"][
-            :_WORD_COUNT_MAX
-        ]
-        self.work = 0
-        self.was_partial = False
+        decomposed = _fold(unicodedata.normalize("NFD", text))
+        self._forms = {_fold(text), composed, decomposed}
+        self._words = _required_words(composed)
+        self.work = 0  # the total cost of all searches so far
+        self.was_partial = False  # whether the last payload was too large to search completely
 
     def is_in(self, text: str) -> bool:
-        """Whether a text contains it."""
+        """Returns whether `text` contains the needle."""
         return self._is_in_folded(self._folded(text))
 
     def _is_in_folded(self, folded: str) -> bool:
         return any(form in folded for form in self._forms)
 
     def _folded(self, text: str) -> str:
+        """Case-folds a text, and adds the cost of searching it to `work`."""
         self.work += len(text) + _TEXT_COST
         return _fold(text)
 
     def is_in_payload(self, payload: bytes, headers: Mapping[str, str]) -> bool:
-        """Whether the first `SEARCHED_SIZE_MAX` bytes of a payload contain it."""
-        if CELERY_ID_HEADER in headers and (call := celery_call(payload)) is not None:
-            self.work += _CALL_COST * len(call[0])
-            if self.is_in(call[0]):
+        """Returns whether the first `SEARCHED_SIZE_MAX` bytes of a payload contain the needle."""
+        call = celery_call(payload) if CELERY_ID_HEADER in headers else None
+        if call is not None:
+            arguments, _ = call
+            self.work += _CALL_COST * len(arguments)
+            if self.is_in(arguments):
                 return True
-            payload = celery_body(payload)  # the call has only the beginning of long arguments
+            payload = celery_body(payload)  # `arguments` may be truncated, so search the body too
         is_packed = "msgpack" in headers.get("content-type", "").lower()
-        self.was_partial = len(payload) > (_PACKED_SIZE_MAX if is_packed else SEARCHED_SIZE_MAX)
+        size_max = _PACKED_SIZE_MAX if is_packed else SEARCHED_SIZE_MAX
+        self.was_partial = len(payload) > size_max
         text = payload[:SEARCHED_SIZE_MAX].decode(errors="replace")
         folded = self._folded(text)
         if "\\" in text and not self._is_in_folded(folded):
@@ -79,9 +83,15 @@ class Needle:
             folded = self._folded(_unescaped(text))
         if self._is_in_folded(folded):
             return True
-        if self.was_partial or not (is_packed or all(word in folded for word in self._words)):
+
+        # Decoding is expensive, so skip it if the payload is too large or cannot match.
+        may_match = not self.was_partial
+        if may_match and not is_packed:
+            may_match = all(word in folded for word in self._words)
+        if not may_match:
             return False
-        self.work += (_UNPACKING_COST if is_packed else _DECODING_COST) * len(payload)
+        cost_per_byte = _UNPACKING_COST if is_packed else _DECODING_COST
+        self.work += cost_per_byte * len(payload)
         try:
             value = _unpacked(payload) if is_packed else _read_json(text)
             if self.is_in(written_call(value) or repr(value)):
@@ -91,20 +101,39 @@ class Needle:
             return False
 
 
+def _required_words(needle: str) -> list[str]:
+    """Returns a few words that a JSON payload must contain to match a case-folded needle.
+
+    Formatting a payload preserves its words, with two exceptions. Escapes may be spelled
+    differently, and `null` becomes `None`. No part of "none" is therefore required.
+    """
+    if "\\" in needle:
+        return []
+    distinct_words = dict.fromkeys(re.findall(r"[a-z0-9_]+", needle))
+    words = [word for word in distinct_words if word not in "none"]
+    return words[:_WORD_COUNT_MAX]
+
+
 def _fold(text: str) -> str:
-    """Without case. The Turkish capital I with a dot becomes `i`."""
+    """Case-folds a text. The Turkish capital I with a dot becomes a plain `i`."""
     return text.casefold().replace("i\u0307", "i")
 
 
 def _unescaped(text: str) -> str:
-    """A text with the escapes of JSON replaced. It need not be JSON, and may be cut anywhere."""
-    text = _STRAY.sub(r"\\u005c", text.replace("\\\\", _BACKSLASH))
+    """Resolves the JSON escapes in a text. The text may be truncated, and need not be JSON."""
+    # Turn the text into one valid JSON string, by escaping its literal backslashes and its quotes.
+    text = text.replace("\\\\", _BACKSLASH)
+    text = _STRAY.sub(r"\\u005c", text)
     quoted = text.replace('\\"', '"').replace('"', '\\"')
     return str(_read_json(f'"{quoted}"'))
 
 
 def _unpacked(payload: bytes) -> object:
-    """It is skipped first: unpacking reserves memory for the lengths that the data claim."""
+    """Decodes untrusted msgpack.
+
+    Decoding allocates memory for whatever lengths the data declares. `skip` therefore checks first
+    that the data is really that long.
+    """
     unpacker = msgpack.Unpacker()
     unpacker.feed(payload)
     unpacker.skip()

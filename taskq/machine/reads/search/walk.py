@@ -1,7 +1,13 @@
 """Answers `SearchTasks` and `CountTasks`, one page at a time.
 
-A page examines the candidates of a plan (`plan.py`) until it is full or a bound of work is reached.
-So it may be empty and still have a cursor.
+A `Plan` reads the *candidates*, the tasks that may match, from an index. This module checks each
+candidate against the filter, until the page is full or its work budget is used up. A page may
+therefore be empty, and still have a cursor for the next page.
+
+A candidate's *place* is its sort key, and also serves as the cursor. It is either the task id or a
+*position*, which is the id prefixed with a time (`records/position.py`).
+
+A `scope` names the queues that the client's API key may see. None means all queues.
 """
 
 from __future__ import annotations
@@ -37,23 +43,24 @@ from taskq.text.error_text import summary, tells_cause
 from taskq.text.tag import has_tag
 from taskq.text.wait_notes import waits_in
 
-# A page ends with the row that exceeds so many bytes.
+# A page ends once its rows exceed this many bytes.
 _PAGE_SIZE_MAX = 2 * MIB
 _BAD_CURSOR = refuse(ErrorCode.INVALID_REQUEST, "`after` is not a valid cursor for this search")
 
-# Work is counted in steps. Passing an id is one. A record is read in the time of so many; more if
-# its task has a random id, because then it is far from the last one on the disk.
-_READ_STEPS = 8
-_RANDOM_READ_STEPS = 32
-# A page ends when it has read so many bytes, or done as much work for a text as searching so many.
+# The work budget is counted in steps. Taking one candidate from the index costs one step.
+_TAG_STEPS = 2  # counting one entry of the tag index
+_READ_STEPS = 8  # reading one record
+_RANDOM_READ_STEPS = 32  # reading a record with a random id, which is far from the previous read
+# A page also ends after reading this many bytes.
 _READ_SIZE_MAX = 8 * MIB
+# A page also ends once the cost of its text search, `Needle.work`, exceeds this.
 _SEARCHED_SIZE_MAX = 2 * MIB
 
 
 def search_tasks(
     state: State, command: SearchTasks, scope: KeyScope | None = None
 ) -> SearchPage | Refusal:
-    """A page of the tasks that match. Refused: INVALID_REQUEST."""
+    """Returns a page of matching tasks, newest first. Refuses an invalid cursor."""
     walk = _Walk(state, filter_of(command), scope)
     if not walk.plan.can_follow(command.after):
         return _BAD_CURSOR
@@ -68,7 +75,7 @@ def search_tasks(
         return len(rows) == command.limit or size > _PAGE_SIZE_MAX
 
     walk.run(command.after or b"", take)
-    # The clocks of clients differ a little, and so the order of their ids and that of the submits.
+    # Ids carry the times of the clients' clocks, so they only approximate the submission order.
     rows.sort(key=attrgetter("submitted_wall_ms"), reverse=True)
     total = walk.plan.total
     return SearchPage(rows, walk.after, walk.seen, total, walk.partly_searched, state.wall)
@@ -77,33 +84,47 @@ def search_tasks(
 def count_tasks(
     state: State, command: CountTasks, scope: KeyScope | None = None
 ) -> CountPage | Refusal:
-    """A part of the count of the tasks that match. Refused: INVALID_REQUEST."""
+    """Counts the matching tasks in one page of candidates. Refuses an invalid cursor.
+
+    The client adds up the counts of all pages.
+    """
     wanted = filter_of(command)._replace(text=command.text or None)
     walk = _Walk(state, wanted, scope)
-    plan, after = walk.plan, command.after or b""
+    plan = walk.plan
+    after = command.after or b""
     if not plan.can_follow(command.after):
         return _BAD_CURSOR
+
+    # Some filters can be answered from stored counts or the tag index, without reading any task.
     count = plan.known_count
-    counted = Filter(wanted.queue, wanted.state, wanted.name, waits_for=wanted.waits_for)
-    if count is not None and not after and wanted == counted:
-        return CountPage(count, None, count, count, 0, state.wall)
+    countable_part = Filter(wanted.queue, wanted.state, wanted.name, waits_for=wanted.waits_for)
+    if count is not None and not after and wanted == countable_part:
+        return CountPage(
+            count, after=None, seen=count, total=count, partly_searched=0, wall_ms=state.wall
+        )
     if plan.by_tag and wanted == Filter(queue=wanted.queue, tag=wanted.tag):
         walk.count_tagged(after)
-        return CountPage(walk.seen, walk.after, walk.seen, plan.total, 0, state.wall)
+        return CountPage(
+            walk.seen, walk.after, walk.seen, plan.total, walk.partly_searched, state.wall
+        )
+
     matched = 0
 
     def take(_: Task) -> bool:
         nonlocal matched
         matched += 1
-        return False
+        return False  # a page of counts is never full
 
     walk.run(after, take)
     return CountPage(matched, walk.after, walk.seen, plan.total, walk.partly_searched, state.wall)
 
 
 def _row(state: State, walk: _Walk, task: Task, payload_size_max: int) -> TaskRow:
+    """Returns the search result for a task, with at most `payload_size_max` bytes of payload."""
     payload = walk.payload_of(task) if payload_size_max else None
-    # In the order of `TaskRow`: with keywords it costs a third more.
+    if payload:
+        payload = payload[:payload_size_max]
+    # The arguments are positional because keywords would be a third slower.
     return TaskRow(
         task.id,
         task.state,
@@ -123,108 +144,125 @@ def _row(state: State, walk: _Walk, task: Task, payload_size_max: int) -> TaskRo
         task.worker.hex(),
         is_stopping(task),
         walk.reason_of(task),
-        payload and payload[:payload_size_max],
+        payload,
         HIDE_ARGS_HEADER in task.headers,
         bool(task.steps & SUSPENDED),
     )
 
 
 class _Walk:
-    """Examines candidates for one page, and counts the work that this takes. `after`, `seen` and
-    `partly_searched` are the fields of the page.
-    """
+    """Examines the candidates for one page, and tracks the page's work budget."""
 
     def __init__(self, state: State, wanted: Filter, scope: KeyScope | None) -> None:
         self.plan = Plan(state, wanted, scope)
-        self.after: bytes | None = None
-        self.seen = self.partly_searched = 0
+        self.after: bytes | None = None  # the cursor for the next page, or None on the last page
+        self.seen = 0  # the number of examined tasks that the client may see
+        self.partly_searched = 0  # non-matching tasks whose payloads were too large to search fully
         self._state = state
         self._wanted = wanted
         self._scope = scope
-        self._listed = Wanted(stored_state(wanted.state), wanted.queue, wanted.name)
+        self._index_filter = Wanted(stored_state(wanted.state), wanted.queue, wanted.name)
         self._needle = Needle(wanted.text) if wanted.text else None
-        self._steps = LIST_SCAN_MAX * _READ_STEPS
-        self._read_steps = _READ_STEPS  # for the task that is being examined
-        self._room = _READ_SIZE_MAX
+        self._steps_left = LIST_SCAN_MAX * _READ_STEPS
+        self._bytes_left = _READ_SIZE_MAX
+        self._read_steps = _READ_STEPS  # the cost of reading one record of the current task
 
     def run(self, after: bytes, take: Callable[[Task], bool]) -> None:
-        """Gives each task that matches to `take`, which returns whether the page is full."""
+        """Passes each matching task to `take`, which returns whether the page is full."""
         for place, queue in self.plan.candidates(after):
-            self._steps -= 1
+            self._steps_left -= 1
             task = self._load(place, queue)
-            if (task is not None and self._matches(task) and take(task)) or self._is_spent:
+            is_full = False
+            if task is not None and self._matches(task):
+                is_full = take(task)
+            if is_full or self._is_budget_spent:
                 self.after = place
                 return
 
     def count_tagged(self, after: bytes) -> None:
-        """As `run`, if the keys of a tag decide alone: each task that is `seen` matches."""
+        """Adds the candidates from the tag index to `seen`, without reading their tasks."""
         for place, queue in self.plan.candidates(after):
-            self._steps -= 2
-            self.seen += queue is not None and covers(self._scope, queue)
-            if self._steps <= 0:
+            self._steps_left -= _TAG_STEPS
+            if queue is not None and covers(self._scope, queue):
+                self.seen += 1
+            if self._steps_left <= 0:
                 self.after = place
                 return
 
     @property
-    def _is_spent(self) -> bool:
-        work = 0 if self._needle is None else self._needle.work
-        return self._steps <= 0 or self._room < 0 or work > _SEARCHED_SIZE_MAX
+    def _is_budget_spent(self) -> bool:
+        text_work = 0 if self._needle is None else self._needle.work
+        return self._steps_left <= 0 or self._bytes_left < 0 or text_work > _SEARCHED_SIZE_MAX
 
     def _charge(self, size: int, count: int = 1) -> None:
-        """Counts the reading of so many records."""
-        self._steps -= count * self._read_steps
-        self._room -= size
+        """Charges the budget for reading `count` records with `size` bytes in total."""
+        self._steps_left -= count * self._read_steps
+        self._bytes_left -= size
 
     def _load(self, place: bytes, queue: str | None) -> Task | None:
-        """The task at a position or with an id, if the asker may know of it and it may match."""
-        tasks, task_id, is_position = self._state.tasks, place[-ID_SIZE:], len(place) > ID_SIZE
-        wall = submitted_at(place) if is_position else None
-        if queue is not None and not self.plan.is_in_sight(queue):
+        """Loads a candidate. Returns None if it is outside the scope or clearly does not match."""
+        tasks = self._state.tasks
+        task_id = place[-ID_SIZE:]
+        is_position = len(place) > ID_SIZE
+        submitted_wall = submitted_at(place) if is_position else None
+        if queue is not None and not self.plan.allows_queue(queue):
             return None
-        if (wall is not None and not self._is_in_time(wall)) or tasks.rules_out(
-            self._listed, task_id
-        ):
+        if submitted_wall is not None and not self._is_in_time_range(submitted_wall):
+            return None
+        if tasks.rules_out(self._index_filter, task_id):
             return None
         task = tasks.load(task_id)
         assert task is not None, "an index with a task that is not there"
         position = position_of(task_id, task.submitted_wall)
-        self._read_steps = _READ_STEPS if submitted_at(position) is None else _RANDOM_READ_STEPS
+        # A position stores the submission time only if the id does not begin with that time.
+        has_random_id = submitted_at(position) is not None
+        self._read_steps = _RANDOM_READ_STEPS if has_random_id else _READ_STEPS
         self._charge(task.head_size)
-        # An id that only looks timely comes up again at its real position.
-        if (is_position and place != position) or not covers(self._scope, task.queue):
+        # The index may list a random id twice, if the id happens to begin with a plausible time.
+        is_duplicate = is_position and place != position
+        if is_duplicate or not covers(self._scope, task.queue):
             return None
         self.seen += 1
         return task
 
-    def _is_in_time(self, wall: int) -> bool:
-        return self._wanted.since_wall_ms <= wall and not 0 < self._wanted.until_wall_ms <= wall
+    def _is_in_time_range(self, wall: int) -> bool:
+        until = self._wanted.until_wall_ms
+        is_too_late = 0 < until <= wall  # 0 means that the range has no end
+        return wall >= self._wanted.since_wall_ms and not is_too_late
 
     def _matches(self, task: Task) -> bool:
+        """Returns whether a task matches the filter. Criteria that need more reads come last."""
         wanted = self._wanted
-        if not (
+        attributes_match = (
             task.state in self.plan.states
             and (not self.plan.only_suspended or task.steps & SUSPENDED)
             and wanted.queue in (None, task.queue)
             and wanted.name in (None, task.name)
-            and self._is_in_time(task.submitted_wall)
+            and self._is_in_time_range(task.submitted_wall)
             and (wanted.tag is None or has_tag(_tags_of(task), wanted.tag))
-        ):
+        )
+        if not attributes_match:
             return False
         if wanted.error is not None or wanted.message is not None:
             if task.state == RETRYING or not tells_cause(task.reason):
-                self._charge(task.history_size // max(task.attempt, 1))
-            if not last_failure(self._state, task)[1].matches(wanted.error, wanted.message):
+                # In these cases, `last_failure` reads the task's latest attempt.
+                self._charge(_mean_attempt_size(task))
+            _, cause = last_failure(self._state, task)
+            if not cause.matches(wanted.error, wanted.message):
                 return False
         if wanted.waits_for is not None:
-            self._charge(0)
+            self._charge(size=0)  # for the small record that `note_of` reads
             if wanted.waits_for not in waits_in(self._state.note_of(task)):
                 return False
         return self._needle is None or self._contains(task, self._needle)
 
     def _contains(self, task: Task, needle: Needle) -> bool:
-        if (task.reason or task.terms) and needle.is_in("\0".join([task.reason, *_tags_of(task)])):
-            return True
-        celery_id = task.headers.get(CELERY_ID_HEADER)  # it outlasts the payload
+        """Returns whether the text is in the task's reason, tags, Celery id, payload or errors."""
+        if task.reason or task.terms:
+            reason_and_tags = "\0".join([task.reason, *_tags_of(task)])
+            if needle.is_in(reason_and_tags):
+                return True
+        celery_id = task.headers.get(CELERY_ID_HEADER)  # kept even after the payload is deleted
         if celery_id and needle.is_in(celery_id):
             return True
         payload = self.payload_of(task)
@@ -233,26 +271,32 @@ class _Walk:
         if task.history_size:
             attempts = ended_attempts(self._state, task)
             self._charge(task.history_size, len(attempts))
-            if any(needle.is_in(one.error or one.outcome) for one in attempts):
+            if any(needle.is_in(attempt.error or attempt.outcome) for attempt in attempts):
                 return True
-        self.partly_searched += bool(payload) and needle.was_partial
+        if payload and needle.was_partial:
+            self.partly_searched += 1
         return False
 
     def reason_of(self, task: Task) -> str:
-        """Why the task that is being examined will be retried, or has ended."""
+        """Returns why the current task will be retried, or why it has ended."""
         if task.state != RETRYING:
             return task.reason
-        self._charge(task.history_size // max(task.attempt, 1) + len(task.reason))
-        return summary(attempt_end(self._state, task, task.attempt)[1])
+        self._charge(_mean_attempt_size(task) + len(task.reason))
+        _, error = attempt_end(self._state, task, task.attempt)
+        return summary(error)
 
     def payload_of(self, task: Task) -> bytes | None:
-        """Its payload, unless that is hidden or gone."""
+        """Returns the current task's payload, or None if it is hidden or has been deleted."""
         payload = shown_payload(self._state, task)
         if payload:
-            self._charge(len(payload), count=payload is not task.content)
+            is_inline = payload is task.content  # then it was read together with the task
+            self._charge(len(payload), count=0 if is_inline else 1)
         return payload
 
 
+def _mean_attempt_size(task: Task) -> int:
+    return task.history_size // max(task.attempt, 1)
+
+
 def _tags_of(task: Task) -> list[str]:
-    """The tags of a task."""
     return [] if task.terms is None else read_tags(task.terms.tags)
