@@ -64,10 +64,11 @@ _POSITION = {SCHEDULED: 3, RETRYING: 4, LEASED: 5, DEAD: 6}
 _QUEUE_COUNTS_LENGTH = 7
 # The offset of the id in a key that begins with a family and an 8-byte time.
 _AFTER_TIME = 9
-# Field indexes in the records of `Claim.encode` and `Queue.encode`.
+# Field indexes in the records of `Claim`, `Queue` and `ReadyTimes`.
 _CLAIM_IDS = 4
 _QUEUE_COUNTS = 3
 _QUEUE_STORED_TIMES = 9
+_READY_TIMES_COUNT = 1
 
 
 class Account:
@@ -97,7 +98,8 @@ class Account:
         self._delayed_size = 0
         # For each state: the tasks found, minus the stored counts by task name.
         self._named = [0] * len(self.states)
-        self._named_to: bytes | None = b""  # see `TaskNames.counted_to`
+        # The counts by task name cover the ids up to this one. None means all ids.
+        self._named_to: bytes | None = b""
         # Each feature checks its own families.
         self._tallies = [(feature.families, feature.tally()) for feature in FEATURES]
 
@@ -147,7 +149,7 @@ class Account:
             self._balances[family] += balance_of(key, record)
         elif family == keys.READY_TIMES:
             queue_name = key[1:].partition(b"\0")[0]
-            ready_count = unpack(record)[1]
+            ready_count = unpack(record)[_READY_TIMES_COUNT]
             self._balances[family] -= hash(queue_name) * ready_count
         elif family == keys.QUEUE:
             self._take_queue(key[1:], record)
@@ -194,6 +196,7 @@ class Account:
         self.states[state] += 1
         if self._named_to is None or task_id <= self._named_to:
             self._named[state] += 1
+        # Only tasks with one of these attributes have tags, or records of features.
         if task.line or task.terms is not None or task.steps or task.has_output:
             for _, tally in self._tallies:
                 tally.take_task(task)
@@ -249,6 +252,7 @@ class Account:
             yield f"waiting, ended and dead tasks take {actual_sizes} bytes, but it counts {sizes}"
         if self._delayed != counters.delayed or self._delayed_size != counters.delayed_size:
             yield "the counts of delayed tasks do not match its tasks"
+        # The slice skips index 0, which is not a real state.
         if any(self._named[SCHEDULED:]):
             yield "the counts by task name do not match its tasks"
         if self._leased:

@@ -151,8 +151,8 @@ class Applied(NamedTuple):
     cancels: list[CancelWanted]  # the running tasks that should stop
     lost: list[LeaseLost]  # the leases that ended without an outcome
     written: Collection[bytes] = ()  # the changes to maps and output, for long-polling queries
-    # The limits that have capacity again, each with the queues in which this node had found the
-    # limit exhausted. The shared default is never modified.
+    # Maps each limit that has capacity again to the queues that this node saw it hold back.
+    # The shared default is never modified.
     opened: Mapping[str, list[str]] = {}
 
 
@@ -370,7 +370,7 @@ class Machine:
 
     @property
     def wall_ms(self) -> int:
-        """The log's wall time."""
+        """Wall time of the last entry."""
         return self._state.wall
 
     @property

@@ -9,14 +9,13 @@ selection.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.live.scope import KeyScope
 from taskq.machine.machine import Machine
 from taskq.machine.rules.actions import is_later, not_found, version_of
 from taskq.messages.actions import ACT_COUNT_MAX, Acted, Action, ActOnIds, ActOnTasks
-from taskq.messages.search import Filter, SearchTasks, filter_of
+from taskq.messages.search import Filter, SearchPage, SearchTasks, filter_of
 
 _NO_FILTER = Filter()
 
@@ -52,7 +51,10 @@ class TaskSelection:
     """
 
     def __init__(
-        self, command: ActOnTasks, ask: Callable[[Any], Any], scope: KeyScope | None
+        self,
+        command: ActOnTasks,
+        ask: Callable[[SearchTasks], SearchPage | Refusal],
+        scope: KeyScope | None,
     ) -> None:
         self._command = command
         self._ask = ask

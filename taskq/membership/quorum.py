@@ -67,7 +67,9 @@ def relied_on(member: MemberView) -> bool:
     if member.role not in COUNTED or member.condition in _UNRELIABLE:
         return False
     silent = member.heard_ms_ago is not None and member.heard_ms_ago > SILENT_MS
-    behind = member.match_index and member.lag is not None and member.lag > LAG_COUNT_MAX
+    has_large_lag = member.lag is not None and member.lag > LAG_COUNT_MAX
+    # The lag counts only once the member has confirmed a log entry.
+    behind = has_large_lag and bool(member.match_index)
     return not silent and not behind and not member.state.startswith(_UNRELIABLE_PREFIXES)
 
 

@@ -41,6 +41,7 @@ def parse_waiting_nodes(status: str) -> list[str]:
     """
     if not status.startswith(_WAITING_NODES_PREFIX):
         return []
+    # Every second part lies between a pair of backticks.
     return status.split("`")[1::2]
 
 

@@ -119,7 +119,7 @@ def cause_of(error: str, reason: str = "") -> ErrorCause:
     line = summary(error)
     if reason and reason != last_line(error):
         if not reason.startswith(line):
-            error = ""
+            error = ""  # the last attempt's error is unrelated to the reason
         line = reason
     error_type, message = split_error(line)
     place = place_in(line) or place_in(error)
@@ -140,6 +140,7 @@ def cause_of(error: str, reason: str = "") -> ErrorCause:
 
 def _wrapped_place(error: str, line: str, place: str) -> str:
     """Returns "TYPE at PLACE" for the error that this error wraps, or an empty string."""
+    # In each of the three patterns, group 1 is the type of the wrapped error.
     match = _STEP_FAILED.match(line)
     if match:
         step_error = error.partition(STEP_RAISED)[2]
@@ -226,6 +227,7 @@ def _parse_frame(text: str) -> _StackFrame | None:
         return None
     file = text[: position.start()].removeprefix("async ")
     function = "<anonymous>"
+    # A closing parenthesis means that the frame has the form `function (file:line)`.
     if ")" in position[0]:
         function, _, file = file.partition("(")
     # This check keeps "at 12:30" in a message from being mistaken for a frame.

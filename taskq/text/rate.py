@@ -14,6 +14,7 @@ from functools import lru_cache
 from taskq.limits import DURATION_MS_MAX, RATE_MAX
 from taskq.text.duration import parse_duration_ms
 
+# Group 1 is the count. Group 2 is the period, which is optional.
 _RATE = re.compile(r"([0-9]{1,12}(?:\.[0-9]{1,18})?)\s*(?:(?:/|per\b)\s*(.+))?")
 # The units for formatting, as (milliseconds, symbol), from largest to smallest.
 _UNITS = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s"), (1, "ms"))

@@ -70,9 +70,9 @@ async def publish(
 ) -> None:
     """Publishes the functions. A cluster below feature level 4 receives them after its upgrade.
 
-    The worker then polls, and publishes again if a newer deploy has been cancelled. It does so only
-    if `served` contains all the queues of its functions. Otherwise, the newer workers of another
-    queue may merely have been scaled to zero.
+    The worker then polls, and publishes again if a newer deploy has been cancelled. This requires
+    that `served` contains all the queues of its functions. If newer workers vanish from a queue
+    that this worker does not serve, they may merely have been scaled to zero.
 
     `began` is the worker's start time. Setting `workers_changed` triggers the next poll early.
     """

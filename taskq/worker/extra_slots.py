@@ -177,6 +177,7 @@ class ExtraSlots:
 
     async def _confirmed_need(self, awaited: list[bytes]) -> bytes | None:
         """Returns the id of the task that should get an extra slot now, or None."""
+        # Outside urgent mode, both the wait and the needed task must persist across two polls.
         is_lasting = not self._awaited_before.isdisjoint(awaited)
         self._awaited_before = set(awaited)
         if not (is_lasting or self._is_urgent):

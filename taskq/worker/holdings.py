@@ -62,6 +62,7 @@ def _family(pid: int) -> list[int]:
     for process in _entries(_PROC):
         if process.name.isdecimal():
             with contextlib.suppress(OSError, IndexError):  # the process may have exited
+                # The line has the form `pid (name) state parent_pid ...`.
                 after_name = (process / "stat").read_bytes().rpartition(b")")[2]
                 parent = int(after_name.split()[1])
                 children[parent].append(int(process.name))

@@ -44,6 +44,7 @@ UPGRADE_POLL_SECS = 60.0
 UPGRADE_RETRY_SECS = 0.5
 # A function is stopped early by this fraction of its time limit.
 LIMIT_MARGIN_FRACTION = 0.1
+# The upper bound on that margin.
 LIMIT_MARGIN_SECS_MAX = 1.0
 
 
@@ -123,6 +124,7 @@ class Intake:
         workload = self._workload
         metering = self.metering
         metering.claimed(tasks)
+        # Metered tasks need `ReturnTasks`. Assume that the cluster supports it, and check once.
         if self._may_probe and (metering.is_expected or any(map(is_metered, tasks))):
             self._may_probe = False
             self._unstarted_report = Unstarted
@@ -133,6 +135,7 @@ class Intake:
                 self._keeper.report(unknown_release(claimed, workload.names, workload.encryption))
                 self._free_extra_slot(claimed.token)
                 continue
+            # `accept` returns a copy if it has removed a suffix from the name.
             if task is not claimed:
                 self._keeper.held[task.token].task = task
             if task.name in self._safeguards and warn_of_lacking(task, self._safeguards[task.name]):

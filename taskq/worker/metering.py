@@ -93,7 +93,7 @@ class Metering:
 
     def delayed(self) -> None:
         """Records that the next tasks to arrive may have been claimed long ago."""
-        self._ticks.appendleft(-math.inf)
+        self._ticks.appendleft(-math.inf)  # `deadline` takes the older tick as their arrival time
 
     def claimed(self, tasks: list[ClaimedTask]) -> None:
         """Updates the prefetch limit for newly claimed tasks."""

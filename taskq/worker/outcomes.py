@@ -46,6 +46,7 @@ _RESTART_TOO_LARGE = (
 
 def report_of(task: ClaimedTask, ended: Ended, secs: float) -> Report:
     """Returns the report for a run that took `secs` seconds, and records its telemetry."""
+    # A workflow that waits or restarts has already built its own report.
     if ended.report is not None:
         if not ended.ok:
             telemetry.run_ended(task, ended, secs)

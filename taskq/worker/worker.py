@@ -208,13 +208,14 @@ class Worker:
         be loaded. If the cluster refuses the worker, that error is raised.
         """
         if not may_begin():
-            return
+            return  # the script is only being imported, for example by a pool process
         configure()
         running = self._run_with_signals()
         try:
             # Do not check for a running loop first: nest_asyncio makes this call work inside one.
             asyncio.run(running)
         except RuntimeError:
+            # If the coroutine has started, the error came from the worker, not from `asyncio.run`.
             if inspect.getcoroutinestate(running) != inspect.CORO_CREATED:
                 raise
             running.close()
@@ -493,6 +494,7 @@ class Worker:
                 remaining_count = keeper.held.unfinished_count()
             return not remaining_count and not self.output.has_ended_runs
 
+        # A worker that `taskq up` is replacing has no timeout until it gets a stop request.
         await keeper.until(lambda: is_done() or not life_cycle.drains_without_timeout, None)
         await keeper.until(is_done, self._timing.shutdown_secs)
         extra_slots_task.cancel()
@@ -507,6 +509,7 @@ class Worker:
         self._executor.give_back()
         self._executor.kill()
         await keeper.until(lambda: not keeper.held.unfinished_count(), QUICK_CLOSE_SECS)
+        # If the cluster is unreachable, nothing can be sent. The leases expire instead.
         if isinstance(self._life_cycle.error, WorkerLost):
             return
         for holding in keeper.held.unfinished():

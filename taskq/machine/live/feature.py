@@ -158,7 +158,7 @@ class FlowHooks(NamedTuple):
     # Returns (number of workflows held back in the queue, bytes held back in all queues).
     # An empty queue name selects all queues.
     held: Callable[[State, str], tuple[int, int]]
-    # Returns the ids of the given tasks that a deadlocked run is waiting for.
+    # Of the given tasks, returns the ids of those that a deadlocked run is waiting for.
     deadlocked: Callable[[State, list[Task]], set[bytes]]
 
 

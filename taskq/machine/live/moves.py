@@ -141,6 +141,7 @@ def make_ready(state: State, task: Task) -> None:
     queue = move(state, task, READY)
     if not task.place:
         state.sequence += 1
+        # The lowest rank goes first. With ageing, waiting time makes up for a low priority.
         rank = PRIORITY_MAX - task.priority
         if queue.ageing_ms:
             rank = state.elapsed + rank * queue.ageing_ms

@@ -246,6 +246,7 @@ class TaskNames:
         ids: list[bytes] = []
         count_max = min(limit, _OLDER_COUNT_MAX)
         for task_id in tasks.find(EVERYTHING, after, count_max):
+            # Skip duplicates, which are adjacent because the ids are sorted.
             if not ids or task_id != ids[-1]:
                 ids.append(task_id)
             if len(ids) == count_max:

@@ -100,6 +100,7 @@ class Queue:
             optional += [0] * (_OPTIONAL_FIELD_COUNT - len(optional))
             self.suspended, self.woken, self.max_waiting, self.lane_max_waiting = optional[:4]
             times.stored, times.count, times.wall = optional[4:]
+            # The first three counts are the ready tasks of high, normal and low priority.
             self._ready_high, _, self._ready_low = counts[:3]
             tasks.ready = sum(counts[:3])
             tasks.scheduled, tasks.retrying, tasks.leased, tasks.dead = counts[3:]

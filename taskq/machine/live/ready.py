@@ -117,6 +117,7 @@ class ReadyWindow:
             position = bisect_right(places, place, self._start)
             places.insert(position, place)
             self._ids.insert(position, task_id)
+        # If the window holds the whole of an active queue, try to grow before trimming it.
         if len(places) > 2 * self.room and self._edge is None and self._is_claimed_from:
             self._budget.grow(self, WHOLE_REFILLS * REFILL_COUNT)
         if len(places) > 2 * self.room:

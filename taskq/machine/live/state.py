@@ -47,7 +47,8 @@ _SINCE = {
     "delayed_max": levels.DELAYED_BOUND,
 }
 
-# Jumps of the wall clock are recorded from these sizes on. The leader absorbs smaller jumps.
+# The smallest backward and forward jumps of the wall clock that are recorded for operators.
+# The leader absorbs smaller jumps.
 MOVED_BACK_MS = -5_000
 MOVED_FORWARD_MS = 60_000
 

@@ -138,7 +138,7 @@ class _QueryContext:
                 self._ahead[name, line] = self._first_places(queue, line, place, count_max)
 
     def _first_places(self, queue: Queue, line: int, until: bytes, count_max: int) -> list[bytes]:
-        """Returns up to `count_max` first places of a queue or line. Stops once it has `until`."""
+        """Returns the first `count_max` places of a queue or line, or stops on reaching `until`."""
         prefix = keys.ready_prefix(queue.name, line)
         low = queue.low
         if line:
@@ -168,6 +168,7 @@ class _QueryContext:
             return cause._replace(tasks_ahead=list(filter(self._may_see, cause.tasks_ahead)))
         if cause is None or cause.code != WaitCode.LIMIT_CLOSED:
             return cause
+        # The note says why the limit was closed. Hide it if the limit is outside the scope.
         return cause if covers(self.scope, cause.held_by) else cause._replace(note="")
 
     def _may_see(self, shown_id: str) -> bool:

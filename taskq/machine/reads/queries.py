@@ -83,14 +83,14 @@ from taskq.results import (
 _PAGE_SIZE = FRAME_SIZE_MAX - 4 * MIB
 # The number of records in one scan. A scan blocks the node, and a record can have 256 KiB.
 _SCAN_COUNT = 500
-# Reading one task takes as long as skipping this many ids.
+# The work of reading one task. Skipping an id without reading its task costs 1.
 _PASSED_COUNT = 8
 # A listing returns a cursor after reading this many bytes.
 _SCAN_SIZE_MAX = 8 * MIB
 # The maximum numbers of tasks that `find_tasks` examines and returns.
 _FIND_SCAN_COUNT = 100
 _FOUND_COUNT_MAX = 10
-# The size allowed for the parts of a `TaskView` that the task's sizes omit, such as its reason.
+# Extra bytes charged for each listed task, to cover fields such as its reason.
 _VIEW_SIZE = 5_000
 # `describe_task` counts at most this many tasks ahead in the queue, because programs poll it.
 _AHEAD_COUNT_MAX = 100
@@ -107,6 +107,7 @@ def query_status(
     if task is None or not covers(scope, task.queue):
         return no_task(command.task_id)
     result = None
+    # A size of -1 means that the task has no result.
     if command.with_result and task.result_size >= 0:
         result = state.tasks.result_of(task)
     return _whole_view(state, task, result, scope)

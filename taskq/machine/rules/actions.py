@@ -41,6 +41,7 @@ from taskq.results import TaskState
 def act_on_ids(state: State, command: ActOnIds) -> Acted | Refusal:
     """Carries out an action on each task that has not changed since it was selected."""
     act = _ACTIONS.get(command.action)
+    # A command has either no versions, or one version for each task.
     if act is None or len(command.versions) not in (0, len(command.task_ids)):
         return refuse(ErrorCode.INVALID_REQUEST, "the action or the versions are invalid")
     skipped: list[SkippedTask] = []
@@ -86,7 +87,7 @@ def version_of(task_state: int, attempt: int) -> int:
 
 
 def is_later(wall_ms: int, as_of_wall_ms: int, now_wall_ms: int) -> bool:
-    """Returns whether `wall_ms` is after the cutoff `as_of_wall_ms`. A cutoff of 0 means none.
+    """Returns whether `wall_ms` is after the cutoff `as_of_wall_ms`. 0 disables the cutoff.
 
     A time in the future does not count as later, because it was recorded before the clocks were set
     back.

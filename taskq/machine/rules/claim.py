@@ -114,6 +114,7 @@ def begin_claim(
         return worker
     state.workers.forget_claims(state, worker, lowest_unanswered)
     state.workers.changed(worker)
+    # The worker has already confirmed the replies to all claims below `claim_floor`.
     if worker.leaving or number < worker.claim_floor:
         return Granted([], count_max)
     remembered = worker.claims.get(number)
@@ -150,6 +151,7 @@ def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> Non
     work_budget = max(state.spare_work, 1)
     expiries_left = min(_EXPIRED_MAX, work_budget)
     set_asides_left = min(_SET_ASIDE_MAX, max(work_budget // _SET_ASIDE_WORK, 1))
+    # `watches_all` is true while flow control is in use.
     if state.watches_all:
         state.spare_work -= state.flow.open_due(state, min(_OPENED_MAX, work_budget))
     for name in command.queues:
@@ -178,6 +180,7 @@ def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> Non
                     continue
             if task is None:
                 break
+            # A deadline of 0 means that the task has no TTL.
             if 0 < task.ttl_deadline <= state.elapsed:
                 expire(state, task)
                 expiries_left -= 1

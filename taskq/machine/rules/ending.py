@@ -39,6 +39,7 @@ def finish(state: State, task: Task, to: int, reason: str, result: bytes | None 
         state.finished.add(task.id)
         state.tasks.release_payload(task)
     state.ended.append(task.id)
+    # Notify flow control and the workflow feature, if the task concerns them.
     if state.watch(task):
         state.flow.ended(state, task)
     if task.steps or task.parent:

@@ -96,7 +96,8 @@ def _count_out(state: State, task: Task) -> None:
     state.removed_ended_wall = max(state.removed_ended_wall, task.ended_wall)
     if state.names is not None:
         state.names.removed(task)
-    state.watch(task)  # called for its side effect, which must be the same on every node
+    # The result is unused, but the call may set `state.watches_all`, and all nodes must do that.
+    state.watch(task)
     if task.steps:
         state.steps.removed(state, task, state.window_end(task.ended_ms))
     if task.has_output:

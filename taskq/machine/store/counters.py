@@ -271,6 +271,7 @@ class StepCounts:
     )
 
     def __init__(self, record: bytes | None) -> None:
+        # The record has three lists: current counts, cumulative counts and `lows`.
         fields: list[list[int]] = [[0] * 7, [0] * 3, [0] * 4] if record is None else unpack(record)
         present, totals, lows = fields
         self.begun: int = present[0]  # waiting workflows that have already stored a step or waited
@@ -281,7 +282,8 @@ class StepCounts:
         self.open_size: int = present[4]
         self.finished_size: int = present[5]
         self.dead_size: int = present[6]
-        # The share of `open_size` in the phase `EARLY`. It is stored only if it is not 0.
+        # The part of `open_size` taken by the signals of workflows whose start may be held back.
+        # It is stored only if it is not 0.
         self.early_size: int = present[7] if len(present) > 7 else 0
 
         # Cumulative counts. The last is stored only if it is not 0.

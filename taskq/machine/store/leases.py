@@ -161,6 +161,7 @@ class Claim:
         """Returns the lease with the earliest deadline. The lowest token wins a tie."""
         first: Lease | None = None
         for lease in self.leases.values():
+            # In both cases, no other lease can have an earlier deadline.
             if self.plain or lease.deadline == self._earliest:
                 return lease
             if first is None or lease.deadline < first.deadline:

@@ -200,7 +200,8 @@ class Task:
     # The attributes that are stored in the extension.
     terms: Terms | None  # further options, such as a unique key, a lane or limits
     line: int  # the number of its flow control sub-queue, or 0 if it waits in the queue itself
-    moved_wall: int  # when it entered its waiting state; 0 if at submission or below level 3
+    # When it entered its waiting state. 0 means at its submission, or before feature level 3.
+    moved_wall: int
     renewed_wall: int  # when a debounce last changed it while it was ready, or 0
     steps: int  # workflow flags such as HAS_STEPS, or 0 if it has no workflow records
     parent: bytes  # the id of the workflow that submitted it, or empty

@@ -289,6 +289,7 @@ class TaskIndex:
                 assert not self._current.records, "generations are out of order"
                 self._current = Generation(number)
             self._load_record(record, bundles)
+        # The journal still lists the tasks of a partly filed generation. Drop the filed ones.
         if progress.filed_id:
             filed_to = (progress.filed_queue, progress.filed_id)
             self._previous.filed_to = filed_to

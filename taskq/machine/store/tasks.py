@@ -218,6 +218,7 @@ class TaskStore:
         lease = self.leases.by_task.get(task_id)
         if lease is None:
             return wanted.state == LEASED
+        # After a restart, the lease shows only that the task is running, and so is not ready.
         if lease.task is None:
             return wanted.state == READY
         return not wanted.fits(TaskKind(LEASED, lease.task.queue, lease.task.name))

@@ -120,8 +120,8 @@ class Signals:
 
     def __init__(self) -> None:
         self.interruption = MainThreadInterruption()
-        self.interruption.close()
-        self._handler = self._handle
+        self.interruption.close()  # there is no run to interrupt yet
+        self._handler = self._handle  # bound once, so that `take_back` can compare by identity
         self.take_back()
         if sys.platform != "win32":
             # `multiprocessing` stops its children with SIGTERM. Block that signal during a fork, so
@@ -335,6 +335,7 @@ class PoolChild:
         if os.getpid() != self._pid:
             os._exit(0)  # the function has forked, and only the original process may report
         self._signals.take_back()
+        # After a long run or a paused limit, pending tasks with a start deadline must not start.
         if ends_round(ended, secs):
             self._start_check.end_round()
         self._parent.send([pipe.ENDED, token, secs, interruption.stopped, *ended])
@@ -410,9 +411,10 @@ class PoolChild:
         tokens = []
         while True:
             try:
-                tokens.append(self._pending.pop()[0])
+                token, *_ = self._pending.pop()
             except IndexError:
                 break
+            tokens.append(token)
         self._parent.send([pipe.BACK, tokens])
 
     def _cancel(self, token: int, reason: str) -> None:
@@ -454,9 +456,11 @@ class PoolChild:
         self, number: int, is_draining: bool, reply: list[Any] | None, code: str, text: str
     ) -> None:
         reply_class, done = self._requests.pop(number)
-        answer: Any = (
-            as_exception(Refusal(code, text)) if reply is None else revive(reply_class, reply)
-        )
+        answer: Any
+        if reply is None:
+            answer = as_exception(Refusal(code, text))
+        else:
+            answer = revive(reply_class, reply)
         done(Draining(answer) if is_draining else answer)
 
     # --- lease extensions -----------------------------------------------------------------------

@@ -426,6 +426,7 @@ class _RunQueue:
     def done(self, context: TaskContext, ended: Ended, secs: float) -> None:
         """Queues an outcome for the worker's loop, which may handle many outcomes together."""
         self._blocked.ended(context.token)
+        # After a long run or a paused limit, waiting tasks with a start deadline must not start.
         if ends_round(ended, secs):
             with self._lock:
                 self._start_check.end_round()

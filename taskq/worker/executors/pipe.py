@@ -6,7 +6,8 @@ the remaining items. A `token` identifies a claimed task. A `number` matches an 
 A child may be sent several short tasks in advance, and runs them in order. It sends each outcome
 before it starts the next task. So the first task without an outcome is the one that is running.
 
-Parent and child trust each other. msgpack is used anyway, because decoding it cannot execute code.
+Parent and child trust each other. Even so, they use msgpack rather than pickle, because decoding
+msgpack cannot execute code.
 """
 
 from __future__ import annotations

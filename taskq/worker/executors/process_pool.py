@@ -476,7 +476,7 @@ class ProcessPool:
     async def _extend(
         self, process: PoolProcess, number: int, token: int, lease_ms: int | None
     ) -> None:
-        answer: list[object]
+        answer: list[object]  # the granted milliseconds, the error code and the error text
         try:
             answer = [await self._runs.extend(token, lease_ms), "", ""]
         except TaskqError as error:

@@ -96,6 +96,7 @@ class Runnable(NamedTuple):
         """Awaits a coroutine function for a task."""
         running = run_coroutine(self.function, payload, headers, stop_reason, self.rules, self.kind)
         if BEFORE_UNDOS_HEADER in headers and self.rules.workflow is None:
+            # A parent workflow may have to compensate this task, whose threads must end first.
             return await run_with_threads(running, stop_reason)
         return await running
 

@@ -120,7 +120,7 @@ def replay(fields: Mapping[str, object]) -> None:
 
 
 def levels() -> dict[str, int]:
-    """Returns the levels that are set in this process, by logger name. The root's name is ""."""
+    """Returns the levels that are set in this process, by logger name (empty for the root)."""
     loggers = logging.Logger.manager.loggerDict.items()
     levels_by_name = {
         name: logger.level

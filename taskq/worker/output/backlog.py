@@ -155,6 +155,7 @@ class Backlog:
         if kind == PROGRESS:
             self._progress = value
         elif kind == VALUE:
+            # For a named value, `step` holds the value's name.
             self._values[step] = NewValue(step, *value)
         elif kind == LINE:
             self.lines.add((step, value))
@@ -201,6 +202,7 @@ class Backlog:
 
     def _take_values(self, capacity: int) -> tuple[list[NewValue], int]:
         """Removes the values that fit, and returns them with the remaining capacity."""
+        # Leave half of the capacity for any waiting pieces and lines.
         reserved = capacity // 2 if self.pieces or self.lines else 0
         values = []
         has_large_value = False

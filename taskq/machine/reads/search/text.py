@@ -85,10 +85,9 @@ class Needle:
             return True
 
         # Decoding is expensive, so skip it if the payload is too large or cannot match.
-        may_match = not self.was_partial
-        if may_match and not is_packed:
-            may_match = all(word in folded for word in self._words)
-        if not may_match:
+        if self.was_partial:
+            return False
+        if not is_packed and not all(word in folded for word in self._words):
             return False
         cost_per_byte = _UNPACKING_COST if is_packed else _DECODING_COST
         self.work += cost_per_byte * len(payload)
