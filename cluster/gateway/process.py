@@ -353,7 +353,7 @@ def _cpu_ticks_of(process: subprocess.Popen[bytes]) -> int | None:
     except OSError:
         return None
     state = fields[0]
-    if state in b"RD":
+    if state in b"RD":  # R means runnable, and D means waiting for the disk
         return None
     user_ticks = int(fields[11])
     system_ticks = int(fields[12])

@@ -10,7 +10,7 @@ gRPC clients accept at most 4 MiB by default, so larger replies are reduced:
 Payloads, results and values are never truncated. To receive one that exceeds 4 MiB by itself, the
 client must raise its limit.
 
-A `row` is the registry's description of a command. A `room` is the memory reserved for a reply.
+A `row` is the registry's description of a command. A `reservation` holds the memory for a reply.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ class Calls:
         self._broker = broker
         self._callers = callers
         self._request_secs = request_secs
-        # The calls in progress: the timeout that can interrupt a call -> its command.
+        # The command of each call in progress, keyed by the timeout that can interrupt the call.
         self._in_progress: dict[asyncio.Timeout, Any] = {}
         self._is_stopping = False
         self._memory = answer_memory()
@@ -95,15 +95,17 @@ class Calls:
             is_long_poll = getattr(command, "wait_ms", 0)
             timeout.reschedule(now if is_long_poll else now + secs)
 
-    async def _handle(self, row: Message, _requests: Any, context: CallContext) -> bytes:
+    async def _handle(self, row: Message, _requests: object, context: CallContext) -> bytes:
         return await served(context, self._serve(row, context))
 
     async def _serve(self, row: Message, context: CallContext) -> bytes:
         """Authenticates a call, reads its request, and returns the encoded reply."""
         caller, rights = await self._callers.admit(context)
         connection = self._callers.connection_of(context)
-        room = self._memory.reservation(rights.queues, caller.key)
-        answer = partial(self._answer_unless_stopped, caller, row, context=context, room=room)
+        reservation = self._memory.reservation(rights.queues, caller.key)
+        answer = partial(
+            self._answer_unless_stopped, caller, row, context=context, reservation=reservation
+        )
         data = None
         try:
             async with connection.reading:
@@ -115,12 +117,12 @@ class Calls:
                 data = await answer(command)
         finally:
             # The reply counts twice, because grpcio copies it.
-            room.count(2 * len(data or b""))
-        if room.size:
-            self._hold_until_sent(room, connection)
+            reservation.count(2 * len(data or b""))
+        if reservation.size:
+            self._hold_until_sent(reservation, connection)
         return data
 
-    def _hold_until_sent(self, room: Reservation, connection: RelayedConnection) -> None:
+    def _hold_until_sent(self, reservation: Reservation, connection: RelayedConnection) -> None:
         """Keeps a reply's memory reserved until grpcio has sent the reply.
 
         grpcio sends it in the current task, after the handler returns. If the client does not read
@@ -132,7 +134,7 @@ class Calls:
 
         def sent(_: object) -> None:
             timer.cancel()
-            room.release()
+            reservation.release()
 
         task.add_done_callback(sent)
 
@@ -147,7 +149,12 @@ class Calls:
         return carrying(command, trace_context), is_large
 
     async def _answer_unless_stopped(
-        self, caller: Caller, row: Message, command: Any, context: CallContext, room: Reservation
+        self,
+        caller: Caller,
+        row: Message,
+        command: Any,
+        context: CallContext,
+        reservation: Reservation,
     ) -> bytes:
         """Runs `_answer` in a way that `stop` can interrupt."""
         if self._is_stopping:
@@ -156,7 +163,7 @@ class Calls:
             async with asyncio.timeout(None) as timeout:
                 self._in_progress[timeout] = command
                 try:
-                    return await self._answer(caller, row, command, context, room)
+                    return await self._answer(caller, row, command, context, reservation)
                 finally:
                     del self._in_progress[timeout]
         except TimeoutError:
@@ -167,13 +174,20 @@ class Calls:
             raise OutcomeUnknown(text) from None
 
     async def _answer(
-        self, caller: Caller, row: Message, command: Any, context: CallContext, room: Reservation
+        self,
+        caller: Caller,
+        row: Message,
+        command: Any,
+        context: CallContext,
+        reservation: Reservation,
     ) -> bytes:
         """Sends a command to the node, and returns the encoded reply, reduced if too large."""
         if row.shape is ClaimTask:
-            return await self._claim(caller, command, context, room)
+            return await self._claim(caller, command, context, reservation)
         while True:
-            reply = await self._broker.call(caller, command, _secs_for(command, context), room)
+            reply = await self._broker.call(
+                caller, command, _secs_for(command, context), reservation
+            )
             if isinstance(reply, BatchReply):
                 message = batch_message_of(row, reply_name(row), reply.answers)
             else:
@@ -188,7 +202,7 @@ class Calls:
             del reply, message, data  # free the memory before the next query
 
     async def _claim(
-        self, caller: Caller, command: ClaimTask, context: CallContext, room: Reservation
+        self, caller: Caller, command: ClaimTask, context: CallContext, reservation: Reservation
     ) -> bytes:
         """Sends a claim, and releases the tasks that do not fit into the reply.
 
@@ -198,7 +212,9 @@ class Calls:
         worker = (caller.key, command.worker_id)
         if worker in sizes:
             command = command._replace(max_tasks=min(command.max_tasks, sizes[worker]))
-        reply: Claimed = await self._broker.call(caller, command, _secs_for(command, context), room)
+        reply: Claimed = await self._broker.call(
+            caller, command, _secs_for(command, context), reservation
+        )
         message = message_of(reply)
         data: bytes = message.SerializeToString()
         if len(data) <= MESSAGE_SIZE_MAX:
@@ -220,7 +236,7 @@ class Calls:
         return bytes(message_of(kept).SerializeToString())
 
 
-def _secs_for(command: Any, context: CallContext) -> float:
+def _secs_for(command: object, context: CallContext) -> float:
     """Returns the timeout for `Broker.call`, based on the client's deadline.
 
     The result excludes the command's own `wait_ms`, which the broker adds.
@@ -292,7 +308,7 @@ def _texts_in(message: ProtoMessage) -> Iterator[tuple[ProtoMessage, str]]:
                 yield from _texts_in(item)
 
 
-def _is_list(value: Any) -> bool:
+def _is_list(value: object) -> bool:
     """Returns whether a field's value is a list of messages.
 
     Protobuf gives the method `add` only to such lists.

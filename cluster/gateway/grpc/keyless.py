@@ -204,7 +204,7 @@ class Keyless:
         On the wire every call is a bidirectional stream, so one kind of handler fits all methods.
         """
 
-        async def handle(_requests: Any, context: CallContext) -> None:
+        async def handle(_requests: object, context: CallContext) -> None:
             await served(context, self._serve(context, message_class, method))
 
         return grpc.stream_stream_rpc_method_handler(handle)

@@ -15,7 +15,11 @@ from functools import cache, partial
 from typing import Any
 from uuid import UUID
 
-from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorProto
+from google.protobuf.descriptor_pb2 import (
+    DescriptorProto,
+    FieldDescriptorProto,
+    FileDescriptorProto,
+)
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message_factory import GetMessageClass
 
@@ -85,7 +89,7 @@ def describe() -> FileDescriptorProto:
     return file
 
 
-def _describe_message(message: Any, shape: Shape) -> None:
+def _describe_message(message: DescriptorProto, shape: Shape) -> None:
     """Adds the fields of `shape` to the descriptor `message`."""
     oneofs = {name: index for index, name in enumerate(dict.fromkeys(_oneofs_of(shape)))}
     for name in oneofs:
@@ -113,7 +117,9 @@ def _oneofs_of(shape: Shape) -> list[str]:
     return [field.oneof for field in shape.fields if field.oneof]
 
 
-def _describe_map(message: Any, descriptor: Any, shape: Shape, field: ProtoField) -> None:
+def _describe_map(
+    message: DescriptorProto, descriptor: FieldDescriptorProto, shape: Shape, field: ProtoField
+) -> None:
     """Describes a map field the way protobuf does, as a list of nested key-value messages."""
     name = "".join(part.capitalize() for part in field.name.split("_")) + "Entry"
     entry = message.nested_type.add(name=name)
@@ -126,7 +132,7 @@ def _describe_map(message: Any, descriptor: Any, shape: Shape, field: ProtoField
     descriptor.type_name = f".{PACKAGE}.{shape.name}.{name}"
 
 
-def _set_type(descriptor: Any, type_: str) -> None:
+def _set_type(descriptor: FieldDescriptorProto, type_: str) -> None:
     if type_ in _SCALARS:
         descriptor.type = _SCALARS[type_]
         return

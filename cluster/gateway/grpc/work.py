@@ -1,7 +1,7 @@
 """Serves `Work`, the bidirectional gRPC stream through which a worker processes tasks.
 
 The worker sends credits, each of which allows the gateway to send it one more task. It also sends
-steps: a step is a command about one task, such as its result or an extension of its lease. A step
+steps. A step is a command about one task, such as its result or an extension of its lease. A step
 that ends the lease is called a report. The gateway sends events: tasks, answers to steps, and
 requests to stop a task.
 
@@ -66,8 +66,8 @@ REPORT_AGAIN_SECS = 4.0
 CREDIT_MAX = 1000
 # If a worker has more unread events than this, the gateway stops reading from it.
 EVENTS_MAX = 4 * CREDIT_MAX
-# When a stream ends, the timeout for sending its last results, and again for deregistering. Any
-# leases that remain after that simply expire.
+# An ending stream has this long to send its last results, and the same time again to deregister its
+# worker. Any leases that remain after that simply expire.
 END_SECS = 2.0
 # How long a failing stream may take to send its last answers.
 LAST_ANSWERS_SECS = 0.2
@@ -101,7 +101,7 @@ class Work:
         self._request_secs = request_secs
         self._stopping = stopping
 
-    async def serve(self, _requests: Any, context: CallContext) -> None:
+    async def serve(self, _requests: object, context: CallContext) -> None:
         """Serves one stream, from its first message to its end."""
         await served(context, self._serve(context))
 

@@ -37,7 +37,7 @@ SCOPE_NAME = "taskq.body"
 LARGEST_COUNT = 2
 # How much of a refused body is read and discarded, as a multiple of the maximum body size.
 DISCARDED_COUNT = 4
-# For these two multiples, the maximum body size counts as at least this large.
+# The two budgets above are based on at least this size, even if the configured maximum is lower.
 LARGEST_SIZE_MIN = 4 * MIB
 # A body up to this size never waits for memory.
 SMALL_SIZE = 16 * KIB
@@ -122,7 +122,7 @@ class Body:
         self._bodies.pacer.note(self._tenant)
         self.release()
         self._reservation = self._bodies.memory.reservation(self._tenant, caller.key)
-        self.answer.room = self._bodies.answer_memory.reservation(self._tenant, caller.key)
+        self.answer.reservation = self._bodies.answer_memory.reservation(self._tenant, caller.key)
         return rights
 
     async def read(self) -> deque[bytes]:
@@ -254,12 +254,12 @@ def body_of(request: Request) -> Body:
 class ResponseSender:
     """Sends the response to one request, and disconnects a client that reads too slowly.
 
-    `room` is the memory reservation for the response. The client must read the reserved data within
+    `reservation` holds the memory for the response. The client must read the reserved data within
     `timeout_secs`.
     """
 
     def __init__(self, send: Send, connection: ConnectionControl, timeout_secs: float) -> None:
-        self.room: Reservation = _UNCOUNTED.reservation("", None)  # until the key is checked
+        self.reservation: Reservation = _UNCOUNTED.reservation("", None)  # until the key is checked
         self._send = send
         self._connection = connection
         self._timeout_secs = timeout_secs
@@ -270,12 +270,12 @@ class ResponseSender:
         data = message.get("body", b"")
         is_last = not message.get("more_body", False)
         if data and is_last:
-            self.room.count(len(data))
-        if not data or (len(data) <= PIECE_SIZE and not self.room.size):
+            self.reservation.count(len(data))
+        if not data or (len(data) <= PIECE_SIZE and not self.reservation.size):
             await self._send(message)
             return
         deadline = self._deadline or asyncio.get_running_loop().time() + self._timeout_secs
-        if self.room.size:
+        if self.reservation.size:
             self._deadline = deadline
         for start in range(0, len(data), PIECE_SIZE):
             end = start + PIECE_SIZE
@@ -296,11 +296,11 @@ class ResponseSender:
                 async with asyncio.timeout(min(secs_left, STALL_SECS)):
                     await self._send(piece)
                 return True
-            if self.room.is_awaited:
+            if self.reservation.is_awaited:
                 break
         return False
 
     def release(self) -> None:
         """Frees the reserved memory, after its data has been sent or dropped."""
-        self.room.release()
+        self.reservation.release()
         self._deadline = 0.0

@@ -37,8 +37,7 @@ def caller_of(request: Request) -> Caller:
     `Authorization` takes precedence over `X-API-Key`. Credentials that cannot be an API key are
     assumed to be meant for a proxy, and are ignored. The key is checked later, by `Body.admit`.
     """
-    client = request.client
-    host, port = ("", 0) if client is None else (client.host, client.port)
+    host, port = request.client or ("", 0)
     address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     scheme, _, token = request.headers.get("authorization", "").partition(" ")
     bearer = token.strip() if scheme.lower() == "bearer" else ""
@@ -63,7 +62,10 @@ class Proxies:
         if not any(map(PROXY_HEADERS.fullmatch, headers)):
             return
         peer = _address_in(scope["client"][0]) if scope.get("client") else None
-        if peer is None or not self._trusts(peer[0]):
+        if peer is None:
+            return
+        peer_address, _ = peer
+        if not self._trusts(peer_address):
             return
         # The header `Forwarded` has one element for each proxy (RFC 7239).
         elements = [

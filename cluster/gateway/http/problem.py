@@ -8,7 +8,6 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 from http import HTTPStatus
-from typing import Any
 
 from starlette.responses import JSONResponse
 
@@ -82,7 +81,7 @@ class Problem(Exception):
         self.unknown = unknown
         self.headers = dict(headers or {})
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> dict[str, object]:
         """Returns the JSON body of the response."""
         title = HTTPStatus(self.status).phrase
         document = {"type": self.code, "title": title, "status": self.status, "detail": self.detail}

@@ -75,10 +75,10 @@ _REASON_OF_CODE: dict[str, str] = {
 
 # The JSON parameters of a request.
 Params = Mapping[str, Any]
-Action = Callable[[Asker, Params], Awaitable[dict[str, Any]]]
+Action = Callable[[Asker, Params], Awaitable[dict[str, object]]]
 
 
-async def on_tasks(asker: Asker, params: Params) -> dict[str, Any]:
+async def on_tasks(asker: Asker, params: Params) -> dict[str, object]:
     """Applies an action to selected tasks, or to one page of the tasks that match a filter.
 
     The parameters are:
@@ -118,27 +118,27 @@ async def on_tasks(asker: Asker, params: Params) -> dict[str, Any]:
     }
 
 
-async def stop_worker(asker: Asker, params: Params) -> dict[str, Any]:
+async def stop_worker(asker: Asker, params: Params) -> dict[str, object]:
     """Asks the worker `worker_id` to finish its tasks and to exit."""
     await asker.act(StopWorker(id_of(_text(params, "worker_id"), "worker")))
     return {}
 
 
-async def cancel(asker: Asker, params: Params) -> dict[str, Any]:
+async def cancel(asker: Asker, params: Params) -> dict[str, object]:
     """Cancels `task`.
 
     A running task is asked to stop, or is ended immediately if `force` is true.
     """
     task_id = _text(params, "task")
     force = params.get("force") is True
-    audit_fields: dict[str, Any] = {"task_id": task_id}
+    audit_fields: dict[str, object] = {"task_id": task_id}
     if force:
         audit_fields["force"] = True
     reply = await _audited(asker, CancelTask(id_of(task_id), force), audit_fields)
     return {"state": TaskState(reply.state).name.lower(), "requested": reply.requested}
 
 
-async def signal(asker: Asker, params: Params) -> dict[str, Any]:
+async def signal(asker: Asker, params: Params) -> dict[str, object]:
     """Sends the signal `name` to `task`.
 
     `value` is JSON text, and is not written to the audit log.
@@ -167,7 +167,7 @@ async def signal(asker: Asker, params: Params) -> dict[str, Any]:
     return {"known": reply.known}
 
 
-async def run_again(asker: Asker, params: Params) -> dict[str, Any]:
+async def run_again(asker: Asker, params: Params) -> dict[str, object]:
     """Submits a new call of the function of `task`, with the arguments that the user edited.
 
     The parameters include the fields from `functions.again_form`. `key` is an idempotency key, so a
@@ -193,12 +193,12 @@ async def run_again(asker: Asker, params: Params) -> dict[str, Any]:
     return {"id": str(UUID(bytes=task_id)), "joined": joined}
 
 
-async def redrive(asker: Asker, params: Params) -> dict[str, Any]:
+async def redrive(asker: Asker, params: Params) -> dict[str, object]:
     """Redrives one dead `task`, or a page of the dead tasks in a `group` of failures."""
     return await _on_dead(asker, params, RedriveDead)
 
 
-async def delete(asker: Asker, params: Params) -> dict[str, Any]:
+async def delete(asker: Asker, params: Params) -> dict[str, object]:
     """Deletes one dead `task`, or a page of the dead tasks in a `group` of failures."""
     return await _on_dead(asker, params, DeleteDead)
 
@@ -209,14 +209,14 @@ def _command_action(shape: type) -> Action:
     The action's parameters are the same as in the REST API.
     """
 
-    async def act(asker: Asker, params: Params) -> dict[str, Any]:
+    async def act(asker: Asker, params: Params) -> dict[str, object]:
         await _audited(asker, command_of(shape, params), params)
         return {}
 
     return act
 
 
-async def trigger_schedule(asker: Asker, params: Params) -> dict[str, Any]:
+async def trigger_schedule(asker: Asker, params: Params) -> dict[str, object]:
     """Submits the task of the schedule `name` now.
 
     In the result, `made` is false if an existing task already holds the task's unique key.
@@ -268,7 +268,7 @@ async def _audited(asker: Asker, command: Any, audit_fields: Params) -> Any:
 
 async def _on_dead(
     asker: Asker, params: Params, command: Callable[[list[bytes]], Any]
-) -> dict[str, Any]:
+) -> dict[str, object]:
     """Sends the batch `command` for one dead `task`, or for the next page of a `group`."""
     after = None
     if "task" in params:

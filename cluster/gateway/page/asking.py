@@ -49,7 +49,7 @@ AGE_SECS = 1.5
 # A slow result is cached for this multiple of the time that it took to compute. That limits the
 # share of time spent on recomputing it.
 COST_FACTOR = 10
-# The upper limit of that extension, since a result may have been slow only due to an election.
+# The longest time for which slowness alone keeps a result cached. The cause may be an election.
 COSTLY_AGE_SECS_MAX = 5.0
 CACHED_COUNT_MAX = 300
 # A larger view is shared by concurrent requests, but is not cached afterwards.
@@ -195,7 +195,7 @@ class AnswerCache:
         self._answers.clear()
 
 
-def _is_large(value: Any) -> bool:
+def _is_large(value: object) -> bool:
     return isinstance(value, bytes) and len(value) > CACHED_SIZE_MAX
 
 

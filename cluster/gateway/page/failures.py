@@ -49,7 +49,7 @@ class Grouped(NamedTuple):
     complete: bool  # whether all failed tasks were examined
 
 
-async def failures(asker: Asker, survey: Survey, params: Params) -> dict[str, Any]:
+async def failures(asker: Asker, survey: Survey, params: Params) -> dict[str, object]:
     """Returns the failure groups of one `queue` or of all queues.
 
     The result also has the exact counts of the queues with the most failures.
@@ -68,7 +68,7 @@ async def failures(asker: Asker, survey: Survey, params: Params) -> dict[str, An
 
 async def failure_groups(
     asker: Asker, queue: str | None, seen_max: int, shown_count: int
-) -> dict[str, Any]:
+) -> dict[str, object]:
     """Groups about `seen_max` failed tasks, and returns the first `shown_count` groups.
 
     Active groups come before inactive groups. Within each, the largest groups come first.
@@ -136,8 +136,11 @@ def _single_task_group(view: TaskView) -> FailureGroup:
 
 def _cause(view: TaskView) -> ErrorCause:
     """Returns the cause of the task's latest failure."""
-    errors = [attempt.error or attempt.outcome for attempt in view.attempts] or [""]
-    return cause_of(errors[-1], view.reason)
+    error = ""
+    if view.attempts:
+        last_run = view.attempts[-1]
+        error = last_run.error or last_run.outcome
+    return cause_of(error, view.reason)
 
 
 async def _group_latest_failures(asker: Asker, queue: str | None, seen_max: int) -> Grouped:
@@ -158,7 +161,7 @@ async def _group_latest_failures(asker: Asker, queue: str | None, seen_max: int)
         command = command._replace(after=page.after)
 
 
-def _group_row(group: Failure) -> dict[str, Any]:
+def _group_row(group: Failure) -> dict[str, object]:
     """Returns the JSON object for one group."""
     # If the error's place in the code is known, the group covers every message from that place.
     # Tasks that were not examined may have other messages than those seen so far.
@@ -187,7 +190,7 @@ class GroupPage(NamedTuple):
     after: str | None  # the cursor of the next page, or None at the end
 
 
-async def count_group(asker: Asker, params: Params) -> dict[str, Any]:
+async def count_group(asker: Asker, params: Params) -> dict[str, object]:
     """Counts the members of a group in one page of dead tasks.
 
     Only tasks that died up to `died_until` count. The default is the cluster's current time.

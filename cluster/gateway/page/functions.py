@@ -69,20 +69,22 @@ async def queues_by_name(asker: Asker, queue: str | None) -> dict[str, list[str]
     return queues
 
 
-async def functions_named(asker: Asker, name: str, queues: list[str]) -> list[dict[str, Any]]:
+async def functions_named(asker: Asker, name: str, queues: list[str]) -> list[dict[str, object]]:
     """Describes the function `name` as it is published in each of the first few `queues`."""
     if not queues:
         return []
 
-    async def describe() -> list[dict[str, Any]]:
+    async def describe() -> list[dict[str, object]]:
         functions = [await find_function(asker.ask, queue, name) for queue in queues[:QUEUE_COUNT]]
         return [shown_function(function) for function in functions if function]
 
-    descriptions: list[dict[str, Any]] = await asker.cached(("function", name, *queues), describe)
+    descriptions: list[dict[str, object]] = await asker.cached(
+        ("function", name, *queues), describe
+    )
     return descriptions
 
 
-def shown_function(function: PublishedFunction) -> dict[str, Any]:
+def shown_function(function: PublishedFunction) -> dict[str, object]:
     """Returns a function's options and types for display, mostly as (name, text) pairs."""
 
     def type_texts(schemas: Mapping[str, Any]) -> list[tuple[str, str]]:
@@ -113,7 +115,7 @@ def shown_function(function: PublishedFunction) -> dict[str, Any]:
     }
 
 
-def _option_text(value: Any) -> str:
+def _option_text(value: object) -> str:
     if isinstance(value, dict):
         return ", ".join(map(str, value.values()))
     if isinstance(value, list):
@@ -143,8 +145,8 @@ async def again_form(function: PublishedFunction, details: TaskDetails) -> dict[
     # Offer a unique key that came from the original caller rather than from the decorator.
     if "unique" in details.terms and "unique" not in function.options:
         form["unique"] = details.terms["unique"]
-    # Build the task on trial, to find the options that the user must supply. Invalid arguments
-    # are no obstacle, because the user may want to correct them.
+    # Do a trial build of the task, to find the options that the user must supply. Invalid
+    # arguments are ignored, because the user may want to correct them.
     with suppress(ValueError):
         for _ in MADE_OF_ARGUMENTS:  # each round adds at least one of these options
             try:

@@ -25,7 +25,7 @@ _ESCAPED = {ord(mark): f"\\u{ord(mark):04x}" for mark in (OPEN, CLOSE)}
 _WRITTEN_BY_USERS = ("worker_name", "error", "held_by", "note", "cancel_note")
 
 
-def brief(view: TaskView) -> dict[str, Any]:
+def brief(view: TaskView) -> dict[str, object]:
     """Returns the table row for a task from a listing."""
     error = error_line(view.attempts[-1]) if view.attempts else ""
     fields = converted(view, PAGE)
@@ -38,7 +38,7 @@ def error_line(run: Attempt) -> str:
     return _truncated(stack_summary(run.error) or last_line)
 
 
-def search_row(row: TaskRow, wall_ms: int) -> dict[str, Any]:
+def search_row(row: TaskRow, wall_ms: int) -> dict[str, object]:
     """Returns the table row for a search result, with its tags and the start of its arguments.
 
     `wall_ms` is the time of the search. The browser sends it back as `as_of` with any action on the
@@ -58,7 +58,7 @@ def search_row(row: TaskRow, wall_ms: int) -> dict[str, Any]:
     }
 
 
-def described_row(details: TaskDetails) -> dict[str, Any]:
+def described_row(details: TaskDetails) -> dict[str, object]:
     """Returns a row like `search_row`, for a task that was fetched by its id."""
     view = details.tasks[0]
     shared = {name: getattr(view, name) for name in TaskRow._fields if name in TaskView._fields}

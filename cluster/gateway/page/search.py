@@ -43,10 +43,10 @@ _FIELDS = {
     for field in fields_of(Filter, frozenset(Filter._fields))
 }
 
-Scan = Callable[[Asker, Params], Awaitable[dict[str, Any]]]
+Scan = Callable[[Asker, Params], Awaitable[dict[str, object]]]
 
 
-async def tasks(asker: Asker, params: Params) -> dict[str, Any]:
+async def tasks(asker: Asker, params: Params) -> dict[str, object]:
     """Returns up to `limit` tasks that match the filter, newest first."""
     limit = min(number_of(params.get("limit"), PAGE_COUNT), PAGE_COUNT)
     conditions = filter_from(params)._asdict()
@@ -62,14 +62,14 @@ async def tasks(asker: Asker, params: Params) -> dict[str, Any]:
     return {"tasks": list(rows.values()), **_progress(page)}
 
 
-async def count(asker: Asker, params: Params) -> dict[str, Any]:
+async def count(asker: Asker, params: Params) -> dict[str, object]:
     """Returns how many tasks in one page of the scan match the filter."""
     query = CountTasks(**filter_from(params)._asdict(), after=cursor_of(params.get("after")))
     page = await asker.act(query)
     return {"count": page.matched, **_progress(page)}
 
 
-def _progress(page: SearchPage | CountPage) -> dict[str, Any]:
+def _progress(page: SearchPage | CountPage) -> dict[str, object]:
     """Returns the fields that tell the browser how far a scan has got."""
     return {
         "after": cursor_text(page.after),
@@ -102,7 +102,7 @@ def filter_from(params: Mapping[str, Any]) -> Filter:
     return Filter(**values)
 
 
-async def lookup(asker: Asker, survey: Survey, params: Params) -> dict[str, Any]:
+async def lookup(asker: Asker, survey: Survey, params: Params) -> dict[str, object]:
     """Returns the results of the search box for the text `q`.
 
     The text can match a task id or its prefix, a tag, a queue name or a task name. If it is the
@@ -126,7 +126,7 @@ async def lookup(asker: Asker, survey: Survey, params: Params) -> dict[str, Any]
     }
 
 
-async def _by_id(asker: Asker, digits: str) -> dict[str, Any]:
+async def _by_id(asker: Asker, digits: str) -> dict[str, object]:
     """Returns the tasks whose ids begin with the hexadecimal `digits`."""
     if not _ID_BEGINNING.fullmatch(digits):
         return {"tasks": [], "complete": True}
@@ -142,7 +142,7 @@ async def _by_id(asker: Asker, digits: str) -> dict[str, Any]:
     return {"tasks": rows, "complete": not matches.more}
 
 
-async def _by_tags(asker: Asker, text: str) -> list[dict[str, Any]]:
+async def _by_tags(asker: Asker, text: str) -> list[dict[str, object]]:
     """Returns a section of tasks for each tag that equals `text` or has it as its value.
 
     The matching tags are discovered from the newest tasks. If there may be more tags, a final

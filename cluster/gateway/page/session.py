@@ -71,7 +71,7 @@ class Logins:
         body = body_of(request)
         await body.admit(caller)
         if request.method != "POST":
-            await body.answer.room.wait(VIEW_SIZE, ROOM_WAIT_SECS)
+            await body.answer.reservation.wait(VIEW_SIZE, ROOM_WAIT_SECS)
         return caller
 
     def caller(self, request: Request) -> Caller:

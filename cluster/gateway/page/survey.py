@@ -10,7 +10,6 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
 
 from cluster.gateway.page.asking import MINUTE_MS, Asker
 from taskq.cli.members.status import hiding_a_leader, verdict
@@ -56,7 +55,7 @@ class Survey:
     # Whether every queue that might be stuck was examined.
     complete: bool
 
-    def head(self) -> dict[str, Any]:
+    def head(self) -> dict[str, object]:
         """Returns the JSON data for the header above every view."""
         status = self.status
         stats = self.stats
@@ -111,6 +110,7 @@ class Survey:
 
 def level_of(cause: Cause, behind_ms: int = 0) -> str:
     """Returns the severity for a queue whose tasks have waited `behind_ms` because of `cause`."""
+    # `unheard` means that the queues of some workers are not known yet, so a worker may exist.
     if cause.code == WaitCode.NO_WORKER and not cause.unheard:
         return BAD
     if cause.code in (WaitCode.PAUSED, WaitCode.DISK_FULL, WaitCode.UNKNOWN_NAME, WaitCode.BLOCKED):

@@ -5,6 +5,8 @@ workflow, it also shows the recorded steps as a timeline and as a graph.
 
 The timeline consists of `Entry` objects. An entry may have parts, such as the child tasks that were
 awaited together. A long timeline is abridged, and a `Gap` replaces each range of omitted entries.
+
+Encrypted data is called *sealed*. The view shows a placeholder instead of such data.
 """
 
 from __future__ import annotations
@@ -12,7 +14,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from types import SimpleNamespace
-from typing import Any
 from uuid import UUID
 
 from cluster.gateway.page.asking import PAGE_COUNT, Asker, Params, id_of, page_of
@@ -55,11 +56,11 @@ PUBLISHED_LENGTH_MAX = 4_000
 ERROR_LENGTH_MAX = 20_000
 # How many bytes of a step's value are shown in its row.
 VALUE_SIZE = 300
-# While a workflow waits for a signal, its latest steps help the user decide what to send. This
-# many steps can be expanded to show a longer value.
+# How many of the latest steps can be expanded to show a longer value. While a workflow waits for a
+# signal, these values help the user decide what to send.
 LATEST_COUNT = 20
 LATEST_VALUE_SIZE = 16 * KIB
-# A longer value may not fit the two lines of its row.
+# A value above this size may not fit into the two lines of its row.
 SHORT_SIZE = 60
 # How many steps one query reads. The timeline of a task with more steps is cached for longer.
 READ_COUNT = 500
@@ -71,7 +72,7 @@ PART_COUNT = 4
 OPEN_COUNT = 5
 
 
-async def task(asker: Asker, _survey: Survey, params: Params) -> dict[str, Any]:
+async def task(asker: Asker, _survey: Survey, params: Params) -> dict[str, object]:
     """Returns the view of the task with the parameter `id`.
 
     With the parameter `whole`, the arguments and the result are shown in full.
@@ -93,7 +94,7 @@ async def task(asker: Asker, _survey: Survey, params: Params) -> dict[str, Any]:
     document = {
         **converted(view, PAGE),
         **brief(view),
-        "parent": details.parent and str(UUID(bytes=details.parent)),
+        "parent": str(UUID(bytes=details.parent)) if details.parent else None,
         "as_of": details.wall_ms,
         "terms": shown_terms(details.terms),
         "attempts": [attempt(run) | {"line": error_line(run)} for run in view.attempts],
@@ -126,7 +127,7 @@ async def task(asker: Asker, _survey: Survey, params: Params) -> dict[str, Any]:
     }
 
 
-def attempt(run: Attempt) -> dict[str, Any]:
+def attempt(run: Attempt) -> dict[str, object]:
     """Returns the JSON object for an attempt, and keeps only the end of a long error."""
     error = run.error
     if len(error) > ERROR_LENGTH_MAX:
@@ -145,7 +146,7 @@ def _result_text(result: bytes | None, size_max: int) -> str | None:
     return shown if len(result) <= size_max else f"{shown}..."
 
 
-async def _log(asker: Asker, view: TaskView) -> dict[str, Any]:
+async def _log(asker: Asker, view: TaskView) -> dict[str, object]:
     """Returns the task's stored log, grouped by attempt.
 
     `others` holds the lines of the attempts that the task no longer lists.
@@ -162,7 +163,7 @@ async def _log(asker: Asker, view: TaskView) -> dict[str, Any]:
     return {"attempts": shown, "others": others, "dropped": log.dropped, "hidden": log.hidden}
 
 
-def _log_lines(lines: list[str]) -> dict[str, Any]:
+def _log_lines(lines: list[str]) -> dict[str, object]:
     shown = lines
     if all(map(sealed.is_shown, lines)):
         # All lines are placeholders for encrypted text, so drop the duplicates.
@@ -170,7 +171,7 @@ def _log_lines(lines: list[str]) -> dict[str, Any]:
     return {"text": "\n".join(shown), "count": len(lines)}
 
 
-async def _workflow(asker: Asker, details: TaskDetails, params: Params) -> dict[str, Any]:
+async def _workflow(asker: Asker, details: TaskDetails, params: Params) -> dict[str, object]:
     """Returns the steps of a workflow as an abridged timeline and a graph.
 
     With the parameter `page`, returns that page of the full timeline, and no graph.
@@ -181,7 +182,7 @@ async def _workflow(asker: Asker, details: TaskDetails, params: Params) -> dict[
     cause = details.causes[0]
     note = cause.note if cause.code == WaitCode.SUSPENDED else ""
 
-    async def build() -> dict[str, Any]:
+    async def build() -> dict[str, object]:
         query = ReadSteps(view.task_id, limit=READ_COUNT, value_size_max=VALUE_SIZE)
         task = await read_pages(asker.ask, query)
         entries = outline(task, datetime_of(view.submitted_wall_ms), note)
@@ -225,7 +226,7 @@ async def _latest_values(asker: Asker, task: TaskSteps) -> dict[int, str]:
 
 async def _timeline(
     asker: Asker, entries: Sequence[Entry], params: Params, values: dict[int, str]
-) -> dict[str, Any]:
+) -> dict[str, object]:
     """Returns the rows of the abridged timeline, or of one `page` of the full timeline."""
     all_rows = [row for parent in entries for row in _with_parts(parent, parent.parts)]
     visible: Sequence[tuple[int, Entry | Gap]]
@@ -245,7 +246,9 @@ async def _timeline(
     return {"rows": rows, "pages": pages}
 
 
-def _with_parts(parent: Entry | Gap, parts: Sequence[Entry | Gap]) -> Iterator[tuple[int, Any]]:
+def _with_parts(
+    parent: Entry | Gap, parts: Sequence[Entry | Gap]
+) -> Iterator[tuple[int, Entry | Gap]]:
     """Yields an entry and then its parts, each as a pair of indentation depth and entry."""
     yield 0, parent
     yield from ((1, part) for part in parts)
@@ -264,13 +267,13 @@ def _abridged(entries: Sequence[Entry]) -> Iterator[tuple[int, Entry | Gap]]:
             yield from _with_parts(entry, [Gap(parts)])
 
 
-def _gap(gap: Gap, depth: int, index: int) -> dict[str, Any]:
+def _gap(gap: Gap, depth: int, index: int) -> dict[str, object]:
     """Returns the row for omitted entries, which begin at `index` in the full timeline."""
     row = {"left_out": len(gap.entries), "text": gap.text}
     return row | {"key": f"gap {index}", "depth": depth, "page": index // PAGE_COUNT + 1}
 
 
-def _row(entry: Entry, depth: int, index: int, values: dict[int, str]) -> dict[str, Any]:
+def _row(entry: Entry, depth: int, index: int, values: dict[int, str]) -> dict[str, object]:
     """Returns the row for the entry at `index` in the full timeline."""
     step = entry.step
     return {
@@ -308,8 +311,10 @@ def _child_of(entry: Entry) -> str | None:
     return str(step.child_id)
 
 
-async def _explain(asker: Asker, rows: list[dict[str, Any]], shown: Sequence[Entry | Gap]) -> None:
-    """Adds to the row of each unfinished child task why that task is waiting."""
+async def _explain(
+    asker: Asker, rows: list[dict[str, object]], shown: Sequence[Entry | Gap]
+) -> None:
+    """Adds the reason for waiting to the row of each unfinished child task."""
     waiting = []
     for row, entry in zip(rows, shown, strict=True):
         if not isinstance(entry, Entry) or entry.number:  # only finished entries have a number
@@ -323,7 +328,7 @@ async def _explain(asker: Asker, rows: list[dict[str, Any]], shown: Sequence[Ent
             row |= {"why": why_text(cause, explained.wall_ms), "level": level_of(cause)}
 
 
-async def _graph(asker: Asker, task: TaskSteps, entries: Sequence[Entry]) -> dict[str, Any]:
+async def _graph(asker: Asker, task: TaskSteps, entries: Sequence[Entry]) -> dict[str, object]:
     """Returns the boxes of the workflow's graph.
 
     The graph follows the workflow's declared plan if it has one, and otherwise the order of its

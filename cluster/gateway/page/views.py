@@ -66,7 +66,7 @@ from taskq.results import (
     WorkerView,
 )
 
-View = Callable[[Asker, Survey, Params], Awaitable[dict[str, Any]]]
+View = Callable[[Asker, Survey, Params], Awaitable[dict[str, object]]]
 Order = Callable[[QueueView], tuple[Any, ...]]
 
 # How many rows each table of the overview shows.
@@ -100,7 +100,7 @@ _NAME_ORDERS = {name: name for name in ("ready", "scheduled", "leased", "retryin
 _NO_TASKS = TaskNameView._make([0] * len(TaskNameView._fields))._replace(durations=[])
 
 
-async def head(_asker: Asker, _survey: Survey, _params: Params) -> dict[str, Any]:
+async def head(_asker: Asker, _survey: Survey, _params: Params) -> dict[str, object]:
     """Returns no data, for views that load their content through `search.py`.
 
     Such a view polls only for the cluster summary, which `routes.py` adds to every view.
@@ -108,7 +108,7 @@ async def head(_asker: Asker, _survey: Survey, _params: Params) -> dict[str, Any
     return {}
 
 
-async def overview(asker: Asker, survey: Survey, _params: Params) -> dict[str, Any]:
+async def overview(asker: Asker, survey: Survey, _params: Params) -> dict[str, object]:
     """Returns the start page: the most urgent queues, failures, waiting workflows and members."""
     chosen = sorted(survey.queues, key=_urgency(survey))[:SHOWN_COUNT]
     return {
@@ -120,12 +120,12 @@ async def overview(asker: Asker, survey: Survey, _params: Params) -> dict[str, A
     }
 
 
-async def workflows(asker: Asker, survey: Survey, params: Params) -> dict[str, Any]:
+async def workflows(asker: Asker, survey: Survey, params: Params) -> dict[str, object]:
     """Returns one `page` of what suspended workflows wait for, filtered by the text `find`."""
     return {"waits": await _waits(asker, survey, params, PAGE_COUNT)}
 
 
-async def _waits(asker: Asker, survey: Survey, params: Params, count: int) -> dict[str, Any]:
+async def _waits(asker: Asker, survey: Survey, params: Params, count: int) -> dict[str, object]:
     """Returns up to `count` rows, each of which counts the workflows that wait for one thing.
 
     Waits for signals come first, because a person may have to send the signal.
@@ -149,7 +149,7 @@ async def _waits(asker: Asker, survey: Survey, params: Params, count: int) -> di
     return {"rows": [wait._asdict() for wait in shown[:count]], **pages, **metadata}
 
 
-async def cluster(_asker: Asker, survey: Survey, _params: Params) -> dict[str, Any]:
+async def cluster(_asker: Asker, survey: Survey, _params: Params) -> dict[str, object]:
     """Returns the cluster's members and the state of its replication."""
     status = survey.status
     return {
@@ -161,7 +161,7 @@ async def cluster(_asker: Asker, survey: Survey, _params: Params) -> dict[str, A
     }
 
 
-async def queues(asker: Asker, survey: Survey, params: Params) -> dict[str, Any]:
+async def queues(asker: Asker, survey: Survey, params: Params) -> dict[str, object]:
     """Returns one `page` of the queues whose names contain `find`, sorted as `by` says."""
     search_text = params.get("find", "").lower()
     matches = [queue for queue in survey.queues if search_text in queue.name.lower()]
@@ -170,7 +170,7 @@ async def queues(asker: Asker, survey: Survey, params: Params) -> dict[str, Any]
     return {"queues": await _queue_rows(asker, survey, shown), **pages}
 
 
-async def queue(asker: Asker, survey: Survey, params: Params) -> dict[str, Any]:
+async def queue(asker: Asker, survey: Survey, params: Params) -> dict[str, object]:
     """Returns the details of one `queue`, and a page of its tasks in a `state`."""
     name = params.get("queue", "")
     view = next((candidate for candidate in survey.queues if candidate.name == name), None)
@@ -199,7 +199,7 @@ def _urgency(survey: Survey) -> Order:
     return key
 
 
-async def _tasks(asker: Asker, name: str, params: Params) -> dict[str, Any]:
+async def _tasks(asker: Asker, name: str, params: Params) -> dict[str, object]:
     """Returns a page of the tasks of the queue `name` that are in the requested `state`."""
     state_name = params.get("state", "ready")
     state = next(
@@ -217,7 +217,7 @@ async def _tasks(asker: Asker, name: str, params: Params) -> dict[str, Any]:
     return {"tasks": tasks, "after": cursor_text(after)}
 
 
-def _past_of(history: History) -> dict[str, Any]:
+def _past_of(history: History) -> dict[str, object]:
     """Converts the per-minute history of a queue, or of all queues, to the data for a chart."""
     series = history.series[0]._asdict() if history.series else {}
     return {"step": history.step_ms, "times": history.times, **series}
@@ -225,7 +225,7 @@ def _past_of(history: History) -> dict[str, Any]:
 
 async def _queue_rows(
     asker: Asker, survey: Survey, views: Sequence[QueueView]
-) -> list[dict[str, Any]]:
+) -> list[dict[str, object]]:
     """Returns a table row for each queue, with its last hour and the reason why its tasks wait."""
     names = [queue.name for queue in views]
     causes = await causes_of(asker, names)
@@ -237,7 +237,7 @@ async def _queue_rows(
     return [_queue_row(queue, causes[queue.name], series[queue.name]) for queue in views]
 
 
-def _queue_row(queue: QueueView, cause: Cause, last_hour: HistorySeries) -> dict[str, Any]:
+def _queue_row(queue: QueueView, cause: Cause, last_hour: HistorySeries) -> dict[str, object]:
     # The counts are slightly older than the cause, so the ready tasks may all be running by now.
     is_waiting = ready(queue) > 0 and cause.code not in (
         WaitCode.NONE,
@@ -270,7 +270,7 @@ def _queue_row(queue: QueueView, cause: Cause, last_hour: HistorySeries) -> dict
     }
 
 
-async def names(asker: Asker, survey: Survey, params: Params) -> dict[str, Any]:
+async def names(asker: Asker, survey: Survey, params: Params) -> dict[str, object]:
     """Returns one `page` of the statistics per task name, for one `queue` or for all queues.
 
     The parameter `find` filters the names, and `by` selects their order.
@@ -321,7 +321,7 @@ def _sort_names(views: list[TaskNameView], by: str) -> None:
         views.sort(key=lambda view: (-view.dead - view.retrying, -view.ready - view.leased))
 
 
-async def schedules(asker: Asker, _survey: Survey, params: Params) -> dict[str, Any]:
+async def schedules(asker: Asker, _survey: Survey, params: Params) -> dict[str, object]:
     """Returns a page of the schedules, each with its next three times and its last ten runs."""
     query = ListSchedules(after=cursor_of(params.get("after")), limit=PAGE_COUNT)
     views, after = await asker.read_page(query)
@@ -329,12 +329,12 @@ async def schedules(asker: Asker, _survey: Survey, params: Params) -> dict[str, 
     return {"schedules": rows, "after": cursor_text(after)}
 
 
-def _schedule_run(run: ScheduleRun) -> dict[str, Any]:
+def _schedule_run(run: ScheduleRun) -> dict[str, object]:
     state = None if run.state is None else TaskState(run.state).name.lower()
     return {"id": str(UUID(bytes=run.task_id)), "due": run.due_wall_ms, "state": state}
 
 
-async def limits(asker: Asker, _survey: Survey, params: Params) -> dict[str, Any]:
+async def limits(asker: Asker, _survey: Survey, params: Params) -> dict[str, object]:
     """Returns the limits, blocks and lanes that hold back the most tasks.
 
     A limit restricts the rate or concurrency of tasks. A block keeps matching tasks from starting.
@@ -350,7 +350,7 @@ async def limits(asker: Asker, _survey: Survey, params: Params) -> dict[str, Any
     return {name: await _busiest(asker, query, search_text) for name, query in queries.items()}
 
 
-async def _busiest(asker: Asker, query: Any, search_text: str) -> dict[str, Any]:
+async def _busiest(asker: Asker, query: Any, search_text: str) -> dict[str, object]:
     """Returns the matching rows with the most waiting tasks, from the first pages of a listing."""
     matches = []
     seen = 0
@@ -366,12 +366,12 @@ async def _busiest(asker: Asker, query: Any, search_text: str) -> dict[str, Any]
     return {"rows": shown, "count": len(matches), "seen": seen, "complete": query.after is None}
 
 
-def _contains_text(row: tuple[Any, ...], search_text: str) -> bool:
+def _contains_text(row: tuple[object, ...], search_text: str) -> bool:
     """Returns whether any text field of a row contains the lower-case `search_text`."""
     return any(isinstance(value, str) and search_text in value.lower() for value in row)
 
 
-async def workers(asker: Asker, survey: Survey, params: Params) -> dict[str, Any]:
+async def workers(asker: Asker, survey: Survey, params: Params) -> dict[str, object]:
     """Returns a page of the workers.
 
     Each worker's `failed` count is only a lower bound unless `complete` is true.
@@ -402,7 +402,7 @@ async def _failed_runs(asker: Asker, *, newest: bool) -> tuple[Counter[str], boo
     return counts, complete
 
 
-def _worker(worker: WorkerView) -> dict[str, Any]:
+def _worker(worker: WorkerView) -> dict[str, object]:
     return {
         "id": worker.worker_id.hex(),
         "name": worker.name,

@@ -100,7 +100,7 @@ class Claims:
         self._by_kind: dict[_ScriptKind, OrderedDict[_ScriptWorker, None]] = {}
         self._by_connection: dict[Caller, _ScriptWorker] = {}
 
-    async def claim(self, caller: Caller, command: ClaimTask, room: Reservation) -> Claimed:
+    async def claim(self, caller: Caller, command: ClaimTask, reservation: Reservation) -> Claimed:
         """Sends a script's claim in the name of a stand-in worker, and returns the reply."""
         host = caller.address.rpartition(":")[0]
         kind = _ScriptKind(self._broker.key_of(caller), host, command.queues[0])
@@ -110,7 +110,7 @@ class Claims:
         command = worker.numbered(command)
         is_kept = True
         try:
-            reply = await self._claim(worker, command, room)
+            reply = await self._claim(worker, command, reservation)
         except asyncio.CancelledError:
             worker.abandon(command)
             raise
@@ -126,13 +126,17 @@ class Claims:
             worker.last_task = reply.tasks[-1].task_id, reply.tasks[-1].token
         return reply
 
-    async def _claim(self, worker: _ScriptWorker, command: ClaimTask, room: Reservation) -> Claimed:
+    async def _claim(
+        self, worker: _ScriptWorker, command: ClaimTask, reservation: Reservation
+    ) -> Claimed:
         loop = asyncio.get_running_loop()
         if loop.time() - worker.registered_at >= RENEW_SECS:
             await self._register(worker)
         renewing = loop.create_task(self._renew(worker)) if command.wait_ms else None
         try:
-            reply: Claimed = await self._broker.call(worker.caller, command, room=room)
+            reply: Claimed = await self._broker.call(
+                worker.caller, command, reservation=reservation
+            )
             return reply
         finally:
             if renewing is not None:

@@ -123,7 +123,7 @@ def write_content(
     return {name: json.loads(text)}
 
 
-def read_content(name: str, properties: dict[str, Any]) -> bytes | None:
+def read_content(name: str, properties: dict[str, object]) -> bytes | None:
     """Removes the content `name` from a request's properties, and returns its bytes.
 
     Returns None if the request has no such content. Raises ValueError if it is invalid.
@@ -140,12 +140,12 @@ def read_content(name: str, properties: dict[str, Any]) -> bytes | None:
     return read_base64(name + BASE64_SUFFIX, encoded)
 
 
-def _as_json(value: Any) -> bytes:
+def _as_json(value: object) -> bytes:
     """Returns a value as JSON text, unless the parser has already left it as text."""
     return value if isinstance(value, Written) else write_json(value)
 
 
-def read_payload(properties: dict[str, Any], headers: dict[str, str]) -> bytes:
+def read_payload(properties: dict[str, object], headers: dict[str, str]) -> bytes:
     """Removes the payload from a submit request's properties, and returns its bytes.
 
     The payload may be given as `args` and `kwargs`, as `payload`, or as `payload_base64`. In the

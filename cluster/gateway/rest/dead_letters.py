@@ -17,7 +17,7 @@ _ID_SIZE = 16
 PLACE_SIZE = _MOMENT_SIZE + _ID_SIZE
 # How many tasks are read at a time.
 PAGE_COUNT = 500
-_MOMENT_BITS = 63
+_MOMENT_BITS = 63  # every time of death fits into this many bits
 
 
 def place_at(moment: int) -> bytes:
@@ -55,25 +55,27 @@ async def end_of_dead(broker: Broker) -> bytes:
 
 
 async def next_dead(
-    broker: Broker, place: bytes, room: Reservation | None = None
+    broker: Broker, place: bytes, reservation: Reservation | None = None
 ) -> tuple[list[TaskView], bytes]:
     """Returns the next dead tasks after `place`, and the place after those tasks.
 
-    If `room` is passed, the memory for the tasks is reserved there.
+    The memory that the tasks use is charged to `reservation`, if one is passed.
     """
-    page = await _list_dead(broker, place, PAGE_COUNT, room)
+    page = await _list_dead(broker, place, PAGE_COUNT, reservation)
     if page.tasks and page.after is None:
         # Only a full page has a cursor, so request exactly this many tasks again.
         count = len(page.tasks)
         del page  # free this page, because the next query may have to wait for memory
-        page = await _list_dead(broker, place, count, room)
+        page = await _list_dead(broker, place, count, reservation)
         if page.after is None:  # a task was removed in the meantime
             return [], place
     return page.tasks, page.after or place
 
 
 async def _list_dead(
-    broker: Broker, place: bytes, count: int, room: Reservation | None = None
+    broker: Broker, place: bytes, count: int, reservation: Reservation | None = None
 ) -> TaskPage:
-    page: TaskPage = await broker.call(GATEWAY, ListDead(None, place, count, stale=True), room=room)
+    page: TaskPage = await broker.call(
+        GATEWAY, ListDead(None, place, count, stale=True), reservation=reservation
+    )
     return page

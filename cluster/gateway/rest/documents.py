@@ -248,12 +248,12 @@ def _check_graph(values: dict[str, Any]) -> Steps[None]:
     If any task in the graph hides its arguments, this adds the header that hides the whole payload.
     """
     codec = codec_of(values["headers"].get(CONTENT_TYPE_HEADER))
-    yield from reading(values["payload"], codec, values["queue"])
+    yield from reading(values["payload"], codec, values["queue"])  # raises for an invalid graph
     if HIDE_ARGS_HEADER.encode() in values["payload"]:
         values["headers"].setdefault(HIDE_ARGS_HEADER, "yes")
 
 
-def _is_unset(field: Field | None, value: Any) -> bool:
+def _is_unset(field: Field | None, value: object) -> bool:
     """Returns whether a value is a null that stands for an omitted field.
 
     A null has a meaning of its own only in a nullable field whose default is not None.

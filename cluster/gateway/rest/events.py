@@ -117,7 +117,7 @@ class Events:
                 # Clients do not dispatch an event without data, but they remember its id.
                 yield f"id: {live_cursor.hex()}\n\n".encode()
             while cursor is not None and cursor < live_cursor:
-                tasks, cursor = await next_dead(self._broker, cursor, subscriber.answer.room)
+                tasks, cursor = await next_dead(self._broker, cursor, subscriber.answer.reservation)
                 if not tasks:
                     break
                 for event in _dead_events(queue, tasks, cursor):

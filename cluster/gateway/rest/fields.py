@@ -204,41 +204,41 @@ def _number(kind: kinds.Int) -> JsonType:
     return JsonType(schema, kind.allowed(), _read_int)
 
 
-def _read_int(value: Any) -> Any:
+def _read_int(value: object) -> object:
     # JSON has only one type of number, so 1.0 counts as an integer.
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
-def _read_state(value: Any) -> int:
+def _read_state(value: object) -> int:
     if not isinstance(value, str) or value not in _STATES:
         raise ValueError
     return _STATES[value]
 
 
-def _read_priority(value: Any) -> Any:
+def _read_priority(value: object) -> object:
     return PRIORITIES.get(value, value) if isinstance(value, str) else _read_int(value)
 
 
-def _read_seconds(value: Any) -> int:
+def _read_seconds(value: object) -> int:
     if isinstance(value, bool) or not isinstance(value, int | float):
         raise ValueError
     return round(value * 1000)
 
 
-def _read_time(value: Any) -> int:
+def _read_time(value: object) -> int:
     if not isinstance(value, str) or not _TIME.fullmatch(value):
         raise ValueError
     wall_ms = (datetime.fromisoformat(value.upper()) - _EPOCH) // timedelta(milliseconds=1)
     return wall_ms or 1  # avoid 0, which means "any time" in a filter
 
 
-def _read_id(value: Any) -> bytes:
+def _read_id(value: object) -> bytes:
     if not isinstance(value, str) or not _UUID.fullmatch(value):
         raise ValueError
     return UUID(value).bytes
 
 
-def _read_base64(value: Any) -> bytes:
+def _read_base64(value: object) -> bytes:
     if not isinstance(value, str):
         raise ValueError
     return base64.b64decode(value, altchars=b"-_", validate=True)
@@ -282,7 +282,7 @@ TERM_SCHEMAS = {
 }
 
 
-def rename_aliases(properties: dict[str, Any], fields: Container[str]) -> None:
+def rename_aliases(properties: dict[str, object], fields: Container[str]) -> None:
     """Renames the properties that use an option's Python name to its JSON name.
 
     Only the JSON names in `fields` are considered. Raises ValueError if a request uses both names.
@@ -297,7 +297,7 @@ def rename_aliases(properties: dict[str, Any], fields: Container[str]) -> None:
             properties[name] = value
 
 
-def take_terms(properties: dict[str, Any]) -> dict[str, str]:
+def take_terms(properties: dict[str, object]) -> dict[str, str]:
     """Removes the terms from a request's properties, and returns them as a map of strings.
 
     Raises ValueError with a message that names the invalid term.
@@ -317,7 +317,7 @@ def take_terms(properties: dict[str, Any]) -> dict[str, str]:
     return encoded
 
 
-def shown_terms(encoded: Mapping[str, str]) -> dict[str, Any]:
+def shown_terms(encoded: Mapping[str, str]) -> dict[str, object]:
     """Converts a task's map of terms to JSON properties, in the same form as in a request."""
     values = read_terms(encoded)._asdict()
     values |= {term: read_tags(values[term]) for term in _LIST_TERMS}

@@ -130,7 +130,7 @@ class FunctionCalls:
             return read_function(await self._broker.call(caller, query))
         except NotFound as error:
             body = body_of(request)
-            page = await self._broker.call(caller, ALL_NAMES, room=body.answer.room)
+            page = await self._broker.call(caller, ALL_NAMES, reservation=body.answer.reservation)
             raise await body.paced(with_similar(error, query.name, page.functions)) from None
 
     async def _outcome(
@@ -140,7 +140,7 @@ class FunctionCalls:
         body = body_of(request)
         query = QueryStatus(UUID(task_id).bytes, wait_ms)
         view = await cancel_on_disconnect(
-            request, self._broker.call(caller, query, room=body.answer.room)
+            request, self._broker.call(caller, query, reservation=body.answer.reservation)
         )
         text = await body.paced(reply_text(view, as_bytes=bytes_wanted(request)))
         document = msgspec.json.decode(text, type=dict[str, msgspec.Raw])
@@ -235,7 +235,7 @@ async def signal_check(ask: Ask, signal: Signal | Deliver) -> Steps[None]:
     def check() -> Steps[None]:
         if not function or sealed.key_id_of(signal.value):
             return
-        if function.refuses_clear:
+        if function.refuses_clear:  # the function accepts only encrypted values
             raise ValueError(f"{function.name} is encrypted: use taskq signal --app")
         if signal.name in function.signals:
             parser = JsonParser(text_of([signal.value or b"null"], "utf-8"))

@@ -61,7 +61,7 @@ async def describe(broker: Broker, general: dict[str, Any], request: Request) ->
         raise BadRequest(str(error)) from error
     document = Document(general, body.charge)
     while True:
-        page = await broker.call(caller, query, room=body.answer.room)
+        page = await broker.call(caller, query, reservation=body.answer.reservation)
         await body.paced(document.add(page.functions))
         if page.after is None:
             text = await body.paced(document.text(prefix_of(request)))
@@ -120,7 +120,7 @@ class Document:
             overrides["servers"] = [{"url": prefix}]
         return msgspec.json.encode(general | overrides)
 
-    def _encode_part(self, part: Any) -> msgspec.Raw:
+    def _encode_part(self, part: object) -> msgspec.Raw:
         """Encodes a finished part as JSON, and charges for its memory."""
         text = msgspec.json.encode(part)
         self._charge(len(text))
@@ -259,7 +259,7 @@ def _arguments_of(function: PublishedFunction) -> JsonSchema:
     return record(fields, required) | {"additionalProperties": further}
 
 
-def _json(schema: JsonSchema) -> dict[str, Any]:
+def _json(schema: JsonSchema) -> dict[str, object]:
     return {"content": {JSON_TYPE: {"schema": schema}}}
 
 

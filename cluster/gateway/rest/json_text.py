@@ -24,7 +24,7 @@ import json
 import math
 import re
 from collections.abc import Callable, Container, Iterable, Iterator
-from typing import Any
+from typing import Any, NoReturn
 
 from taskq.limits import FRAME_SIZE_MAX
 from taskq.primitives.slices import Steps
@@ -54,6 +54,7 @@ _CHARACTERS = re.compile(
 )
 # The first character of an array item -> the text that usually ends such an item.
 _ENDINGS = {"{": "},", "[": "],", '"': '",'}
+# Tables for `bytes.translate`: turn braces into square brackets, and delete all other bytes.
 _AS_SQUARE = bytes.maketrans(b"{}", b"[]")
 _NO_BRACKETS = bytes(set(range(256)) - set(b"[]{}"))
 # `_scan` returns this for a value that it cannot decode from the current window.
@@ -72,14 +73,14 @@ class Written(bytes):
     __slots__ = ()
 
 
-def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _object(pairs: list[tuple[str, object]]) -> dict[str, object]:
     properties = dict(pairs)
     if len(properties) < len(pairs):
         raise ValueError("an object has the same name twice")
     return properties
 
 
-def _refuse_constant(text: str) -> Any:
+def _refuse_constant(text: str) -> NoReturn:
     raise ValueError(f"{text} is not a valid JSON number")
 
 
@@ -98,7 +99,7 @@ _encode = json.JSONEncoder(
 ).encode
 
 
-def write_json(value: Any) -> bytes:
+def write_json(value: object) -> bytes:
     """Encodes a value as compact JSON in UTF-8.
 
     Raises ValueError for a lone surrogate or a number that is not finite.
@@ -475,7 +476,7 @@ class JsonParser:
         return True
 
 
-def _encode_within_depth(value: Any, depth_max: int) -> bytes:
+def _encode_within_depth(value: object, depth_max: int) -> bytes:
     """Encodes a value as compact JSON, and raises ValueError if it is nested too deeply."""
     try:
         written = write_json(value)

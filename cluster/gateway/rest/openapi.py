@@ -75,7 +75,7 @@ A name in a path that is `.` or `..`, or has a slash, is written as `-` and give
 An API key goes into the header `Authorization: Bearer KEY`, if the node requires one."""
 # The request bodies whose fields differ from those of the route's command.
 _BODIES: dict[Way, type] = {Way.WRITE: RunWrite, Way.SIGNAL: NewSignal}
-_IDEMPOTENCY_KEY = {
+_IDEMPOTENCY_KEY: dict[str, object] = {
     "name": "Idempotency-Key",
     "in": "header",
     "schema": {"type": "string", "minLength": 1, "maxLength": 255, "pattern": "^[!-~]+$"},
@@ -119,7 +119,7 @@ def openapi(version: str) -> dict[str, Any]:
     }
 
 
-def _events() -> dict[str, Any]:
+def _events() -> dict[str, object]:
     """Returns the operation for `/v1/events`, which has no command in the registry."""
     cursor = {"type": "string", "pattern": f"^[0-9a-f]{{{2 * PLACE_SIZE}}}$"}
     return {
@@ -193,7 +193,7 @@ def _call(paths: dict[str, Any], schemas: dict[str, Schema]) -> dict[str, Any]:
     }
 
 
-def _functions_document() -> dict[str, Any]:
+def _functions_document() -> dict[str, object]:
     """Returns the operation that serves the OpenAPI document of the published functions."""
     queue = fields_by_name(SubmitTask)["queue"].json_type.schema
     return {
@@ -206,7 +206,7 @@ def _functions_document() -> dict[str, Any]:
     }
 
 
-def _stream(route: Route) -> dict[str, Any]:
+def _stream(route: Route) -> dict[str, object]:
     """Returns the operation that streams the output of a task."""
     cursor = {"type": "string", "pattern": f"^([0-9]{{1,18}}-)?[0-9]{{1,18}}({END_SUFFIX})?$"}
     description = "The last `id` that was read: the stream continues after it"
@@ -239,7 +239,7 @@ def _stream(route: Route) -> dict[str, Any]:
     }
 
 
-def _errors() -> dict[str, Any]:
+def _errors() -> dict[str, object]:
     return {str(status): {"$ref": f"#/components/responses/{status}"} for status in ERRORS}
 
 
@@ -264,14 +264,14 @@ def _problem() -> Schema:
     }
 
 
-def _operation(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
+def _operation(route: Route, schemas: dict[str, Schema]) -> dict[str, object]:
     """Returns the operation for a route that is not a stream."""
     parameters = [_path_parameter(route, name) for name in re.findall(r"{(\w+)}", route.path)]
     operation: dict[str, Any] = {
         "operationId": _operation_id(route),
         "summary": route.summary,
         "description": _description_of(_BODIES.get(route.way, route.command)),
-        "tags": [route.path.split("/")[2]],
+        "tags": [route.path.split("/")[2]],  # the segment after "/v1"
         "responses": {
             **_success_responses(route, schemas),
             **_errors(),
@@ -304,7 +304,7 @@ def _operation_id(route: Route) -> str:
     return "_".join([route.method.lower(), *segments])
 
 
-def _path_parameter(route: Route, name: str) -> dict[str, Any]:
+def _path_parameter(route: Route, name: str) -> dict[str, object]:
     """Describes the path parameter `name` of a route."""
     if name == "claim":
         schema: Schema = {"type": "string", "description": "`claim` of a task that was claimed"}
@@ -321,7 +321,7 @@ def _path_parameter(route: Route, name: str) -> dict[str, Any]:
     return {"name": name, "in": "path", "required": True, "schema": schema}
 
 
-def _query_parameters(route: Route) -> list[dict[str, Any]]:
+def _query_parameters(route: Route) -> list[dict[str, object]]:
     """Describes the query parameters of a route."""
     parameters = [
         {
@@ -368,7 +368,7 @@ def fixed_fields(route: Route) -> set[str]:
     return fixed | set(route.given)
 
 
-def _body(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
+def _body(route: Route, schemas: dict[str, Schema]) -> dict[str, object]:
     """Describes the request body of a route."""
     shape = {Way.SUBMIT: NewTask, **_BODIES}.get(route.way, route.command)
     schema = schema_of_request(shape, dict.fromkeys(fixed_fields(route)), schemas)
@@ -402,7 +402,7 @@ def _body(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
     return {"required": required, "content": {JSON_TYPE: {"schema": schema}}}
 
 
-def _success_responses(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
+def _success_responses(route: Route, schemas: dict[str, Schema]) -> dict[str, object]:
     """Describes the successful responses of a route, by status."""
     row = MESSAGE_OF[route.command]
     if row.reply is Done or route.way in (Way.ONE_OF_MANY, Way.WRITE):
@@ -490,7 +490,9 @@ def _described(schema: Schema, shape: type, field: str) -> Schema:
     return {**schema, "description": _description_of(shape, field)}
 
 
-def schema_of_request(shape: type, fixed: Mapping[str, Any], schemas: dict[str, Schema]) -> Schema:
+def schema_of_request(
+    shape: type, fixed: Mapping[str, object], schemas: dict[str, Schema]
+) -> Schema:
     """Returns the schema of the JSON object for a command, without the fields in `fixed`."""
     fields = [field for field in fields_by_name(shape).values() if field.field not in fixed]
     properties = {field.name: _property(shape, field) for field in fields}

@@ -156,10 +156,10 @@ class Output:
 
         Their memory stays reserved until `body.answer.release()` is called.
         """
-        room = body.answer.room
-        page = await self._broker.call_in_stream(caller, follower.request(wait_ms), room)
+        reservation = body.answer.reservation
+        page = await self._broker.call_in_stream(caller, follower.request(wait_ms), reservation)
         data = await body.paced(_events_of(follower, page))
-        room.count(len(data))
+        reservation.count(len(data))
         return data
 
 

@@ -134,7 +134,7 @@ def _without_times(fields: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if not name.endswith("_ms")}
 
 
-def _text_of(fields: dict[str, Any]) -> bytes:
+def _text_of(fields: dict[str, object]) -> bytes:
     """Serializes the fields of a task for hashing.
 
     Fields with default values are left out, so that adding a field in a later version does not
@@ -190,8 +190,9 @@ class Repeats:
         return tasks
 
     async def enqueue(self, caller: Caller, batch: Enqueue) -> BatchReply:
-        """Submits a batch, and retries tasks with the other form if their fingerprint differs.
+        """Submits a batch, and returns the answer for each task.
 
+        A task that is refused because of its fingerprint is sent again with the other form.
         Passes on the errors of `Broker.call`.
         """
 

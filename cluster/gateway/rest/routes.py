@@ -309,7 +309,9 @@ class _Handlers:
         async def answer() -> Response:
             nonlocal reply
             try:
-                reply = await claim(caller, command, room=body_of(request).answer.room)
+                reply = await claim(
+                    caller, command, reservation=body_of(request).answer.reservation
+                )
             except OutcomeUnknown:
                 await self._refuse_if_revoked(caller)
                 raise
@@ -334,7 +336,7 @@ class _Handlers:
 
     async def _call(self, request: Request, caller: Caller, command: Any) -> Any:
         """Sends a command to the node, and cancels a long poll if the client disconnects."""
-        call = self._broker.call(caller, command, room=body_of(request).answer.room)
+        call = self._broker.call(caller, command, reservation=body_of(request).answer.reservation)
         if getattr(command, "wait_ms", 0):
             return await cancel_on_disconnect(request, call)
         return await call
@@ -371,10 +373,12 @@ async def _response(request: Request, route: Route, reply: Any) -> Response:
         text = await body.paced(answers_text(reply, MESSAGE_OF[route.command].member))
         return Response(text, media_type=JSON_TYPE)
     # Estimate the size of the reply from the memory that was reserved for it.
-    size = body.answer.room.size // WEIGHT
+    size = body.answer.reservation.size // WEIGHT
     text = await body.paced(reply_text(reply, as_bytes=bytes_wanted(request)), size)
     if route.method == "GET" and getattr(reply, "after", None) is not None:
-        query = [pair for pair in request.query_params.multi_items() if pair[0] != "after"]
+        query = [
+            (name, value) for name, value in request.query_params.multi_items() if name != "after"
+        ]
         query.append(("after", converted(reply, REST)["after"]))
         path = prefix_of(request) + quote(request.scope["path"], safe="/%")
         headers["Link"] = f'<{path}?{urlencode(query)}>; rel="next"'
@@ -392,7 +396,7 @@ async def _answer_response(
     return response
 
 
-def _warning_headers(command: Any, rate: Any) -> dict[str, str]:
+def _warning_headers(command: Any, rate: object) -> dict[str, str]:
     """Returns the header that warns about a questionable schedule or rate limit, if needed.
 
     A header is used because these responses have no body. `rate` is the request's original,

@@ -46,7 +46,7 @@ class Submits:
         self._repeats = repeats.Repeats(broker)
 
     async def answer(
-        self, request: Request, caller: Caller, queue: str, properties: dict[str, Any]
+        self, request: Request, caller: Caller, queue: str, properties: dict[str, object]
     ) -> Response:
         """Submits the task or batch in the request body's `properties`, and returns the response.
 
@@ -68,7 +68,7 @@ class Submits:
         request: Request,
         caller: Caller,
         queue: str,
-        properties: dict[str, Any],
+        properties: dict[str, object],
         key: str | None,
     ) -> Response:
         task = await body_of(request).paced(read_task(properties, queue, key))
@@ -108,7 +108,7 @@ class Submits:
         request: Request,
         caller: Caller,
         queue: str,
-        properties: dict[str, Any],
+        properties: dict[str, object],
         key: str | None,
     ) -> Response:
         body = body_of(request)
@@ -136,12 +136,12 @@ class Submits:
         return True
 
 
-def location_of(request: Request, document: dict[str, Any]) -> dict[str, str]:
+def location_of(request: Request, document: dict[str, object]) -> dict[str, str]:
     """Returns the `Location` header with the URL of a submitted task."""
     return {"Location": f"{prefix_of(request)}/v1/tasks/{document['task_id']}"}
 
 
-def read_task(properties: dict[str, Any], queue: str, key: str | None) -> Steps[NewTask]:
+def read_task(properties: dict[str, object], queue: str, key: str | None) -> Steps[NewTask]:
     """Builds a task from its JSON properties.
 
     If the task has no id of its own and `key` is set, the id is derived from the key.
@@ -152,7 +152,7 @@ def read_task(properties: dict[str, Any], queue: str, key: str | None) -> Steps[
     return task
 
 
-def read_batch(properties: dict[str, Any], queue: str, key: str | None) -> Steps[list[NewTask]]:
+def read_batch(properties: dict[str, object], queue: str, key: str | None) -> Steps[list[NewTask]]:
     """Builds the tasks of a batch, each with an id.
 
     Raises ValueError with a message that includes the index of the invalid task.

@@ -106,12 +106,12 @@ class Broker:
         caller: Caller,
         command: Any,
         secs: float = TIMEOUT_SECS,
-        room: Reservation | None = None,
+        reservation: Reservation | None = None,
     ) -> Any:
         """Sends a command to the node, and returns the reply.
 
         Temporary failures are retried for `secs` seconds, plus the command's own `wait_ms`. If
-        `room` is passed, memory for a large reply is reserved there (see `fitting_reply`).
+        `reservation` is passed, memory for a large reply is reserved there (see `fitting_reply`).
 
         Raises the same errors as `taskq.Client`: RequestRefused, ConnectionFailed or
         OutcomeUnknown. The error code is TOO_MANY_REQUESTS if the command would have to wait and no
@@ -126,14 +126,14 @@ class Broker:
                 send = partial(self._call, caller, secs=secs)
                 return await self._large.send(tenant, command, send)
         if type(command) is ClaimTask:
-            return await self._claim(caller, command, secs, room)
+            return await self._claim(caller, command, secs, reservation)
         if type(command) is PutQueue:
             command = plainest(command)  # use the older `CreateQueue` if it is sufficient
         if type(command) is PauseRun:
             return await self._pause(caller, command, secs)
-        if room is None:
+        if reservation is None:
             return await self._call(caller, command, secs)
-        return await fitting_reply(partial(self._call, caller, secs=secs), command, room)
+        return await fitting_reply(partial(self._call, caller, secs=secs), command, reservation)
 
     async def _pause(self, caller: Caller, command: PauseRun, secs: float) -> Any:
         """Sends a `PauseRun`, and falls back to a delayed release if the key may not send it."""
@@ -146,7 +146,7 @@ class Broker:
         return await self._call(caller, release, secs)
 
     async def _claim(
-        self, caller: Caller, command: ClaimTask, secs: float, room: Reservation | None
+        self, caller: Caller, command: ClaimTask, secs: float, reservation: Reservation | None
     ) -> Any:
         """Sends a claim, and releases the granted tasks if the caller cannot receive them."""
         name = self._claim_name(caller, command)
@@ -161,10 +161,10 @@ class Broker:
 
         self._claiming[name] += 1
         try:
-            if room is None:
+            if reservation is None:
                 reply = await ask(command)
             else:
-                reply = await fitting_reply(ask, command, room)
+                reply = await fitting_reply(ask, command, reservation)
             granted.clear()
             return reply
         finally:
@@ -282,9 +282,11 @@ class Broker:
         """Like `event_stream`, but for a stream that polls the node with `call_in_stream`."""
         return self._slot(caller, self._waiting)
 
-    async def call_in_stream(self, caller: Caller, query: Any, room: Reservation) -> Any:
+    async def call_in_stream(self, caller: Caller, query: Any, reservation: Reservation) -> Any:
         """Like `call`, but takes no slot, because the caller's stream already occupies one."""
-        return await fitting_reply(partial(self._send, caller, secs=TIMEOUT_SECS), query, room)
+        return await fitting_reply(
+            partial(self._send, caller, secs=TIMEOUT_SECS), query, reservation
+        )
 
     def worker_stream(self, caller: Caller) -> AbstractContextManager[None]:
         """Like `event_stream`, but for a stream that gets a dedicated connection from `open`."""
@@ -324,7 +326,7 @@ class Broker:
     def _claim_name(self, caller: Caller, command: ClaimTask) -> _ClaimName:
         return self.key_of(caller), command.worker_id, command.claim_number
 
-    def _name_of(self, caller: Caller, command: Any) -> LinkName:
+    def _name_of(self, caller: Caller, command: object) -> LinkName:
         """Returns the name of the pooled connection that must carry a command.
 
         Admin commands get one connection per client, because the audit log records the address of
@@ -363,8 +365,10 @@ class WaitingLimit:
         """Returns the error that refuses another call with this key, or None if a slot is free."""
         key_count = self._counts[key]
         count_max, setting = self._in_all
-        if self._per_key is not None and key_count >= self._per_key[0]:
-            return self._full("this API key", *self._per_key)
+        if self._per_key is not None:
+            key_count_max, key_setting = self._per_key
+            if key_count >= key_count_max:
+                return self._full("this API key", key_count_max, key_setting)
         if self.count >= count_max:
             return self._full("this node", count_max, setting)
         only_reserve_is_left = self.count >= count_max - count_max // 10
@@ -417,8 +421,8 @@ def _waiting_limits(
 def fallback_for_denied_pause(report: Any, answer: object) -> Nack | None:
     """Returns the command to send instead of a `PauseRun` that the key was not allowed to send.
 
-    `PauseRun` delays a task and also closes a limit that other tasks share. The returned `Nack`
-    only delays the task. Returns None for any other report or answer.
+    `PauseRun` delays a task and also suspends a named limit that other tasks share. The returned
+    `Nack` only delays the task. Returns None for any other report or answer.
     """
     is_denied = isinstance(answer, PermissionDenied) and answer.code == ErrorCode.PERMISSION_DENIED
     if not is_denied or type(report) is not PauseRun:
@@ -445,4 +449,4 @@ def _ends_the_wait(command: Any, reply: Any) -> bool:
         return bool(reply.entries) or reply.state in FINAL_STATES
     if type(reply) is Claimed:
         return bool(reply.tasks)
-    return bool(reply.pairs)
+    return bool(reply.pairs)  # the remaining long polls wait for entries of a stored map

@@ -50,7 +50,8 @@ class Activity:
 
     def note(self, tenant: str) -> None:
         """Records that `tenant` has sent a request."""
-        if tenant != self._last[0]:
+        last_tenant, _ = self._last
+        if tenant != last_tenant:
             self._before = self._last
         self._last = (tenant, monotonic())
 

@@ -78,6 +78,7 @@ class LinkPool:
 
     def __init__(self, channel: socket.socket, request_count_max: int) -> None:
         self._channel = channel
+        # Long polls may use less than half of the requests that the node allows on a connection.
         self._waiting_count_max = max(1, min(WAITING_COUNT_MAX, (request_count_max - 1) // 2))
         self._links: dict[LinkName, PooledLink] = {}  # least recently used first
         # The separate links for long polls.

@@ -3,9 +3,9 @@
 Each request reserves bytes from a shared budget, and waits if too few are free. One tenant may use
 half of the budget. A tenant is the group of API keys that are restricted to the same queue pattern.
 
-For each API key, one request at a time may exceed the budget. A key therefore waits only for its
-own requests. This also prevents a deadlock between requests that each hold a part of the memory
-that they need.
+For each API key, one request at a time may exceed the budget. A request therefore never has to wait
+for the requests of other keys. This also prevents a deadlock between requests that each hold a part
+of the memory that they need.
 """
 
 from __future__ import annotations
@@ -158,9 +158,9 @@ def answer_memory() -> Memory:
 
 
 async def fitting_reply(
-    ask: Callable[[Any], Awaitable[Any]], command: Any, room: Reservation
+    ask: Callable[[Any], Awaitable[Any]], command: Any, reservation: Reservation
 ) -> Any:
-    """Sends a command with `ask`, and returns the reply once its size is reserved in `room`.
+    """Sends a command with `ask`, and returns the reply once its size is reserved in `reservation`.
 
     The size of a reply is known only after it has arrived. If too little memory is free, the reply
     is dropped, and is requested again when the memory has been reserved. That is safe because only
@@ -182,13 +182,13 @@ async def fitting_reply(
             count = len(reply[0]) * PAGE_SIZE_MAX * 9 // (10 * size)
             command = command._replace(limit=max(count, 1))
             size = PAGE_SIZE_MAX
-        elif room.take(WEIGHT * size):
+        elif reservation.take(WEIGHT * size):
             return reply
         del reply
         if not deadline:
             wait_secs = CLAIM_ROOM_WAIT_SECS if is_claim else ROOM_WAIT_SECS
             deadline = loop.time() + wait_secs
-        await room.wait(WEIGHT * size, deadline - loop.time())
+        await reservation.wait(WEIGHT * size, deadline - loop.time())
         if hasattr(command, "wait_ms"):
             command = command._replace(wait_ms=0)
 

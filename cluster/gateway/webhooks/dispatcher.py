@@ -236,10 +236,11 @@ def _event_body(ended: _EndedTask, task: TaskView | None) -> bytes:
     `task` is the task that the cluster currently stores under the id. It supplies the result.
     """
     data = ended.model_dump(mode="json", exclude={"url", "ended_wall_ms"})
-    # The original task may have expired, and another client may have reused its id.
-    is_same_task = task and (task.queue, task.ended_wall_ms) == (ended.queue, ended.ended_wall_ms)
-    if task and is_same_task and task.result is not None and len(task.result) <= RESULT_SIZE_MAX:
-        data |= write_content("result", task.result, task.headers, as_bytes=False)
+    if task is not None and task.result is not None:
+        # The original task may have expired, and another client may have reused its id.
+        is_same_task = task.queue == ended.queue and task.ended_wall_ms == ended.ended_wall_ms
+        if is_same_task and len(task.result) <= RESULT_SIZE_MAX:
+            data |= write_content("result", task.result, task.headers, as_bytes=False)
     moment = time_text(ended.ended_wall_ms)
     return write_json({"type": f"task.{ended.state}", "timestamp": moment, "data": data})
 

@@ -38,7 +38,8 @@ PAUSE_SECS_MAX = 300.0
 IDLE_COUNT_MAX = 10_000
 # A request that takes longer than this is slow.
 SLOW_SECS = 1.0
-# How many times a slow receiver's exclusion from the reserve can double (see `Places`).
+# A slow receiver is temporarily excluded from the places that are reserved for fast receivers. The
+# exclusion doubles at most this many times (see `Places`).
 _STRIKES_MAX = 10
 
 

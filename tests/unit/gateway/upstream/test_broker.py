@@ -132,7 +132,7 @@ async def test_a_claim_without_room_is_repeated_or_its_tasks_are_released(
     broker, memory = Broker(socket.socket(), auth_enabled=True), Memory("answers", 0, 0)
     other, room = memory.reservation("", None), memory.reservation("", None)
     other.take(1)
-    claim = asyncio.create_task(broker.call(Caller("a", "h:1"), CLAIM, room=room))
+    claim = asyncio.create_task(broker.call(Caller("a", "h:1"), CLAIM, reservation=room))
     await settle()
     links[0].calls[0].set_result(GRANTED)
     await settle()

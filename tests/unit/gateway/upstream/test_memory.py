@@ -94,8 +94,8 @@ async def test_a_reader_that_stalls_is_cut_off(
     monkeypatch.setattr(body, "STALL_SECS", 0.01)
     memory, reader, data = Memory("answers", 0, 0), Reader(count), bytes(3 * PIECE_SIZE + 1)
     answer = ResponseSender(reader.send, reader, secs)
-    answer.room = memory.reservation("a", "a")
-    answer.room.take(1)
+    answer.reservation = memory.reservation("a", "a")
+    answer.reservation.take(1)
     others = [asyncio.create_task(memory.reservation("a", "a").wait(1, 30))] if is_awaited else []
     await answer.send({"type": "http.response.body", "body": data})
     assert reader.is_cut_off == (count < 4)
