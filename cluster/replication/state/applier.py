@@ -34,9 +34,10 @@ from taskq.machine.store.young import HEAD_SIZE_MAX
 # The overlay is written when it has this size or this age.
 OVERLAY_SIZE_MAX = 8 * MIB
 WRITE_BEHIND_SECS = 1.0
-# The machine holds back the records of new tasks, because short tasks end without needing them. A
-# write forces those records to be created. So while workers are claiming, both limits above double
-# at this number of held-back tasks, and treble at twice this number.
+# The machine postpones creating the records of new tasks, because short tasks end without needing
+# them. A write forces those records to be created, so busy nodes write less often. While workers
+# are claiming, the size and age above are doubled once this many tasks are held back. They are
+# tripled at twice this number.
 HELD_BACK_COUNT = 2_048
 
 Changes = dict[bytes, bytes | None]
@@ -89,6 +90,7 @@ class Applier:
         index = max(self.index, 1) + 1  # entry 1 is the same no-op in every log
         if index in self._skips and crc32(entry) == self._skips[index]:
             log.critical("an entry was skipped at an operator's request", index=index)
+            # A skipped entry has no results and no effects.
             return Applied([], set(), [], [], [])
         try:
             return self.machine.apply(entry)

@@ -4,9 +4,9 @@ Each submit checks whether its id already exists. Most ids are UUIDv7, which beg
 creation time. A new id is therefore almost always greater than all stored ids, and cannot be on
 disk. Any other id is looked up normally, so a wrong clock costs time but never changes an answer.
 
-A *shared* record holds several ids with a common prefix, and uses that prefix as its key. Random
-ids are not stored in shared records, and most are greater than all such keys. So for shared
-records, the shortcut also works for random ids.
+Some kinds of record are *shared*. A shared record holds several time-based ids with a common
+prefix, and that prefix is its key. Random ids are never stored in shared records, and most random
+ids sort after all those keys. So the search for a random id can usually skip shared records, too.
 """
 
 from __future__ import annotations
@@ -72,9 +72,9 @@ class NewestId:
             self._bound = self._noted
 
     def _is_tracked(self, key: bytes) -> bool:
-        return self._shared or _is_timed(key)
+        return self._shared or _has_uuid7(key)
 
 
-def _is_timed(key: bytes) -> bool:
+def _has_uuid7(key: bytes) -> bool:
     """Returns whether the key contains a UUIDv7."""
     return len(key) == _KEY_SIZE and key[1] < _FIRST_BYTE_END and key[_VERSION_AT] >> 4 == 7

@@ -32,7 +32,7 @@ ENTRY_SIZE: Final = 256
 # `ENTRY_SIZE` covers values up to this size. The length of a larger value is added to it.
 SMALL_SIZE: Final = 128
 # The value that represents a deletion in the digest. No real record has this value.
-_GONE: Final = b"\0"
+_DELETED: Final = b"\0"
 # Once a layer reads or writes this many ids, it pays to find the newest id on disk (`NewestId`).
 BUSY_COUNT = 500
 # After this many store reads between two writes, further reads use a `StateReader`. Fewer reads
@@ -81,7 +81,7 @@ Value = bytes | None  # None marks a deleted key
 
 
 _READY: Final[int] = keys.READY[0]
-_QUEUE: Final[int] = -keys.PLACE_SIZE  # `key[:_QUEUE]` identifies the queue of a ready task
+_QUEUE_END: Final[int] = -keys.PLACE_SIZE  # `key[:_QUEUE]` identifies the queue of a ready task
 
 
 class _Family:
@@ -91,11 +91,11 @@ class _Family:
     into one family per queue.
     """
 
-    __slots__ = ("changed", "is_small", "made", "newest", "order", "writing")
+    __slots__ = ("changed", "created", "is_small", "newest", "order", "writing")
 
     def __init__(self) -> None:
-        # The current layer consists of `made` and `changed`.
-        self.made: dict[bytes, Value] = {}  # new keys, which no lower layer has
+        # The current layer consists of `created` and `changed`.
+        self.created: dict[bytes, Value] = {}  # new keys, which no lower layer has
         self.changed: dict[bytes, Value] = {}  # keys that may override a lower layer
         self.writing: dict[bytes, Value] = {}  # the frozen layer
         self.newest: NewestId | None = None  # set for some families that are keyed by task id
@@ -111,7 +111,7 @@ class _Family:
 
     def has(self, key: bytes) -> bool:
         """Returns whether memory holds a value or a deletion for the key."""
-        return key in self.made or key in self.changed or key in self.writing
+        return key in self.created or key in self.changed or key in self.writing
 
     def first(self, found: Iterator[bytes], prefix: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         """Returns up to `limit` keys from `found` with their values, skipping deleted keys.
@@ -122,7 +122,7 @@ class _Family:
         for key in found:
             if len(pairs) == limit or not key.startswith(prefix):
                 break
-            value = self.made.get(key)
+            value = self.created.get(key)
             if value is None:
                 value = self.changed[key] if key in self.changed else self.writing.get(key)
             if value is not None:
@@ -132,9 +132,9 @@ class _Family:
     def freeze(self) -> None:
         """Turns the current layer into the frozen layer, and starts an empty one."""
         assert not self.writing, "one write at a time"
-        self.made.update(self.changed)
-        self.writing = self.made
-        self.made = {}
+        self.created.update(self.changed)
+        self.writing = self.created
+        self.created = {}
         self.changed = {}
         if self.newest is not None:
             self.newest.freeze()
@@ -169,10 +169,10 @@ class Overlay:
     def _family_of(self, key: bytes) -> _Family:
         if key[0] != _READY:
             return self._by_byte[key[0]]
-        family = self._by_queue.get(key[:_QUEUE])
+        family = self._by_queue.get(key[:_QUEUE_END])
         if family is None:
             family = _Family()
-            self._by_queue[key[:_QUEUE]] = family
+            self._by_queue[key[:_QUEUE_END]] = family
         return family
 
     def on_need(self, write_out: Callable[[bytes], None]) -> bool:
@@ -204,9 +204,9 @@ class Overlay:
         newest = family.newest
         if newest is not None and newest.is_new(key):
             return None
-        made = family.made.get(key)
-        if made is not None:
-            return made
+        created = family.created.get(key)
+        if created is not None:
+            return created
         if key in family.changed:
             return family.changed[key]
         if newest is not None:
@@ -252,9 +252,9 @@ class Overlay:
 
     def put_uncompared(self, key: bytes, value: bytes) -> None:
         family = self._family_of(key)
-        old = family.made.get(key)
+        old = family.created.get(key)
         if old is not None:
-            family.made[key] = value
+            family.created[key] = value
             self.size += _extra_size(value) - _extra_size(old)
         else:
             self._change(family, key, value)
@@ -270,20 +270,20 @@ class Overlay:
             self._change(family, key, value)
         else:
             family.note(key)
-            family.made[key] = value
+            family.created[key] = value
             self.size += ENTRY_SIZE + _extra_size(value)
 
     def delete(self, key: bytes) -> None:
-        self._add_to_digest(key, _GONE)
+        self._add_to_digest(key, _DELETED)
         self.delete_uncompared(key)
 
     def delete_uncompared(self, key: bytes) -> None:
         family = self._family_of(key)
-        old = family.made.get(key)
+        old = family.created.get(key)
         if old is None:
             self._change(family, key, None)
         else:
-            del family.made[key]
+            del family.created[key]
             self.size -= ENTRY_SIZE + _extra_size(old)
 
     def _add_to_digest(self, key: bytes, value: bytes) -> None:
@@ -336,10 +336,10 @@ class Overlay:
             family = _Family()
             for name, queue_family in self._by_queue.items():
                 if name.startswith(prefix):
-                    family.made.update(queue_family.made)
+                    family.created.update(queue_family.created)
                     family.changed.update(queue_family.changed)
                     family.writing.update(queue_family.writing)
-        family.order.update(family.made, family.changed, family.writing)
+        family.order.update(family.created, family.changed, family.writing)
         return family
 
     def begin_write(self) -> FrozenLayer:
@@ -350,7 +350,7 @@ class Overlay:
         self.size = 0
         parts: list[dict[bytes, Value]] = []
         for family in (*self._by_byte, *self._by_queue.values()):
-            if family.made or family.changed or family.writing:
+            if family.created or family.changed or family.writing:
                 family.freeze()
                 parts.append(family.writing)
         task_count = self._id_read_count + len(self._family_of(keys.TASK).writing)
@@ -381,7 +381,7 @@ class Overlay:
         self._by_queue = {
             key: queue_family
             for key, queue_family in self._by_queue.items()
-            if queue_family.made or queue_family.changed
+            if queue_family.created or queue_family.changed
         }
         self._writing_size = 0
 

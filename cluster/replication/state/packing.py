@@ -45,8 +45,8 @@ class Overtaking:
         No command overtakes an earlier command of the same connection.
 
         - `unapplied`: the proposals that are in the log but not yet applied, by entry.
-        - `is_writing`: whether another thread is writing the state. Throttled large commands then
-          all wait, because competing for the interpreter lock makes both threads several times
+        - `is_writing`: whether another thread is writing the state. The throttle then allows only
+          half an entry, because competing for the interpreter lock makes both threads several times
           slower.
         """
         singles = [_is_single(proposal[0]) for proposal in waiting]
@@ -91,6 +91,7 @@ class Overtaking:
 
 
 def _is_single(command: Any) -> bool:
+    """Returns whether a command submits exactly one task."""
     kind = type(command)
     return kind is commands.SubmitTask or (kind is Enqueue and len(command.tasks) == 1)
 
@@ -142,7 +143,7 @@ def _encode(elapsed: int, wall: int, batch: list[Proposal], level: int) -> list[
 
     A single command above that size gets an entry of its own.
     """
-    first = batch[0][0]
+    first, _, _ = batch[0]
     if type(first) is commands.RaiseLevel:
         # This command is alone in its entry. The entry carries the new level, so that nodes without
         # support for that level refuse it.

@@ -18,6 +18,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain
 from pathlib import Path
+from typing import NamedTuple
 
 from cluster.storage.errors import DataDamaged, StorageFailed
 from cluster.storage.folder.files import is_missing_or_empty
@@ -41,23 +42,33 @@ WRITE_BUFFER_SIZE = 16 * 1024 * 1024
 BLOOM_FILTER_BITS = 10  # most lookups are for absent ids; with 10 bits 1 % of them read a block
 
 
-def read_state_head(database: OrderedStore) -> tuple[int, int, int, tuple[int, int], int]:
-    """Returns the newest head as (batch number, floor, index, terms, digest).
+class StateHead(NamedTuple):
+    """Describes the state after one write batch."""
+
+    number: int  # the number of the batch
+    floor: int  # the number of the oldest batch whose head is still stored
+    log_index: int  # the last log entry that the state includes
+    terms: tuple[int, int]  # the Raft terms of the last two entries
+    digest: int  # the state's checksum
+
+
+def read_state_head(database: OrderedStore) -> StateHead:
+    """Returns the head of the newest batch.
 
     Besides read errors, raises `NewerFormat` or `OlderFormat` if the format is not supported.
     """
     number, record = newest_batch(database)
     try:
-        return number, *decode_state_head(record)
+        return StateHead(number, *decode_state_head(record))
     except ValueError as error:
         raise DataDamaged(database.directory, f"batch {number} is malformed: {error}") from error
 
 
 def verify_state(database: OrderedStore, condition: Condition) -> None:
     """Checks that no batch's head is missing. The pairs are too numerous to be read here."""
-    number, floor, *_ = read_state_head(database)
+    head = read_state_head(database)
     try:
-        check_batches(database, floor, number)
+        check_batches(database, head.floor, head.number)
     except DataDamaged as damage:
         path, offset = condition.end()
         raise DataDamaged(path, damage.problem, offset=offset) from damage
@@ -99,9 +110,12 @@ class StateStore:
         self._exports: list[StateExport] = []
         # Exports begin in another thread. LevelDB must not be closed meanwhile.
         self._exporting = threading.Lock()
-        number, floor, self.index, self.terms, self.digest = read_state_head(database)
-        self._batches = Batches(number, floor)
-        self._gaps = GapKeeper(database, number)  # lets scans skip runs of deleted keys
+        head = read_state_head(database)
+        self.index = head.log_index
+        self.terms = head.terms
+        self.digest = head.digest
+        self._batches = Batches(head.number, head.floor)
+        self._gaps = GapKeeper(database, head.number)  # lets scans skip runs of deleted keys
         self.compactor = Compactor(database, self._has_open_export)
         self.torn = torn
 
@@ -138,15 +152,14 @@ class StateStore:
     @classmethod
     def check(cls, directory: Path) -> CheckedState:
         """Checks a copy of an existing state for damage. Raises the same errors as `open`."""
-        found: list[tuple[int, int]] = []
+        heads: list[StateHead] = []  # receives the head while the copy is open
 
         def verify(database: OrderedStore, condition: Condition) -> None:
             verify_state(database, condition)
-            number, _, index, *_ = read_state_head(database)
-            found.append((number, index))
+            heads.append(read_state_head(database))
 
         condition = check_folder(directory, verify)
-        return CheckedState(condition, *found[0])
+        return CheckedState(condition, heads[0].number, heads[0].log_index)
 
     @classmethod
     def open_checked(cls, checked: CheckedState) -> StateStore:

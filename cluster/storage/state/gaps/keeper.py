@@ -35,7 +35,7 @@ _SLOW_COUNT_MAX = 1_000
 
 
 @dataclass(slots=True)
-class _Moment:
+class _GapVersion:
     """The known gaps as of the write batch with this `number`."""
 
     number: int
@@ -54,26 +54,28 @@ class GapKeeper:
         self._db = database
         self._records = GapRecords(number)
         # The current gaps. During a write, a second item holds the gaps after that write.
-        self._moments: tuple[_Moment, ...] = (_Moment(number, self._records.load(database)),)
+        self._versions: tuple[_GapVersion, ...] = (
+            _GapVersion(number, self._records.load(database)),
+        )
         self._slow: deque[bytes] = deque(maxlen=_SLOW_COUNT_MAX)  # the upper ends of slow ranges
         self._found: deque[Gap] = deque()  # gaps from `search` that the next write will store
         self._surveyed_to = DATA  # the key at which the survey continues
 
     @contextmanager
-    def _reading(self) -> Iterator[tuple[Cursor, _Moment]]:
+    def _reading(self) -> Iterator[tuple[Cursor, _GapVersion]]:
         """Opens a cursor on a snapshot, and yields it with the gaps that match the snapshot."""
         while True:
-            moments = self._moments
+            versions = self._versions
             with self._db.reading() as pairs:
-                if moments is not self._moments:
+                if versions is not self._versions:
                     continue  # a write began or ended meanwhile
-                moment = moments[-1]
-                if len(moments) > 1:
+                version = versions[-1]
+                if len(versions) > 1:
                     # A write is in progress. Use the old gaps if the snapshot lacks its batch.
-                    pairs.seek(batch_key(moment.number))
-                    if not pairs.valid() or pairs.key() != batch_key(moment.number):
-                        moment = moments[0]
-                yield Cursor(pairs, moment.gaps, self._db.clock, self._slow.append), moment
+                    pairs.seek(batch_key(version.number))
+                    if not pairs.valid() or pairs.key() != batch_key(version.number):
+                        version = versions[0]
+                yield Cursor(pairs, version.gaps, self._db.clock, self._slow.append), version
                 return
 
     def iterate(self, start: bytes, stop: bytes) -> Generator[tuple[bytes, bytes]]:
@@ -123,15 +125,15 @@ class GapKeeper:
         more may be written.
         """
         found = [self._found.popleft() for _ in range(len(self._found))]
-        with self._reading() as (cursor, moment):
+        with self._reading() as (cursor, version):
             revision = Revision(cursor, deleted)
             revision.delete(samples_of(deleted, number), found)
         revision.put(written)
         revision.trim()
-        following = _Moment(number, revision.gaps)
-        self._moments = (moment, following)
+        following = _GapVersion(number, revision.gaps)
+        self._versions = (version, following)
         yield dict(self._records.changes(number, revision.changed))
-        self._moments = (following,)
+        self._versions = (following,)
 
     @property
     def wants_search(self) -> bool:
@@ -153,7 +155,7 @@ class GapKeeper:
 
     def _measure(self, key: bytes) -> None:
         """Times a step across the range before `key`, and records a gap if the step is slow."""
-        with self._reading() as (cursor, moment):
+        with self._reading() as (cursor, version):
             if cursor.gaps.before(key) is not None:
                 return
             cursor.on_slow = lambda _: None
@@ -166,7 +168,7 @@ class GapKeeper:
             # Estimate the number of deleted keys from the time, and assign half to each end.
             half = int(secs / DELETED_KEY_SECS) // 2
             gap = Gap(low, high, ((low + b"\0", half), (high, half)))
-            gaps = moment.gaps.copy()
+            gaps = version.gaps.copy()
             gaps.put(gap)
-            moment.gaps = gaps
+            version.gaps = gaps
             self._found.append(gap)

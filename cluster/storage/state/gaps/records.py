@@ -25,6 +25,7 @@ HEAD = b"g"  # the key of the header
 GAP = b"h"  # the prefix of the gaps' records
 STOP = b"i"  # the first key after those records
 _HEAD = struct.Struct(">QQ?")
+_NUMBER_SIZE = 8  # the bytes of a batch number or a series
 
 
 class GapRecords:
@@ -49,13 +50,13 @@ class GapRecords:
             # The state itself may be intact. The periodic check of all files reports the damage.
             return Gaps()
         gaps = Gaps()
-        is_valid = head is not None and int.from_bytes(head[:8]) == self._number
+        is_valid = head is not None and int.from_bytes(head[:_NUMBER_SIZE]) == self._number
         if head is not None and is_valid:
             _, self._series, self.is_surveyed = _HEAD.unpack(head)
         for key, record in records:
             low = key[len(GAP) :]
             self._stored.add(low)
-            if is_valid and int.from_bytes(record[:8]) == self._series:
+            if is_valid and int.from_bytes(record[:_NUMBER_SIZE]) == self._series:
                 gaps.put(_decode(low, record))
             else:
                 self._invalid.append(low)
@@ -82,9 +83,9 @@ class GapRecords:
 
 
 def _encode(series: int, gap: Gap) -> bytes:
-    return series.to_bytes(8) + pack_array((gap.high, gap.marks))
+    return series.to_bytes(_NUMBER_SIZE) + pack_array((gap.high, gap.marks))
 
 
 def _decode(low: bytes, record: bytes) -> Gap:
-    high, marks = unpack_array(record[8:])
+    high, marks = unpack_array(record[_NUMBER_SIZE:])
     return Gap(low, high, tuple(map(tuple, marks)))

@@ -22,8 +22,8 @@ from cluster.storage.state.gaps.known import Gap, Mark
 SAMPLE_COUNT = 64
 # When a gap is split, a part without marks is kept only if it probably has this many deleted keys.
 DELETED_COUNT_MIN = SAMPLE_COUNT
-# Random ids split thousands of gaps in each batch, long after LevelDB has dropped their deleted
-# keys. So a batch that splits more gaps than this discards the small ones.
+# If a batch writes into more gaps than this, small gaps are discarded instead of split. Otherwise
+# random ids would keep splitting thousands of gaps whose deleted keys LevelDB has already dropped.
 SPLIT_COUNT_MAX = 64
 # A gap with fewer deleted keys than this is small, because a scan crosses it quickly anyway.
 _QUICK_COUNT = round(SLOW_SECS / DELETED_KEY_SECS)
@@ -176,8 +176,8 @@ def split(gap: Gap, keys: list[bytes]) -> list[Gap]:
     Parts with marks are always kept. Unmarked parts between them may also contain deleted keys.
     They are kept if an even distribution would give each part at least `DELETED_COUNT_MIN`.
     """
-    first = gap.marks[0][0]  # the key of the first mark
-    last = gap.marks[-1][0]
+    first, _ = gap.marks[0]  # the key of the first mark
+    last, _ = gap.marks[-1]
     # `ends` lists the boundaries of the parts, from just before the first mark to after the last.
     low = max((key for key in keys if key < first), default=gap.low)
     high = min((key for key in keys if key >= last), default=gap.high)
