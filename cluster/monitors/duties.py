@@ -28,14 +28,14 @@ from taskq.messages.schedules import Fire
 log = structlog.get_logger("cluster.monitors.schedules")
 
 # The longest time between two checks of deadlines.
-ADVANCE_LOOK_MS = 10_000
+ADVANCE_POLL_MS = 10_000
 
 # The time between two checks of schedules while none exist. Otherwise they are checked at least
 # every `LOOK_MS`, because the wall clock can jump.
-IDLE_LOOK_MS = 60_000
+IDLE_POLL_MS = 60_000
 
 # The longest time between two checks for tasks to delete.
-RETAIN_LOOK_MS = 60_000
+RETAIN_POLL_MS = 60_000
 # Tasks are deleted this much later than they are due, so that one entry deletes several.
 COLLECT_MS = 1_000
 # A warning is logged this long before the oldest dead letter is deleted.
@@ -48,7 +48,7 @@ PIECE_COUNT = 200
 
 # The most cluster time that a restart of all nodes may lose.
 MARK_MS = 10_000
-# The same limit while nothing but the deletion of old tasks depends on cluster time.
+# Replaces `MARK_MS` while cluster time matters only for the deletion of old tasks.
 AGE_MARK_MS = 3_600_000
 # The command that records the time. It does minimal work, because only its timestamp matters.
 _MARK = Advance(1)
@@ -82,9 +82,9 @@ def propose_advance(machine: Machine, elapsed_ms: int, wall_ms: int) -> Advance 
 
 
 def advance_wake_ms(machine: Machine, elapsed_ms: int, wall_ms: int) -> int:
-    """Returns the time until the next deadline, up to `ADVANCE_LOOK_MS`."""
+    """Returns the time until the next deadline, up to `ADVANCE_POLL_MS`."""
     by_elapsed, by_wall = machine.next_due()
-    return max(0, min(by_elapsed - elapsed_ms, by_wall - wall_ms, ADVANCE_LOOK_MS))
+    return max(0, min(by_elapsed - elapsed_ms, by_wall - wall_ms, ADVANCE_POLL_MS))
 
 
 class ScheduleMonitor:
@@ -111,7 +111,7 @@ class ScheduleMonitor:
     def wake_ms(self, machine: Machine, _: int, wall_ms: int) -> int:
         """Returns the time until the schedules must be checked again."""
         if not machine.state.memory(Schedules).names:
-            return IDLE_LOOK_MS
+            return IDLE_POLL_MS
         due_wall_ms = self._planner.next_wake(machine.state, wall_ms)
         return max(0, min(due_wall_ms - wall_ms, LOOK_MS))
 
@@ -151,12 +151,12 @@ def propose_retain(machine: Machine, elapsed_ms: int, wall_ms: int) -> Retain | 
 
 
 def retain_wake_ms(machine: Machine, elapsed_ms: int, wall_ms: int) -> int:
-    """Returns the time until tasks must be deleted, up to `RETAIN_LOOK_MS`."""
+    """Returns the time until tasks must be deleted, up to `RETAIN_POLL_MS`."""
     due_ms, is_over_limit = machine.next_retention()
     now_ms = machine.age_ms(elapsed_ms, wall_ms)
     if is_over_limit:
         return 0
-    return max(0, min(due_ms + COLLECT_MS - now_ms, RETAIN_LOOK_MS))
+    return max(0, min(due_ms + COLLECT_MS - now_ms, RETAIN_POLL_MS))
 
 
 def dead_letter_warning(machine: Machine) -> str:
@@ -209,8 +209,11 @@ def _mark_ms(machine: Machine) -> int:
     deadline_ms, _ = machine.next_due()
     if deadline_ms != NEVER or machine.state.memory(Schedules).next_wake() != NEVER:
         return MARK_MS
-    has_aging_tasks = machine.runs(AGE_BY_CLUSTER_TIME) and machine.next_retention()[0] < NEVER
-    return AGE_MARK_MS if has_aging_tasks else NEVER
+    if machine.runs(AGE_BY_CLUSTER_TIME):  # at lower feature levels, tasks age by the wall clock
+        next_deletion_ms, _ = machine.next_retention()
+        if next_deletion_ms < NEVER:
+            return AGE_MARK_MS
+    return NEVER
 
 
 def queue_warning(machine: Machine) -> str:

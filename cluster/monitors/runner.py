@@ -17,6 +17,7 @@ from typing import Any, Protocol
 
 import structlog
 
+from cluster.sinks import Sink
 from taskq.commands import GetStats
 from taskq.errors import Refusal
 from taskq.machine.machine import Applied, Machine
@@ -30,7 +31,7 @@ PAUSE_MS = 50
 HELD_MS = 500
 # The shortest time between two checks. Timers and deadlines use different clocks, so a timer may
 # fire just before its deadline.
-LOOK_MIN_MS = 1
+POLL_MIN_MS = 1
 # Under load, the timer is recalculated only this often, unless a deadline is nearer.
 REVIEW_MS = 50
 # The time between two checks of a duty that only logs warnings.
@@ -45,7 +46,7 @@ class _Replica(Protocol):
     @property
     def machine(self) -> Machine: ...
     def is_leader(self) -> bool: ...
-    def propose(self, command: Any, sink: Any, tag: Any) -> None: ...
+    def propose(self, command: object, sink: Sink, tag: object) -> None: ...
     def cluster_time_ms(self) -> int: ...
     def wall_ms(self) -> int: ...
     def growth_refused(self) -> Refusal | None: ...
@@ -175,7 +176,7 @@ class Runner:
 
     def _arm(self, wait_ms: float) -> None:
         """Sets the timer to fire after `wait_ms`, unless it already fires by then."""
-        fire_at = self._loop.time() + max(wait_ms, LOOK_MIN_MS) / 1000
+        fire_at = self._loop.time() + max(wait_ms, POLL_MIN_MS) / 1000
         if self._timer is not None:
             if self._timer_at <= fire_at:
                 return
@@ -278,7 +279,7 @@ class Runner:
         self._warnings[duty.name] = text
 
 
-def _fingerprint(machine: Machine) -> Any:
+def _fingerprint(machine: Machine) -> object:
     """Returns the deadlines and counters whose change shows that a proposal had an effect."""
     stats = machine.ask(GetStats())
     fired = machine.state.memory(Schedules).fired

@@ -102,12 +102,12 @@ class Access:
         return Grant(codes & LIMITED_CODES, Scope(found.queues, self.tenants), found)
 
     def replace(self, keys: Sequence[ApiKey]) -> None:
-        """Replaces the valid keys. The caller must then check open sessions with `still`."""
+        """Replaces the valid keys. The caller must then check sessions with `is_still_valid`."""
         self._keys = (*self._local_keys, *keys)
         self.cursors.renew(key.hash for key in keys)
         self.tenants.renew(_patterns_of(keys))
 
-    def still(self, grant: Grant) -> bool:
+    def is_still_valid(self, grant: Grant) -> bool:
         """Returns whether a grant is still valid under the current keys."""
         key = grant.key
         return key is None or any(key.grants_as(known) for known in self._keys)

@@ -1,8 +1,8 @@
 """Writes the audit log, which has a line for each administrative request, even a refused one.
 
 The node that the client is connected to writes the line, because only that node knows the client.
-This is so even if the request was forwarded to the leader. A line never contains an API key. The
-logger "audit" is always enabled (see `cluster/logging.py`).
+That also applies to requests that are forwarded to the leader. A line never contains an API key.
+The logger "audit" is always enabled (see `cluster/logging.py`).
 """
 
 from __future__ import annotations
@@ -68,11 +68,11 @@ def note(
     return line
 
 
-def _fields(command: Any) -> dict[str, Any]:
+def _fields(command: Any) -> dict[str, object]:
     """Returns the fields of a command as they appear in the log."""
     if type(command) is not ActOnTasks:
         return {key: _format_field(field) for key, field in command._asdict().items()}
-    fields: dict[str, Any] = {"action": command.action, "as_of_wall_ms": command.as_of_wall_ms}
+    fields: dict[str, object] = {"action": command.action, "as_of_wall_ms": command.as_of_wall_ms}
     if command.task_ids:
         return {**fields, "task_ids": _format_field(command.task_ids)}
     wanted = filter_of(command)._asdict().items()
@@ -82,7 +82,7 @@ def _fields(command: Any) -> dict[str, Any]:
     return {**fields, "filter": conditions}
 
 
-def _outcome(request: Request, value: Any) -> dict[str, Any]:
+def _outcome(request: Request, value: Any) -> dict[str, object]:
     """Returns the log fields that describe how a request ended."""
     if value is None:
         return {"outcome": "unknown", "why": "the client is gone"}
@@ -104,7 +104,7 @@ def _outcome(request: Request, value: Any) -> dict[str, Any]:
     return {"outcome": "done", "done": len(reply.answers) - refused, "refused": refused}
 
 
-def _format_field(field: Any) -> Any:
+def _format_field(field: object) -> object:
     """Prepares a value for the log by converting ids to text and shortening long lists."""
     if isinstance(field, bytes):
         if len(field) == _UUID_SIZE:

@@ -47,21 +47,21 @@ class Cursors:
         """Derives the encryption key. If the API keys have changed, older cursors are invalid."""
         self._key = sha256("\n".join(sorted(hashes)).encode()).digest()
 
-    def ask(self, machine: Machine, question: Any, limit: KeyScope) -> Any:
+    def ask(self, machine: Machine, query: Any, scope: KeyScope) -> Any:
         """Answers a query like `Machine.ask`, but accepts and returns sealed cursors.
 
-        `limit` holds the queues that the client may see. An invalid cursor is refused with
+        `scope` holds the queues that the client may see. An invalid cursor is refused with
         INVALID_REQUEST.
         """
-        if type(question) not in SEALED:
-            return machine.ask(question, limit)
-        if question.after is not None:
-            position = self.open(question.after)
+        if type(query) not in SEALED:
+            return machine.ask(query, scope)
+        if query.after is not None:
+            position = self.open(query.after)
             if position is None:
                 text = "`after` is not a valid cursor. If the API keys changed, start again"
                 return refuse(ErrorCode.INVALID_REQUEST, text)
-            question = question._replace(after=position)
-        page = machine.ask(question, limit)
+            query = query._replace(after=position)
+        page = machine.ask(query, scope)
         if isinstance(page, Refusal) or page.after is None:
             return page
         return page._replace(after=self.seal(page.after))

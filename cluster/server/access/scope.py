@@ -148,7 +148,7 @@ def with_scope(handle: Callable[[Any, Any], None], scope: Scope) -> Callable[[An
     return handle_limited
 
 
-def lacking(message: Message) -> Refusal:
+def permission_refusal(message: Message) -> Refusal:
     """Returns the refusal for a message that the key's role or scope does not allow."""
     text = missing_role_text(message.name, message.role.value)
     if message.code not in LIMITED_CODES:
@@ -163,13 +163,14 @@ def refusal_of(
     shape = type(command)
     rule = _RULES.get(shape)
     if rule is None:
-        return lacking(MESSAGE_OF[shape])
+        return permission_refusal(MESSAGE_OF[shape])
     if rule is By.FEATURE:
         refusal = machine.out_of_scope(command, scope)
         if refusal is None and shape is PauseRun and tenants is not None:
             # A key for all queues may have given the task a limit of another tenant.
             queue = machine.queue_of(command.task_id) or ""
-            if text := tenants.why_not_limit(queue, command.limit, [scope.pattern]):
+            text = tenants.why_not_limit(queue, command.limit, [scope.pattern])
+            if text:
                 return refuse(ErrorCode.PERMISSION_DENIED, text)
         return refusal
     if shape is ReadAnswer and command.wait_ms:  # waiting would reveal that the signal exists
@@ -179,7 +180,7 @@ def refusal_of(
         refusal = _check_task(scope, machine, command.task_id)
         return refusal or _check_queues(scope, machine, command.yields_to)
     if rule in (By.ANSWER, By.WORKER) or shape in BY_MEMBER:
-        return None
+        return None  # enforced by filtering the answer, by `with_scope`, or by `refusals_of`
     return _FIELD_CHECKS[rule](scope, machine, getattr(command, rule.value))
 
 

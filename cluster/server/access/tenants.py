@@ -7,8 +7,8 @@ queue is not enough. The client's node does the further checks, because it knows
 A pattern *owns* each limit whose name it matches:
 
 - A key may use the limits that its pattern owns.
-- Any other key may use a limit only in a queue that all the limit's owners match. So adding a key
-  never opens a limit to anybody else.
+- Another key may use an owned limit only if the task's queue matches every owner's pattern. Adding
+  an owner can therefore only restrict the other keys.
 - Everybody may use a limit that has no owner.
 
 A *graph* is a workflow that submits a declared set of child tasks. The worker that runs it may have

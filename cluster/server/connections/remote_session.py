@@ -7,7 +7,8 @@ with the request.
 One session serves many clients, so it is limited in bytes and not in number of requests:
 
 - The sender limits the bytes of its unanswered requests (see `forward_stream.py`).
-- No large answer is added while the sender has yet to confirm `ANSWER_WINDOW_SIZE` bytes.
+- The sender confirms the answers that it has relayed to its clients. Large answers wait while
+  `ANSWER_WINDOW_SIZE` bytes are unconfirmed.
 - Requests that wait for a task or a result may use only half of the session's memory, so they never
   block other requests.
 """
@@ -208,7 +209,7 @@ class RemoteSession:
 
     # --- answers ----------------------------------------------------------------------------------
 
-    def deliver(self, tag: Tag, value: Any) -> None:
+    def deliver(self, tag: Tag, value: object) -> None:
         """Answers a request. Even a NO_LEADER refusal goes back to the other node."""
         request = tag.request
         frame = None
@@ -252,7 +253,7 @@ class RemoteSession:
         self.account.add_unread(len(frame))
         self.mark_dirty()
 
-    def push(self, command: Any) -> None:
+    def push(self, command: object) -> None:
         """Does nothing, because each node notifies its own workers when it applies an entry."""
 
     def mark_dirty(self) -> None:

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, cast
 from cluster.server.access import audit
 from cluster.server.access.access import Grant
 from cluster.server.access.scope import with_scope
-from cluster.server.connections.tls_port import read_more
+from cluster.server.connections.tls_port import enlarge_receive_buffer
 from cluster.server.requests.account import Account
 from cluster.server.requests.intake import answer_deferred, take, take_backlog
 from cluster.server.requests.quota import LARGE_REQUEST_SIZE, PROGRESS_SIZE
@@ -52,7 +52,7 @@ class ClientSession(asyncio.Protocol):
         "_connection",
         "_dirty",
         "_is_uploading",
-        "_noted",
+        "_last_audit_line",
         "_out",
         "_paused",
         "_paused_by_node",
@@ -67,13 +67,13 @@ class ClientSession(asyncio.Protocol):
         "deferred",
         "forwarded",
         "frame_at",
-        "given",
         "grant",
         "handlers",
         "open",
         "opened_at",
         "parked",
         "peer",
+        "preset_grant",
         "sessions",
         "stuck_at",
         "workers",
@@ -82,13 +82,13 @@ class ClientSession(asyncio.Protocol):
     remote: ClassVar[bool] = False
 
     def __init__(
-        self, sessions: Sessions, caller: str | None = None, given: Grant | None = None
+        self, sessions: Sessions, caller: str | None = None, preset_grant: Grant | None = None
     ) -> None:
         quota = sessions.quota
         self.sessions = sessions
         # These two are set only for connections from the node's REST and gRPC gateway.
         self.caller = caller  # the address of the gateway's client
-        self.given = given  # permissions that apply without an API key
+        self.preset_grant = preset_grant  # permissions that apply without an API key
 
         self.account = Account(
             sessions.total, quota.connection_size_max, request_count_max=quota.request_count_max
@@ -111,7 +111,9 @@ class ClientSession(asyncio.Protocol):
         self._progress = 0  # bytes of an incomplete frame received since `frame_at`
 
         # Requests.
-        self._noted: Mapping[str, Any] | None = None  # this connection's last audit log line
+        self._last_audit_line: Mapping[str, Any] | None = (
+            None  # this connection's last audit log line
+        )
         self._withdrawals: _Withdrawals | None = None  # created at the first withdrawal
         self.handlers: dict[int, Handler] = {HELLO: sessions.greet}  # by message code
         self.deferred: deque[Tag] = deque()  # reads that wait for memory for their answers
@@ -162,7 +164,7 @@ class ClientSession(asyncio.Protocol):
             requests = connection.receive(data)
         except ProtocolError as error:
             account.incomplete = connection.pending
-            sessions.no_frames(self, connection.beginning, error)
+            sessions.refuse_invalid_data(self, connection.beginning, error)
             return
         account.incomplete = connection.pending
         if requests:
@@ -248,7 +250,7 @@ class ClientSession(asyncio.Protocol):
     def deliver(self, tag: Tag, value: Any) -> None:
         """Answers a request, or forwards it if it was refused because this is not the leader."""
         if type(value) is Refusal and value.code == NO_LEADER and not value.unknown:
-            self.sessions.elsewhere(self, tag)
+            self.sessions.forward(self, tag)
         else:
             self.answer(tag, value)
 
@@ -287,12 +289,17 @@ class ClientSession(asyncio.Protocol):
         self._send(frame)
 
     def _end_request(self, request: Request, value: Any) -> bool:
-        """Releases a request's memory, and audits it. Returns whether the client is connected."""
+        """Releases a request's memory, and writes admin requests to the audit log.
+
+        Returns whether the client is still connected.
+        """
         self.account.end(request)
         if self.account.weights:
             self.sessions.admission.end(self.account, request)
         if request.message.code in audit.CODES:
-            self._noted = audit.note(self.grant, self.peer, request, value, self._noted)
+            self._last_audit_line = audit.note(
+                self.grant, self.peer, request, value, self._last_audit_line
+            )
         if self.closed:
             self.account.update()
         return not self.closed
@@ -302,6 +309,7 @@ class ClientSession(asyncio.Protocol):
 
         An invalid Hello also closes the connection, because Hello cannot be retried.
         """
+        # The message code 0 stands for an invalid request.
         self.sessions.counters.refuse(0, rejected.refusal.code)
         self._send(self._connection.reply(0, rejected.request_id, rejected.refusal))
         if not self.open:
@@ -328,7 +336,7 @@ class ClientSession(asyncio.Protocol):
         self.open = True
         self.grant = grant
         if self._transport is not None:
-            read_more(self._transport)
+            enlarge_receive_buffer(self._transport)
         if grant.scope is not None:
             handlers = {
                 code: with_scope(handler, grant.scope) for code, handler in handlers.items()
@@ -518,7 +526,8 @@ class _Withdrawals:
         The outcome of a forwarded claim is unknown, because the leader may have granted it.
         """
         unknown = type(tag.request.command) is ClaimTask and tag is self._forwarded
-        return Refusal(ErrorCode.DEADLINE_EXCEEDED.value, "the request was withdrawn", 0, unknown)
+        text = "the request was withdrawn"
+        return Refusal(ErrorCode.DEADLINE_EXCEEDED.value, text, retry_after_ms=0, unknown=unknown)
 
     def _drop(self) -> None:
         """Ends all withdrawn requests that are waiting here or are being forwarded."""

@@ -46,6 +46,7 @@ GOODBYE_SECS = 1.0
 # Each reason for refusing clients is logged at most once in this time.
 QUIET_SECS = 60.0
 RETRY_AFTER_MS = 1_000
+# The `poll` event for a peer that has closed its connection, or 0 if the system has none.
 _PEER_CLOSED: int = getattr(select, "POLLRDHUP", 0)
 
 
@@ -78,7 +79,7 @@ class Sessions:
         self._spare: dict[ClientSession, None] = {}
         self._dirty: list[Requester] = []  # sessions that need a flush
         self._paused: dict[Requester, None] = {}  # sessions paused by the node's memory limit
-        self._was_over = False  # whether the node was at its memory limit in the last sweep
+        self._was_memory_full = False  # whether the node was at its memory limit in the last sweep
 
         # Rate limiting of log messages.
         self._has_logged_full = False  # whether reaching the connection limit was logged
@@ -90,10 +91,10 @@ class Sessions:
 
         # Sessions reach the rest of the server through these attributes.
         self.answer: Callable[[Requester, Tag], None] = dispatcher.answer
-        self.elsewhere: Callable[[Requester, Tag], None] = dispatcher.forwarding.refused
+        self.forward: Callable[[Requester, Tag], None] = dispatcher.forwarding.refused
         self.forwarding = dispatcher.forwarding
         self.forward_again: Callable[[Requester, Tag], None] = self.forwarding.take_again
-        self.admit: Callable[[Requester, Tag, Handler], None] = self.admission.come
+        self.admit: Callable[[Requester, Tag, Handler], None] = self.admission.admit
         self.drop_parked = dispatcher.drop_parked
         self.remotes: Remotes  # set by `Remotes`
         dispatcher.replica.on_leader(self._leader_changed)
@@ -133,22 +134,27 @@ class Sessions:
 
     def revoke(self) -> int:
         """Closes the sessions whose API key was revoked or changed. Returns how many it closed."""
-        ended = [session for session in self._sessions if not self._access.still(session.grant)]
+        ended = [
+            session for session in self._sessions if not self._access.is_still_valid(session.grant)
+        ]
         text = "the API key was revoked, or its permissions were changed"
         for session in ended:
-            self.counters.keep_out("revoked")
+            self.counters.count_unauthenticated("revoked")
             session.leave(refuse(ErrorCode.UNAUTHENTICATED, text))
             session.closed = True  # stops its remaining requests from being executed
             self.leave(session)
             self.loop.call_later(GOODBYE_SECS, session.abort, "key revoked")
         return len(ended)
 
-    def no_frames(self, session: ClientSession, data: bytes, error: ProtocolError) -> None:
+    def refuse_invalid_data(
+        self, session: ClientSession, data: bytes, error: ProtocolError
+    ) -> None:
         """Refuses and disconnects a client that sent bytes which are not valid frames.
 
         `data` holds the connection's first bytes, if it never sent Hello. If these belong to
         another protocol, a warning is logged, because some program is using the wrong port.
         """
+        # The message code 0 stands for an invalid request.
         self.counters.refuse(0, ErrorCode.INVALID_REQUEST.value)
         text = str(error)
         answer = None
@@ -167,10 +173,10 @@ class Sessions:
         if refusal := why_no_session(hello):
             session.turn_away(tag, refusal)
             return
-        grant = session.given or self._access.admit(hello.key)
+        grant = session.preset_grant or self._access.admit(hello.key)
         if isinstance(grant, Refusal):
             reason = "missing" if hello.key is None else "unknown"
-            self.counters.keep_out(reason)
+            self.counters.count_unauthenticated(reason)
             self._without_key.note(session.peer, grant.message)
             self.loop.call_later(self.quota.refusal_secs, session.turn_away, tag, grant)
             return
@@ -269,19 +275,19 @@ class Sessions:
         At the node's limit, only sessions that use more than their fair share must wait. At twice
         the limit, all sessions must wait.
         """
-        if not self.is_over():
+        if not self.is_memory_full():
             return False
         quota = self.quota
         if self.total.size >= 2 * quota.node_size_max:
             return True
         return session.account.held_bytes() > quota.fair_size
 
-    def is_over(self) -> bool:
+    def is_memory_full(self) -> bool:
         """Returns whether the node has reached its memory limit for requests and answers."""
         size_max = self.quota.node_size_max
         return self.total.size >= size_max or self._dispatcher.replica.in_flight_bytes() >= size_max
 
-    def is_promised(self) -> bool:
+    def is_memory_fully_reserved(self) -> bool:
         """Returns whether used and reserved memory together reach the node's limit."""
         return self.total.size + self.total.reserved >= self.quota.node_size_max
 
@@ -292,7 +298,7 @@ class Sessions:
             session.pause_reading()
 
     def _resume_reading(self) -> None:
-        if not self.is_over():
+        if not self.is_memory_full():
             paused = self._paused
             self._paused = {}
             for session in paused:
@@ -331,7 +337,7 @@ class Sessions:
                 address=uploader.peer,
             )
             uploader.abort("memory")
-        self._shed()
+        self._close_largest()
         self._resume_reading()
         self.uploads.give_turns()
 
@@ -350,14 +356,14 @@ class Sessions:
             return "idle"
         return ""
 
-    def _shed(self) -> None:
+    def _close_largest(self) -> None:
         """Closes the sessions that use the most memory, until the node is below its limit.
 
         This happens only if the node was at its limit in two consecutive sweeps. Incomplete frames
         and unread answers are then evidently not draining.
         """
-        is_over = self.total.size >= self.quota.node_size_max
-        if is_over and self._was_over:
+        is_memory_full = self.total.size >= self.quota.node_size_max
+        if is_memory_full and self._was_memory_full:
             everybody: list[Requester] = [*self.all(), *self.remotes.all()]
             heaviest = sorted(everybody, key=lambda holder: holder.account.counted, reverse=True)
             excess = self.total.size - self.quota.node_size_max
@@ -375,7 +381,7 @@ class Sessions:
                     size=size,
                 )
                 session.abort("memory")
-        self._was_over = is_over
+        self._was_memory_full = is_memory_full
 
 
 def _departed(sessions: Iterable[ClientSession]) -> list[ClientSession]:

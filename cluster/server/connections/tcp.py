@@ -98,10 +98,10 @@ class BrokerServer:
         route: Callable[[Requester], dict[int, Handler]],
     ) -> Forwarding:
         count_max = self.quota.waiting_count_max
-        return Forwarding(loop, replica, self.counters, count_max, route, self._is_over)
+        return Forwarding(loop, replica, self.counters, count_max, route, self._is_memory_full)
 
-    def _is_over(self) -> bool:
-        return self.sessions.is_over()
+    def _is_memory_full(self) -> bool:
+        return self.sessions.is_memory_full()
 
     def session(self) -> ClientSession:
         """Creates the asyncio protocol for a new client connection."""

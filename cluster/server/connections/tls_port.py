@@ -75,13 +75,13 @@ class PortRules(NamedTuple):
 class _Handshake:
     """A connection whose handshake has not ended."""
 
-    __slots__ = ("address", "crowded_out", "since", "spoke", "stream")
+    __slots__ = ("address", "crowded_out", "has_sent_data", "since", "stream")
 
     def __init__(self, stream: socket.socket, address: str, since: float) -> None:
         self.stream = stream
         self.address = address
         self.since = since  # when the connection was accepted
-        self.spoke = False  # whether the client has sent anything
+        self.has_sent_data = False  # whether the client has sent anything
         self.crowded_out = False  # whether it is being closed in favour of a new connection
 
 
@@ -152,7 +152,7 @@ class TlsPort:
             stream.setblocking(False)
             stream.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, UNAUTHENTICATED_READ_SIZE)
             handshake = _Handshake(stream, str(Address(*address[:2])), self._loop.time())
-            task = self._loop.create_task(self._welcome(handshake))
+            task = self._loop.create_task(self._serve_connection(handshake))
             self._handshakes[task] = handshake
             task.add_done_callback(self._handshakes.pop)
 
@@ -161,9 +161,11 @@ class TlsPort:
         while len(self._handshakes) >= max(1, self._rules.count_max()):
             handshakes = self._handshakes.items()
             # Choose the oldest silent connection, or else the oldest of all.
-            silent = ((task, handshake) for task, handshake in handshakes if not handshake.spoke)
+            silent = (
+                (task, handshake) for task, handshake in handshakes if not handshake.has_sent_data
+            )
             task, handshake = next(silent, None) or next(iter(handshakes))
-            secs = CROWDED_SECS if handshake.spoke else SILENT_SECS
+            secs = CROWDED_SECS if handshake.has_sent_data else SILENT_SECS
             remaining_secs = handshake.since + secs - self._loop.time()
             if remaining_secs <= 0:
                 handshake.crowded_out = True
@@ -173,7 +175,7 @@ class TlsPort:
                 self._handshakes, timeout=remaining_secs, return_when=asyncio.FIRST_COMPLETED
             )
 
-    async def _welcome(self, handshake: _Handshake) -> None:
+    async def _serve_connection(self, handshake: _Handshake) -> None:
         """Takes a connection through its handshake, or closes it."""
         handed_over = False
         try:
@@ -183,7 +185,7 @@ class TlsPort:
                     await self._shake_hands(handshake.stream)
                     handed_over = True
                 elif first_byte:
-                    self._turn_down(handshake)
+                    self._refuse_plain(handshake)
         except asyncio.CancelledError:
             if not handshake.crowded_out:
                 raise
@@ -210,7 +212,7 @@ class TlsPort:
             await readable.wait()
         finally:
             self._loop.remove_reader(stream)
-        handshake.spoke = True
+        handshake.has_sent_data = True
         return stream.recv(1, socket.MSG_PEEK)
 
     async def _shake_hands(self, stream: socket.socket) -> None:
@@ -218,7 +220,7 @@ class TlsPort:
             self._make, stream, ssl=self._context(), ssl_handshake_timeout=self._rules.secs
         )
 
-    def _turn_down(self, handshake: _Handshake) -> None:
+    def _refuse_plain(self, handshake: _Handshake) -> None:
         """Sends an error to a client that does not use TLS."""
         self._note(PLAIN, handshake.address, f"{self._rules.setting} requires TLS")
         received = handshake.stream.recv(DRAIN_SIZE)
@@ -238,7 +240,7 @@ class TlsPort:
         log.warning(_TEXTS[kind], address=address, reason=reason, more=more)
 
 
-def read_more(transport: asyncio.BaseTransport) -> None:
+def enlarge_receive_buffer(transport: asyncio.BaseTransport) -> None:
     """Enlarges the receive buffer of a TLS connection whose client has authenticated."""
     stream = transport.get_extra_info("socket")
     if transport.get_extra_info("ssl_object") is not None and stream is not None:

@@ -9,6 +9,8 @@
 This module checks free disk space and each request's *scope*, which is the set of queues that its
 API key may use. Checks that do not depend on the node belong in `taskq/checks.py`, where the
 in-memory test broker shares them.
+
+A handler receives the client's session and a `Tag`, which holds the request and its arrival time.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from cluster.server.access.access import Access
 from cluster.server.access.scope import BY_MEMBER, refusal_of, refusals_of
 from cluster.server.access.tenants import patterns_of
 from cluster.server.dispatch.backups import Backups
-from cluster.server.dispatch.node_answers import ClusterQuestions, with_node
+from cluster.server.dispatch.node_answers import ClusterQuestions, with_node_facts
 from cluster.server.dispatch.pushes import WorkerLinks
 from cluster.server.forwarding.forwarding import Forwarding
 from cluster.server.requests import pieces
@@ -57,11 +59,13 @@ log = structlog.get_logger(__name__)
 
 RETRY_AFTER_MS = 200
 
+# The batches whose members are checked individually when the disk is nearly full.
 _BATCHES = (commands.SubmitTasks, commands.TaskResults, commands.RedriveDead, Enqueue)
 # A listing reads up to 2,000 records, or all queues or workers. So the node answers only one
 # listing per iteration of the event loop. A "shape" is the class of a message.
 _LISTINGS = {row.shape for row in MESSAGES.values() if row.listing}
 _LISTINGS.add(ActOnTasks)
+# The queries that support long polling.
 _MAY_WAIT = frozenset(shape for shape in QUESTIONS if hasattr(shape, "wait_ms"))
 # `DescribeTask` may count the tasks ahead of a task, and `LoadSteps` may read a page of steps.
 _COSTLY = (commands.DescribeTask, LoadSteps)
@@ -109,7 +113,7 @@ class Dispatcher:
         self._after_barrier = _AfterBarrier(self)
         self._turns = Turns(waiting.loop, self._answer_now)
         self.history = history or Series()
-        self.questions = ClusterQuestions(waiting.loop, replica, self._elsewhere)
+        self.questions = ClusterQuestions(waiting.loop, replica, self._forward)
         self.backups = Backups(waiting.loop, replica, server_version)
         # Returns why a webhook URL is refused. The node replaces this according to its settings.
         self.why_not_notify: WhyNotNotify = lambda _: "webhooks are off"
@@ -215,7 +219,7 @@ class Dispatcher:
         """
         replica = self.replica
         if not replica.is_leader():
-            self._elsewhere(session, tag)
+            self._forward(session, tag)
             return
         disk_refusal = replica.growth_refused()
         if disk_refusal is None and tag.request.scope is None:
@@ -278,7 +282,7 @@ class Dispatcher:
             session.deliver(tag, refusal)
         return refusal is not None
 
-    def _elsewhere(self, session: Requester, tag: Tag) -> None:
+    def _forward(self, session: Requester, tag: Tag) -> None:
         """Hands a request to `Forwarding`, because this node is not the leader."""
         refusal = self.replica.removed()
         if refusal is not None:
@@ -356,7 +360,7 @@ class Dispatcher:
         """Starts a bulk action. It is handled as a read first, because it must select its tasks."""
         replica = self.replica
         if not replica.is_leader():
-            self._elsewhere(session, tag)
+            self._forward(session, tag)
         elif replica.machine.runs(LEVEL):
             replica.read_barrier(self._after_barrier, (session, tag))
         else:
@@ -365,7 +369,7 @@ class Dispatcher:
 
     def _stop_worker(self, session: Requester, tag: Tag) -> None:
         if not self.replica.is_leader():
-            self._elsewhere(session, tag)
+            self._forward(session, tag)
         elif not self._is_out_of_scope(session, tag):
             self._waiting.claims.stop_worker(session, tag)
 
@@ -389,19 +393,19 @@ class Dispatcher:
     def _claim(self, session: Requester, tag: Tag) -> None:
         self._links.note(tag.request.command.worker_id, session)
         if not self.replica.is_leader():
-            self._elsewhere(session, tag)
+            self._forward(session, tag)
         elif not self._is_out_of_scope(session, tag):
             self._waiting.claims.claim(session, tag)
 
     def _claim_remote(self, session: Requester, tag: Tag) -> None:
         if not self.replica.is_leader():
-            self._elsewhere(session, tag)
+            self._forward(session, tag)
         elif self._may_enter(session, tag) and not self._is_out_of_scope(session, tag):
             self._waiting.claims.claim(session, tag)
 
     def _deregister_remote(self, session: Requester, tag: Tag) -> None:
         if not self.replica.is_leader():
-            self._elsewhere(session, tag)
+            self._forward(session, tag)
         elif not self._is_out_of_scope(session, tag):
             self._waiting.claims.deregister(session, tag)
 
@@ -433,8 +437,10 @@ class Dispatcher:
         if command.stale:
             self.answer(session, tag)
         elif not self.replica.is_leader():
-            self._elsewhere(session, tag)
+            self._forward(session, tag)
         elif type(command) is ReadOutput and continues(self.replica.machine.state, command):
+            # A reader that follows a running task needs no barrier. Any output that this node
+            # lacks arrives in a later answer.
             self.answer(session, tag)
         elif not self._parks_at_once(session, tag):
             self.replica.read_barrier(self._after_barrier, (session, tag))
@@ -462,7 +468,7 @@ class Dispatcher:
 
     def answer(self, session: Requester, tag: Tag) -> None:
         """Answers a read from the local state. Under load, the read first waits for its turn."""
-        self._turns.come(session, tag, _cost(tag.request))
+        self._turns.answer_or_queue(session, tag, _cost(tag.request))
 
     def _answer_now(self, session: Requester, tag: Tag) -> None:
         """Answers a read, or defers it if the peer does not read its answers."""
@@ -481,7 +487,9 @@ class Dispatcher:
         if type(command) in _MAY_WAIT and command.wait_ms and self._park(session, tag):
             return
         if type(command) is ActOnTasks:
-            pieces.Acting(self.replica, session, tag, self._ask, self._cannot_read).go_on()
+            pieces.BulkAction(
+                self.replica, session, tag, self._ask, self._cannot_read
+            ).propose_next()
         elif type(command) in pieces.PAGED and command.limit > pieces.PIECE_COUNT:
             self._read_piece(pieces.PagedRead(command), session, tag)
         else:
@@ -497,7 +505,7 @@ class Dispatcher:
             piece = self._ask(page.question, tag.request.scope)
         value = page.add(piece)
         if value is None:
-            self._turns.go_on(session, tag, partial(self._read_piece, page))
+            self._turns.continue_later(session, tag, partial(self._read_piece, page))
         else:
             session.deliver(tag, value)
 
@@ -521,7 +529,7 @@ class Dispatcher:
                 answer = machine.ask(question)
         except Exception as error:  # noqa: BLE001  # reported to the node
             return self._cannot_read(question, error)
-        return with_node(self.replica, answer)
+        return with_node_facts(self.replica, answer)
 
     def _cannot_read(self, question: Any, error: Exception) -> Refusal:
         """Reports a failed read of the state to the node, and returns the client's refusal."""

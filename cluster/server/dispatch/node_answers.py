@@ -1,7 +1,9 @@
 """Provides the answers that depend on the node, and not only on the replicated state.
 
 `ClusterQuestions` handles requests about the cluster's status, leader, members and upgrades.
-`with_node` adds facts such as the current leader to the state machine's answers.
+`with_node_facts` adds facts such as the current leader to the state machine's answers.
+
+A `Tag` holds a request and its arrival time. It is passed back to the session with the answer.
 """
 
 from __future__ import annotations
@@ -32,14 +34,14 @@ RETRY_AFTER_MS = 200
 
 
 class ClusterQuestions:
-    """Handles requests about the cluster. `elsewhere` forwards a request to the leader."""
+    """Handles requests about the cluster. `forward` forwards a request to the leader."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, replica: ReplicaPort, elsewhere: Handler
+        self, loop: asyncio.AbstractEventLoop, replica: ReplicaPort, forward: Handler
     ) -> None:
         self._loop = loop
         self._replica = replica
-        self._elsewhere = elsewhere
+        self._forward = forward
         # The transfer requests that wait for a new leader, each with its timeout.
         self._waiting: dict[tuple[Requester, Tag], asyncio.TimerHandle] = {}
         replica.on_leader(self._leader_changed)
@@ -49,13 +51,13 @@ class ClusterQuestions:
         if tag.request.command.stale or self._replica.is_leader():
             session.answer(tag, self._replica.cluster_status())
         else:
-            self._elsewhere(session, tag)
+            self._forward(session, tag)
 
     def transfer(self, session: Requester, tag: Tag) -> None:
         """Handles `TransferLeadership`. The answer is sent once the new leader is known."""
         target = tag.request.command.target
         if not self._replica.is_leader():
-            self._elsewhere(session, tag)
+            self._forward(session, tag)
         elif target == self._replica.node_id:
             session.answer(tag, self._transfer_reply())
         else:
@@ -66,7 +68,7 @@ class ClusterQuestions:
         if self._replica.is_leader():
             session.answer(tag, self._replica.change_members(tag.request.command))
         else:
-            self._elsewhere(session, tag)
+            self._forward(session, tag)
 
     def upgrade(self, session: Requester, tag: Tag) -> None:
         """Handles `UpgradeCluster`, which enables new features by raising the feature level."""
@@ -80,7 +82,7 @@ class ClusterQuestions:
         if self._replica.is_leader():
             self._replica.level.raise_to(tag.request.command.level, CallbackSink(answer), None)
         else:
-            self._elsewhere(session, tag)
+            self._forward(session, tag)
 
     def deliver(self, tag: tuple[Requester, Tag], value: Any) -> None:
         """Receives the result of a transfer: None if this node has stepped down, or a refusal."""
@@ -116,7 +118,7 @@ class ClusterQuestions:
         return Transferred(self._replica.leader, self._replica.term)
 
 
-def with_node(replica: ReplicaPort, answer: Any) -> Any:
+def with_node_facts(replica: ReplicaPort, answer: Any) -> Any:
     """Completes an answer of the state machine with facts that only the node knows."""
     shape = type(answer)
     if shape is Stats:
@@ -128,14 +130,15 @@ def with_node(replica: ReplicaPort, answer: Any) -> Any:
             kept_since_wall_ms=kept_since_wall_ms(replica.machine.state),
         )
     if shape is QueuePage:
+        # The waiting times were measured at the last log entry, so add the time since then.
         return aged(answer, replica.wall_ms() - replica.machine.wall_ms)
     if shape in (Explained, TaskDetails):
-        causes = [cause_here(replica, cause) for cause in answer.causes]
+        causes = [with_node_cause(replica, cause) for cause in answer.causes]
         return answer._replace(causes=causes, wall_ms=replica.wall_ms())
     return answer
 
 
-def cause_here(replica: ReplicaPort, cause: Cause) -> Cause:
+def with_node_cause(replica: ReplicaPort, cause: Cause) -> Cause:
     """Corrects the reason why a task is waiting, if there is no leader or the disk is full."""
     if cause.code in (WaitCode.NONE, WaitCode.RUNNING):
         return cause

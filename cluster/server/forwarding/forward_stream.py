@@ -46,8 +46,8 @@ class Forwarded:
     __slots__ = (
         "answered",
         "deadline",
-        "doubtful",
         "expire",
+        "may_have_run",
         "number",
         "session",
         "size",
@@ -64,10 +64,10 @@ class Forwarded:
         deadline: float,
         expire: Callable[[Any], None],
         *,
-        doubtful: bool = False,
+        may_have_run: bool = False,
     ) -> None:
         self.session = session
-        self.doubtful = doubtful  # whether an earlier leader may have executed the request
+        self.may_have_run = may_have_run  # whether an earlier leader may have executed the request
         self.tag = tag
         self.deadline = deadline
         self.expire = expire
@@ -82,7 +82,7 @@ class Forwarded:
 
     def refuse(self, refusal: Refusal) -> None:
         """Refuses the request locally. The outcome is unknown if it may have been executed."""
-        unknown = refusal.unknown or self.doubtful
+        unknown = refusal.unknown or self.may_have_run
         self.session.answer(self.tag, refusal._replace(unknown=unknown))
 
 
@@ -91,7 +91,7 @@ class ForwardStream:
 
     - `post(message)`: sends a message, and returns whether it was sent.
     - `clock`: tracks the deadlines of unsent requests.
-    - `is_over()`: returns whether this node is at its memory limit. No further answers are
+    - `is_memory_full()`: returns whether this node is at its memory limit. No further answers are
       confirmed while it is.
     - `refusal_of(command)`: returns a refusal if the command must not be sent to this leader.
     """
@@ -101,20 +101,20 @@ class ForwardStream:
         number: int,
         post: Callable[[bytes], bool],
         clock: WaitClock,
-        is_over: Callable[[], bool],
+        is_memory_full: Callable[[], bool],
         refusal_of: Callable[[Any], Refusal | None],
     ) -> None:
         self.number = number
-        self.under_way: dict[int, Forwarded] = {}  # the sent, unanswered requests by number
+        self.unanswered: dict[int, Forwarded] = {}  # the sent, unanswered requests by number
         self.size = 0  # the bytes of the window that are in use
         self._post_message = post
         self._clock = clock
-        self._is_over = is_over
+        self._is_memory_full = is_memory_full
         self._refusal_of = refusal_of
         self._last_number = 0
         self._dropped: list[int] = []  # abandoned requests to report in the next message
-        self._handed = 0  # the total bytes of answers passed to clients
-        self._consumed = 0  # the part of `_handed` that may be confirmed
+        self._relayed_size = 0  # the total bytes of answers passed to clients
+        self._consumed = 0  # the part of `_relayed_size` that may be confirmed
         self._confirmed = 0  # the part of `_consumed` that has been confirmed
 
     def has_room(self, pending: Forwarded) -> bool:
@@ -139,7 +139,7 @@ class ForwardStream:
             if pending.timed:
                 self._clock.remove(pending)
             pending.stream = self
-            self.under_way[pending.number] = pending
+            self.unanswered[pending.number] = pending
         return True
 
     def _frame_of(self, pending: Forwarded, now: float, number: int) -> bytes | Refusal:
@@ -147,7 +147,7 @@ class ForwardStream:
         if refusal is not None:
             return refusal
         try:
-            return encode_request(_pack, *_as_of(pending, now, number))
+            return encode_request(_pack, *_fields_to_send(pending, now, number))
         except ProtocolError as error:
             return refuse(ErrorCode.PAYLOAD_TOO_LARGE, str(error))
 
@@ -192,8 +192,8 @@ class ForwardStream:
         return batch, frames
 
     def _post(self, frames: list[bytes]) -> bool:
-        if not self._is_over():
-            self._consumed = self._handed
+        if not self._is_memory_full():
+            self._consumed = self._relayed_size
         message = pack_requests(self.number, self._consumed, self._dropped, frames)
         if not self._post_message(message):
             return False
@@ -203,7 +203,7 @@ class ForwardStream:
 
     def take(self, number: int) -> Forwarded | None:
         """Removes and returns the request with this number, or None if it was already dropped."""
-        pending = self.under_way.pop(number, None)
+        pending = self.unanswered.pop(number, None)
         if pending is not None and not pending.waits:
             self.size -= pending.size
         return pending
@@ -213,28 +213,28 @@ class ForwardStream:
         if self.take(pending.number) is not None:
             self._dropped.append(pending.number)
 
-    def handed(self, frames: list[Frame]) -> None:
+    def count_relayed(self, frames: list[Frame]) -> None:
         """Counts answers that were passed to clients."""
-        self._handed += sum([len(payload) for _, payload in frames]) + HEAD_SIZE * len(frames)
+        self._relayed_size += sum([len(payload) for _, payload in frames]) + HEAD_SIZE * len(frames)
 
     @property
-    def withholds(self) -> bool:
+    def owes_confirmation(self) -> bool:
         """Whether at least `CONFIRM_SIZE` bytes of answers are still unconfirmed."""
-        return self._handed - self._confirmed >= CONFIRM_SIZE
+        return self._relayed_size - self._confirmed >= CONFIRM_SIZE
 
     def confirm(self) -> bool:
         """Sends a message without requests, if there are confirmations or drops to report.
 
         Returns False if such a message was needed but could not be sent.
         """
-        if not self._is_over():
-            self._consumed = self._handed
+        if not self._is_memory_full():
+            self._consumed = self._relayed_size
         if self._dropped or self._consumed - self._confirmed >= CONFIRM_SIZE:
             return self._post([])
         return True
 
 
-def _as_of(pending: Forwarded, now: float, number: int) -> tuple[Any, int, int]:
+def _fields_to_send(pending: Forwarded, now: float, number: int) -> tuple[Any, int, int]:
     """Returns the command, request id and `deadline_ms` to send.
 
     The time already spent on this node is subtracted from the wait and from the deadline.

@@ -11,6 +11,8 @@ If the connection is lost or the leader changes, sent requests have an unknown o
 - Other commands are reported as unknown. Only the client may retry them.
 
 A request counts against the limits of its session until it is answered.
+
+A `Tag` holds a request and its arrival time. It is passed back to the session with the answer.
 """
 
 from __future__ import annotations
@@ -35,7 +37,8 @@ from taskq.protocol.codec import REFUSAL_TYPE, Request, decode_refusal, split_re
 
 # The initial and the maximum backoff when the leader is unavailable. The backoff doubles at each
 # retry, and is reset when the leader changes.
-PAUSE_SECS = (0.002, 0.05)
+BACKOFF_SECS_MIN = 0.002
+BACKOFF_SECS_MAX = 0.05
 # A new leader executes at most this many held requests per iteration of the event loop.
 ROUND_COUNT_MAX = 1_000
 # A node at its memory limit checks this often whether it can accept more answers.
@@ -54,7 +57,7 @@ PRUNE_COUNT = 64
 RETRY_AFTER_MS = 100
 
 # Refusals after which the same request may be carried out elsewhere.
-_NOT_HERE = (ErrorCode.NO_LEADER.value, ErrorCode.UNAVAILABLE.value)
+_RETRYABLE_CODES = (ErrorCode.NO_LEADER.value, ErrorCode.UNAVAILABLE.value)
 
 
 class Forwarding:
@@ -62,7 +65,7 @@ class Forwarding:
 
     - `count_max`: the maximum number of held requests.
     - `route(session)`: returns the session's request handlers, for when this node becomes leader.
-    - `is_over()`: returns whether this node is at its memory limit.
+    - `is_memory_full()`: returns whether this node is at its memory limit.
     """
 
     def __init__(
@@ -72,19 +75,19 @@ class Forwarding:
         counters: Counters,
         count_max: int,
         route: Callable[[Requester], dict[int, Handler]],
-        is_over: Callable[[], bool],
+        is_memory_full: Callable[[], bool],
     ) -> None:
         self._loop = loop
         self._replica = replica
         self._counters = counters
         self._route = route
-        self._is_over = is_over
+        self._is_memory_full = is_memory_full
         self._held = HeldRequests(loop, count_max)
         self._streams: dict[str, ForwardStream] = {}  # by node id
         self._scheduled = False  # whether an immediate `_flush` is pending
         self._timer: asyncio.TimerHandle | None = None  # the timer of a delayed `_flush`
         self._reviewing: asyncio.TimerHandle | None = None  # the timer of the next `_review`
-        self._pause_secs = PAUSE_SECS[0]  # the length of the next backoff
+        self._pause_secs = BACKOFF_SECS_MIN  # the length of the next backoff
         self._paused_until = 0.0
         self._stopped = False
         replica.on_leader(self._leader_changed)
@@ -99,7 +102,7 @@ class Forwarding:
     @property
     def under_way_count(self) -> int:
         """The number of requests that were sent and are not answered yet."""
-        return sum(len(stream.under_way) for stream in self._streams.values())
+        return sum(len(stream.unanswered) for stream in self._streams.values())
 
     # --- accepting requests -----------------------------------------------------------------------
 
@@ -121,7 +124,7 @@ class Forwarding:
         """
         arrival, request = tag
         deadline = arrival + _timeout_ms(request) / 1000
-        self._hold(Forwarded(session, tag, deadline, self._expire, doubtful=True))
+        self._hold(Forwarded(session, tag, deadline, self._expire, may_have_run=True))
 
     def take_remote(self, session: Requester, tag: Tag) -> None:
         """Briefly holds a request from another node, in case this node is about to be leader."""
@@ -165,12 +168,12 @@ class Forwarding:
         if now < self._paused_until:
             self._flush_later(self._paused_until - now)
         elif replica.is_leader():
-            self._carry_out()
+            self._execute_locally()
         elif leader and leader != replica.node_id:
             self._send(self._stream_to(leader), now)
         self._held.watch()
 
-    def _carry_out(self) -> None:
+    def _execute_locally(self) -> None:
         """Executes held requests locally, because this node has become the leader."""
         for _ in range(ROUND_COUNT_MAX):
             pending = self._held.take_next()
@@ -183,17 +186,17 @@ class Forwarding:
         self._flush_soon()
 
     def _send(self, stream: ForwardStream, now: float) -> None:
-        before = len(stream.under_way)
+        before = len(stream.unanswered)
         queue = self._held.queue
         if not stream.send(queue, now):
             self._pause()
             self._flush_later(self._paused_until - now)
         elif queue and stream.has_room(queue[0]):
             self._flush_soon()
-        self._counters.forwarded += len(stream.under_way) - before
-        if stream.withholds:
+        self._counters.forwarded += len(stream.unanswered) - before
+        if stream.owes_confirmation:
             self._flush_later(CONFIRM_SECS)
-        if self._reviewing is None and stream.under_way:
+        if self._reviewing is None and stream.unanswered:
             self._reviewing = self._loop.call_later(REVIEW_SECS, self._review)
 
     def _stream_to(self, peer_id: str) -> ForwardStream:
@@ -207,16 +210,16 @@ class Forwarding:
                 return self._replica.level.too_new_for(peer_id, command)
 
             number = secrets.randbits(63)
-            stream = ForwardStream(number, post, self._held.clock, self._is_over, refusal_of)
+            stream = ForwardStream(number, post, self._held.clock, self._is_memory_full, refusal_of)
             self._streams[peer_id] = stream
         return stream
 
     def _flush_later(self, secs: float) -> None:
         """Schedules `_flush` after `secs`, unless a timer is already set."""
         if self._timer is None:
-            self._timer = self._loop.call_later(secs, self._ring)
+            self._timer = self._loop.call_later(secs, self._on_timer)
 
-    def _ring(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
         self._flush()
 
@@ -225,7 +228,7 @@ class Forwarding:
         now = self._loop.time()
         if now >= self._paused_until:
             self._paused_until = now + self._pause_secs
-            self._pause_secs = min(2 * self._pause_secs, PAUSE_SECS[1])
+            self._pause_secs = min(2 * self._pause_secs, BACKOFF_SECS_MAX)
 
     # --- answers ----------------------------------------------------------------------------------
 
@@ -246,12 +249,12 @@ class Forwarding:
                 continue
             pending.session.forwarded.discard(pending)
             if kind != REFUSAL_TYPE:
-                self._pause_secs = PAUSE_SECS[0]
+                self._pause_secs = BACKOFF_SECS_MIN
                 pending.session.pass_on(pending.tag, kind, body)
             else:
                 self._refused_by(peer_id, pending, decode_refusal(body))
-        stream.handed(message.frames)
-        if not stream.confirm() or stream.withholds:
+        stream.count_relayed(message.frames)
+        if not stream.confirm() or stream.owes_confirmation:
             self._flush_later(CONFIRM_SECS)
         if len(self._held):
             self._flush_soon()  # the answers may have freed capacity for more requests
@@ -259,19 +262,23 @@ class Forwarding:
     def _refused_by(self, peer_id: str, pending: Forwarded, refusal: Refusal) -> None:
         """Retries a refused request if that is useful and safe, or else relays the refusal."""
         is_safe_to_retry = not refusal.unknown or _may_repeat(pending)
-        if refusal.code not in _NOT_HERE or not is_safe_to_retry:
+        if refusal.code not in _RETRYABLE_CODES or not is_safe_to_retry:
             pending.session.answer(pending.tag, refusal)
             return
         if self._replica.leader == peer_id:
             self._pause()
-        self._hold_again(pending, doubtful=refusal.unknown)
+        self._hold_again(pending, may_have_run=refusal.unknown)
 
-    def _hold_again(self, pending: Forwarded, *, doubtful: bool) -> None:
-        """Queues a request for a retry. `doubtful` means that it may have been executed."""
-        doubtful = pending.doubtful or (doubtful and not _is_read(pending))
+    def _hold_again(self, pending: Forwarded, *, may_have_run: bool) -> None:
+        """Queues a request for a retry, and remembers whether it may have changed the state."""
+        may_have_run = pending.may_have_run or (may_have_run and not _is_read(pending))
         self._hold(
             Forwarded(
-                pending.session, pending.tag, pending.deadline, self._expire, doubtful=doubtful
+                pending.session,
+                pending.tag,
+                pending.deadline,
+                self._expire,
+                may_have_run=may_have_run,
             )
         )
 
@@ -287,7 +294,7 @@ class Forwarding:
 
     def _leader_changed(self, leader: str) -> None:
         self._paused_until = 0.0
-        self._pause_secs = PAUSE_SECS[0]
+        self._pause_secs = BACKOFF_SECS_MIN
         for peer_id in self._streams:
             if leader and peer_id != leader:
                 self._loop.call_later(FORMER_LEADER_SECS, self._give_up_former_leader, peer_id)
@@ -315,28 +322,28 @@ class Forwarding:
         stream = self._streams.pop(peer_id, None)
         if stream is None:
             return
-        for pending in stream.under_way.values():
+        for pending in stream.unanswered.values():
             pending.session.forwarded.discard(pending)
             if should_retry(pending):
-                self._hold_again(pending, doubtful=True)
+                self._hold_again(pending, may_have_run=True)
             else:
                 self._counters.forwarded_lost += 1
                 pending.session.answer(pending.tag, _unknown(peer_id))
         # Break the reference cycle, so that the requests are freed without the garbage collector.
-        stream.under_way.clear()
+        stream.unanswered.clear()
 
     def _review(self) -> None:
         """Ends sent requests that are well past their deadline. Their clients have given up."""
         self._reviewing = None
         overdue = self._loop.time() - REVIEW_SECS
         for peer_id, stream in self._streams.items():
-            late = [pending for pending in stream.under_way.values() if pending.deadline < overdue]
+            late = [pending for pending in stream.unanswered.values() if pending.deadline < overdue]
             for pending in late:
                 stream.drop(pending)
                 pending.session.forwarded.discard(pending)
                 pending.session.answer(pending.tag, _unknown(peer_id))
             stream.confirm()
-            if stream.under_way and self._reviewing is None:
+            if stream.unanswered and self._reviewing is None:
                 self._reviewing = self._loop.call_later(REVIEW_SECS, self._review)
 
     def _expire(self, pending: Forwarded) -> None:
@@ -383,7 +390,7 @@ class Forwarding:
         while (held := self._held.take_next()) is not None:
             held.refuse(refusal)
         for stream in self._streams.values():
-            waiting = [pending for pending in stream.under_way.values() if pending.waits]
+            waiting = [pending for pending in stream.unanswered.values() if pending.waits]
             for pending in waiting:
                 stream.drop(pending)
                 pending.session.forwarded.discard(pending)

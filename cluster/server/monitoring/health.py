@@ -17,7 +17,7 @@ from taskq.membership.quorum import headcount, majority, relied_on, voters
 from taskq.results import ClusterStatus, MemberRole
 
 # The polling interval.
-LOOK_SECS = 0.5
+POLL_SECS = 0.5
 # If a cluster already exists, a new, empty node will have discovered it within this time.
 FOUNDING_SECS = 10.0
 
@@ -57,7 +57,7 @@ class Health:
 
     def watch(self) -> None:
         """Polls the node now, and schedules the next poll."""
-        self._timer = self._loop.call_later(LOOK_SECS, self.watch)
+        self._timer = self._loop.call_later(POLL_SECS, self.watch)
         self._poll()
 
     def stop(self) -> None:
@@ -73,9 +73,9 @@ class Health:
             self._startup_step = self._current_startup_step(vitals)
         if not self._startup_step:
             refusal = self._replica.growth_refused()
-            self._stall_detector.look(vitals, now)
-            self._readiness.look(vitals, "" if refusal is None else refusal.message, now)
-            self._readiness_but_for_disk.look(vitals, "", now)
+            self._stall_detector.add_sample(vitals, now)
+            self._readiness.add_sample(vitals, "" if refusal is None else refusal.message, now)
+            self._readiness_but_for_disk.add_sample(vitals, "", now)
 
     def _current_startup_step(self, vitals: Vitals) -> str:
         """Returns the startup step that is in progress, or "" if startup is complete."""
@@ -91,7 +91,7 @@ class Health:
         A node that is starting, stopping, recovering or without a quorum counts as live. If the
         event loop hangs, the probe gets no answer at all.
         """
-        return "" if self.stopping else self._stall_detector.wedged()
+        return "" if self.stopping else self._stall_detector.why_stalled()
 
     def started_up(self) -> str:
         """Checks that the log is replayed and the ports are open. Once passed, it always passes."""
@@ -110,9 +110,10 @@ class Health:
     def ready_or_founding(self) -> str:
         """Checks like `ready_but_for_disk`, but also passes a node that waits to found a cluster.
 
-        The other founders may be failing because of a wrong image. A Kubernetes StatefulSet
-        replaces a pod only when all later pods are ready, so the waiting nodes must pass. There are
-        two exceptions:
+        A new cluster forms only when its first nodes can reach each other. Some of them may be
+        failing, for example because of a wrong container image. A Kubernetes StatefulSet replaces a
+        pod only when all later pods are ready, so the waiting nodes must pass. There are two
+        exceptions:
 
         - The first node does not pass, so that the StatefulSet as a whole stays unready.
         - A node that others refuse does not pass, because they may be a cluster that it cannot
@@ -135,7 +136,7 @@ class Health:
         self._poll()
         if self._startup_step:
             return f"starting: {self._startup_step}"
-        return readiness.lacking()
+        return readiness.why_not_ready()
 
     def spare(self) -> str:
         """Checks that a healthy majority would remain if any one member were stopped."""
@@ -186,7 +187,7 @@ GRACE_SECS = 5.0
 # A node lags if it is more than this many entries behind the leader's commit index.
 LAG_MAX = 1_000
 # The time between two samples is capped at this, because the process may have been suspended.
-READY_LOOK_SECS_MAX = 0.75
+READY_INTERVAL_SECS_MAX = 0.75
 
 LOST_LOG = "has no vote until it has caught up: it lost its log, or is not a member yet"
 NO_LEADER = "no leader is known"
@@ -209,13 +210,13 @@ class Readiness:
         self._held_secs = 0.0  # the time since a problem last appeared or disappeared
         self._problem = ""  # the current problem, or "" if there is none
 
-    def look(self, vitals: Vitals, refusal: str, now: float) -> None:
+    def add_sample(self, vitals: Vitals, refusal: str, now: float) -> None:
         """Evaluates a sample taken at `now`, in seconds. Call this at least twice a second.
 
         `refusal` is the error text for a full disk, or "" if the disk has space.
         """
         elapsed_secs = 0.0 if self._sampled_at is None else now - self._sampled_at
-        elapsed_secs = min(max(elapsed_secs, 0.0), READY_LOOK_SECS_MAX)
+        elapsed_secs = min(max(elapsed_secs, 0.0), READY_INTERVAL_SECS_MAX)
         self._sampled_at = now
         obstacle = vitals.obstacle or refusal
         if not obstacle and vitals.lost_log:
@@ -233,7 +234,7 @@ class Readiness:
         else:
             self._ready = self._ready or vitals.leads or self._held_secs >= HELD_SECS
 
-    def lacking(self) -> str:
+    def why_not_ready(self) -> str:
         """Returns why the node is not ready, or "" if it is ready."""
         if self._ready:
             return ""
@@ -253,7 +254,7 @@ def _temporary_problem(vitals: Vitals) -> str:
 
 
 # The time between two samples is capped at this, so that a suspended machine does not seem stalled.
-STALL_LOOK_SECS_MAX = 1.0
+STALL_INTERVAL_SECS_MAX = 1.0
 
 DRIVER = "the replication loop makes no progress"
 LOG = "a write to the log is stalled"
@@ -279,30 +280,30 @@ class StallDetector:
         self._sampled_at: float | None = None
         # Both are keyed by the description of a stall, such as `LOG`.
         self._seen: dict[str, tuple[int, ...]] = {}  # the progress counters in the last sample
-        self._still_secs: dict[str, float] = {}  # how long those counters have been unchanged
+        self._stalled_secs: dict[str, float] = {}  # how long those counters have been unchanged
 
-    def look(self, vitals: Vitals, now: float) -> None:
+    def add_sample(self, vitals: Vitals, now: float) -> None:
         """Evaluates a sample taken at `now`, in seconds. Call this at least twice a second."""
         elapsed_secs = 0.0 if self._sampled_at is None else now - self._sampled_at
-        elapsed_secs = min(max(elapsed_secs, 0.0), STALL_LOOK_SECS_MAX)
+        elapsed_secs = min(max(elapsed_secs, 0.0), STALL_INTERVAL_SECS_MAX)
         self._sampled_at = now
         pending = {} if vitals.obstacle else _pending_work(vitals)
         for description, progress in pending.items():
             if self._seen.get(description) == progress:
-                still_secs = self._still_secs.get(description, 0.0) + elapsed_secs
+                stalled_secs = self._stalled_secs.get(description, 0.0) + elapsed_secs
             else:
-                still_secs = 0.0
-            self._still_secs[description] = still_secs
-        self._still_secs = {
+                stalled_secs = 0.0
+            self._stalled_secs[description] = stalled_secs
+        self._stalled_secs = {
             description: secs
-            for description, secs in self._still_secs.items()
+            for description, secs in self._stalled_secs.items()
             if description in pending
         }
         self._seen = pending
 
-    def wedged(self) -> str:
+    def why_stalled(self) -> str:
         """Describes the stalled work and the duration of the stall. Returns "" if there is none."""
-        for description, secs in self._still_secs.items():
+        for description, secs in self._stalled_secs.items():
             if secs >= self._limit_secs:
                 return f"{description}, for {secs:.0f} s"
         return ""
@@ -314,6 +315,6 @@ def _pending_work(vitals: Vitals) -> dict[str, tuple[int, ...]]:
     for description, (writing, ended) in zip((LOG, STATE), vitals.writes, strict=True):
         if writing:
             pending[description] = (ended,)
-    if vitals.owed:
+    if vitals.owed:  # entries are waiting to be committed or applied
         pending[ENTRIES] = vitals.moved
     return pending

@@ -35,8 +35,8 @@ BACKLOG = 100
 Page = tuple[int, str, bytes]
 PageMaker = Callable[[], Awaitable[Page]]
 
-# The value of this header is appended to the query `?exclude=...`. This is for compatibility.
-# An older node ignores just the header, whereas it would ignore an unknown query entirely.
+# Matches the header `Taskq-Exclude`, whose value is appended to the query `?exclude=...`. A probe
+# puts newer exclusions into this header, so that an older node still recognizes the query.
 _EXCLUDE = re.compile(rb"\ntaskq-exclude: *([a-z]+)", re.IGNORECASE)
 TEXT = "text/plain; charset=utf-8"
 _REASONS = {

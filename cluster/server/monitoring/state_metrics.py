@@ -107,18 +107,19 @@ class TaskMetrics:
             (
                 "tq_overage_leases",
                 "Leases that are more than 15 s overdue. Must be 0.",
-                self._over_age(),
+                self._overdue_lease_count(),
             ),
             ("tq_cluster_time_seconds", "Cluster time in the log.", stats.elapsed_ms / 1000),
         )
         for name, help_text, value in rows:
             yield GaugeMetricFamily(name, help_text, value=value)
 
-    def _over_age(self) -> int:
+    def _overdue_lease_count(self) -> int:
         """Returns the number of leases that are more than `OVER_AGE_MS` past their deadline."""
         machine = self._replica.machine
         until_ms = self._replica.cluster_time_ms() - OVER_AGE_MS
-        if machine.next_due()[0] >= until_ms:
+        next_deadline_ms, _ = machine.next_due()
+        if next_deadline_ms >= until_ms:
             return 0  # nothing is that late, so there is no need to look at every lease
         return machine.overdue_leases(until_ms)
 

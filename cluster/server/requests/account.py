@@ -48,7 +48,7 @@ class Account:
     def __init__(self, total: Total, size_max: int, request_count_max: int = UNLIMITED) -> None:
         self._total = total
         self.size_max = size_max  # no request is started while `held` is at least this
-        self.request_count_max = request_count_max  # the same kind of limit for `in_flight`
+        self.request_count_max = request_count_max  # the upper limit of `in_flight`
         self.backlog = Backlog()  # requests that have arrived and are not started
         self.in_flight = 0  # requests that are started and not answered
         self.held = 0  # bytes of the requests in flight, plus `reserved` and `unread`

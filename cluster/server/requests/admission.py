@@ -6,6 +6,8 @@ commands of other connections can overtake them. The commands of one connection 
 except that claims and reads never wait here.
 
 The *weight* of a command estimates its work. One unit is the work of applying one task.
+
+A `Tag` holds a request and its arrival time. It is passed back to the session with the answer.
 """
 
 from __future__ import annotations
@@ -42,7 +44,7 @@ class Admission:
         self._scheduled = False  # whether a call of `_next_turn` is pending
         replica.on_leader(lambda _: self._wake())
 
-    def come(self, session: Requester, tag: Tag, handler: Handler) -> None:
+    def admit(self, session: Requester, tag: Tag, handler: Handler) -> None:
         """Passes a new command to `handler`, either now or in the session's next turn."""
         if tag.request.message.may_wait:
             # Claims are exempt, because they would occupy capacity while they wait for a task.

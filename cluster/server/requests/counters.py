@@ -64,7 +64,7 @@ class Counters:
         key = (code, error)
         self.refused[key] = self.refused.get(key, 0) + 1
 
-    def keep_out(self, reason: str) -> None:
+    def count_unauthenticated(self, reason: str) -> None:
         """Counts a client that had no valid API key."""
         self.unauthenticated[reason] = self.unauthenticated.get(reason, 0) + 1
 

@@ -50,7 +50,10 @@ def _adds_result(machine: Machine, token: int, result: bytes | None) -> bool:
 
 
 def refuse_growing(machine: Machine, refusal: Refusal, command: Any) -> list[Refusal | None]:
-    """Returns `refusal` for each member of a batch that makes the state grow, None for others."""
+    """Checks each member of a batch, and returns a list with one item per member.
+
+    The item is `refusal` if the member makes the state grow, and None otherwise.
+    """
     shape = type(command)
     members = command[0]
     return [refusal if _member_grows(machine, shape, member) else None for member in members]

@@ -5,13 +5,15 @@ Requests that cannot start yet wait in the session's *backlog*. Reads that have 
 each *round* (iteration) of the event loop.
 
 Both `ClientSession` and `RemoteSession` use these functions.
+
+A `Tag` holds a request and its arrival time. It is passed back to the session with the answer.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from cluster.server.access.scope import lacking
+from cluster.server.access.scope import permission_refusal
 from cluster.server.requests.quota import ROUND_SIZE_MAX, TAKE_COUNT_MAX
 from cluster.server.requests.requester import Requester, Tag
 from taskq.errors import ErrorCode, refuse
@@ -52,7 +54,9 @@ def take(session: Requester, requests: Sequence[Request | Rejected], arrival: fl
         handler = handlers.get(request.message.code)
         tag = tuple.__new__(Tag, (arrival, request))  # twice as fast as `Tag(arrival, request)`
         if handler is None:
-            session.answer(tag, lacking(request.message))  # the client lacks the permission
+            session.answer(
+                tag, permission_refusal(request.message)
+            )  # the client lacks the permission
         elif request.message.weight and not session.remote:
             # A command may have to wait for its turn. Forwarded ones did so on the client's node.
             sessions.admit(session, tag, handler)

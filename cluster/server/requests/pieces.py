@@ -35,7 +35,7 @@ _BATCHED = (commands.DeleteDead, commands.RedriveDead)
 _PAGE_SIZE_MAX = 4 * MIB
 
 
-def propose(replica: ReplicaPort, command: Any, sink: Sink, tag: Any) -> None:
+def propose(replica: ReplicaPort, command: Any, sink: Sink, tag: object) -> None:
     """Proposes a command like `replica.propose`, in pieces if necessary."""
     if type(command) in _BATCHED:
         _DeadLetterBatch(replica, command, sink, tag).propose()
@@ -95,7 +95,7 @@ class PagedRead:
 class _DeadLetterBatch:
     """Proposes a command on dead letters in pieces, one piece at a time."""
 
-    def __init__(self, replica: ReplicaPort, command: Any, sink: Sink, tag: Any) -> None:
+    def __init__(self, replica: ReplicaPort, command: Any, sink: Sink, tag: object) -> None:
         self._replica = replica
         self._command = command
         self._sink = sink
@@ -108,7 +108,7 @@ class _DeadLetterBatch:
         ids = self._command.task_ids[start : start + PIECE_COUNT]
         self._replica.propose(self._command._replace(task_ids=ids), self, None)
 
-    def deliver(self, _: Any, value: BatchReply | Refusal) -> None:
+    def deliver(self, _: object, value: BatchReply | Refusal) -> None:
         """Receives the result of a piece, and then proposes the next piece or answers."""
         if isinstance(value, Refusal):
             if self._answers:
@@ -132,7 +132,7 @@ class _PartialBatch:
         self._tag = tag
         self._refusals = refusals
 
-    def deliver(self, _: Any, value: Any) -> None:
+    def deliver(self, _: object, value: Any) -> None:
         """Merges the answers with the refusals in the original order, and answers the client."""
         if not isinstance(value, Refusal):
             answers = iter(value.answers)
@@ -146,7 +146,7 @@ class _PartialBatch:
         self._session.deliver(self._tag, value)
 
 
-class Acting:
+class BulkAction:
     """Executes a bulk action (`ActOnTasks`) on the leader, one log entry at a time.
 
     - `ask(query, scope)`: reads the state.
@@ -168,7 +168,7 @@ class Acting:
         scope = tag.request.scope
         self._selection = TaskSelection(tag.request.command, lambda query: ask(query, scope), scope)
 
-    def go_on(self) -> None:
+    def propose_next(self) -> None:
         """Proposes the action for the next group of tasks, or answers if none is left."""
         replica = self._replica
         command = self._tag.request.command
@@ -194,7 +194,7 @@ class Acting:
             self._answer(value)
         else:
             self._selection.add(value)
-            self.go_on()
+            self.propose_next()
 
     def _answer(self, value: Acted | Refusal) -> None:
         if isinstance(value, Refusal) and self._selection.has_acted:

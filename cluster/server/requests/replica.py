@@ -48,14 +48,14 @@ class Exports(Protocol):
 class Level(Protocol):
     """Manages the feature level, a number that selects the rules which all members follow."""
 
-    def raise_to(self, level: int, sink: Sink, tag: Any, /) -> None:
+    def raise_to(self, level: int, sink: Sink, tag: object, /) -> None:
         """Raises the feature level. Only the leader may call this.
 
         A `level` of 0 means the highest level that all members support. Delivers the pair (old
         level, new level), or a `Refusal`.
         """
 
-    def too_new_for(self, node_id: str, command: Any, /) -> Refusal | None:
+    def too_new_for(self, node_id: str, command: object, /) -> Refusal | None:
         """Returns a refusal if the member runs a version that does not know the command."""
 
 
@@ -105,14 +105,14 @@ class ReplicaPort(Protocol):
     def is_leader(self) -> bool:
         """Returns whether this node is the leader and has applied the first entry of its term."""
 
-    def propose(self, command: Any, sink: Sink, tag: Any) -> None:
+    def propose(self, command: object, sink: Sink, tag: object) -> None:
         """Adds a command to the log, and delivers its reply or a `Refusal`.
 
         A refusal has `unknown=True` if the command may have been executed. After a NO_LEADER
         refusal with `unknown=False`, it is safe to forward the command to the leader.
         """
 
-    def propose_with_next(self, command: Any, sink: Sink, tag: Any) -> None:
+    def propose_with_next(self, command: object, sink: Sink, tag: object) -> None:
         """Proposes a command, but waits briefly for another command to share its log entry.
 
         The order of commands is preserved.
@@ -121,7 +121,7 @@ class ReplicaPort(Protocol):
     def is_settled(self) -> bool:
         """Returns whether this node is the leader and has applied every proposed command."""
 
-    def read_barrier(self, sink: Sink, tag: Any) -> None:
+    def read_barrier(self, sink: Sink, tag: object) -> None:
         """Delivers None as soon as reading `machine` is linearizable, or delivers a `Refusal`."""
 
     def cluster_time_ms(self) -> int:
@@ -163,7 +163,7 @@ class ReplicaPort(Protocol):
     def cluster_status(self) -> ClusterStatus:
         """Returns this node's current view of the cluster."""
 
-    def transfer(self, target: str, sink: Sink, tag: Any) -> None:
+    def transfer(self, target: str, sink: Sink, tag: object) -> None:
         """Transfers leadership to `target`. Only the leader may call this.
 
         An empty `target` means the member with the longest log. Delivers None once this node has

@@ -27,11 +27,11 @@ class Tag(NamedTuple):
         return self.request.size
 
 
-class Bag(Protocol):
+class ParkedRequests(Protocol):
     """A set-like collection, used for the waiting requests of a session."""
 
-    def add(self, thing: Any, /) -> None: ...
-    def discard(self, thing: Any, /) -> None: ...
+    def add(self, waiter: Any, /) -> None: ...
+    def discard(self, waiter: Any, /) -> None: ...
     def __iter__(self) -> Iterator[Any]: ...
 
 
@@ -48,10 +48,10 @@ class SessionPool(Protocol):
     def pause_reading(self, session: Requester) -> None:
         """Stops reading from a session until the node uses less memory."""
 
-    def is_over(self) -> bool:
+    def is_memory_full(self) -> bool:
         """Returns whether the node has reached its memory limit for requests and answers."""
 
-    def is_promised(self) -> bool:
+    def is_memory_fully_reserved(self) -> bool:
         """Returns whether used and reserved memory together reach the node's limit."""
 
 
@@ -78,19 +78,19 @@ class Requester(Protocol):
         """The role and queue pattern of the client's API key. Both are empty without a key."""
 
     @property
-    def parked(self) -> Bag:
+    def parked(self) -> ParkedRequests:
         """The session's requests that are waiting on this node for a task or a result."""
 
     def wants(self, tag: Tag) -> bool:
         """Returns whether the client is still waiting for the answer."""
 
-    def deliver(self, tag: Tag, value: Any) -> None:
+    def deliver(self, tag: Tag, value: object) -> None:
         """Answers a request with a reply or a `Refusal`, or forwards it to the leader.
 
         The request is forwarded after a NO_LEADER refusal, unless it may have been executed.
         """
 
-    def answer(self, tag: Tag, value: Any) -> None:
+    def answer(self, tag: Tag, value: object) -> None:
         """Answers a request without ever forwarding it. Each request is answered once."""
 
     def pass_on(self, tag: Tag, kind: int, body: bytes) -> None:
@@ -99,7 +99,7 @@ class Requester(Protocol):
     def reject(self, rejected: Rejected) -> None:
         """Answers a frame that is not a valid request."""
 
-    def push(self, command: Any) -> None:
+    def push(self, command: object) -> None:
         """Sends a message that the peer did not request."""
 
     def is_full(self) -> bool:

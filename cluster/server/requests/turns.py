@@ -3,6 +3,8 @@
 Without this limit, one packet with a thousand reads would block all other clients. Each read has a
 cost, and each round has a fixed capacity. Reads that do not fit wait for a later round, in which
 the sessions take turns. Capacity is not measured in time, so it is the same on a busy machine.
+
+A `Tag` holds a request and its arrival time. It is passed back to the session with the answer.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ class Turns:
         # Each session's waiting reads, with their costs. The first session has the next turn.
         self._queues: dict[Requester, deque[tuple[Tag, int, Handler]]] = {}
 
-    def come(self, session: Requester, tag: Tag, cost: int = 1) -> None:
+    def answer_or_queue(self, session: Requester, tag: Tag, cost: int = 1) -> None:
         """Answers a read now if this round has capacity, and otherwise queues it.
 
         `cost` ranges from 1 for a read of one task to `ROUND_COST` for a listing.
@@ -49,7 +51,7 @@ class Turns:
         self._capacity -= 1
         return True
 
-    def go_on(self, session: Requester, tag: Tag, answer: Handler) -> None:
+    def continue_later(self, session: Requester, tag: Tag, answer: Handler) -> None:
         """Schedules `answer` to continue a partly read listing in the session's next turn."""
         self._queues.setdefault(session, deque()).appendleft((tag, ROUND_COST, answer))
         self._schedule()

@@ -19,7 +19,8 @@ from cluster.server.requests.requester import Requester
 ROW_MIN = 16
 # A row ends if no submit arrives within this time after a log entry was applied.
 PAUSE_SECS = 0.0025
-# The number of tasks to gather. Claims for fewer are not delayed, as their workers do not prefetch.
+# The number of tasks to gather. A claim for fewer tasks is never delayed, because its worker does
+# not prefetch.
 TASK_COUNT = 8
 # After this time, the next submit releases the gathered tasks.
 GATHER_SECS = 0.010

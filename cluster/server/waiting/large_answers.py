@@ -61,7 +61,7 @@ class LargeAnswers:
         capacity = ROUND_SIZE_MAX
         while self._queue and capacity > 0:
             waiter, granted = self._queue[0]
-            if waiter.session.sessions.is_over():
+            if waiter.session.sessions.is_memory_full():
                 self._loop.call_later(PAUSE_SECS, self._next_round)
                 return
             self._queue.popleft()
@@ -89,6 +89,6 @@ class LargeAnswers:
                 refusal = self.cannot_read(waiter.tag.request.command, error)
         return refusal._replace(unknown=True)
 
-    def _finish(self, waiter: Waiter, value: Any) -> None:
+    def _finish(self, waiter: Waiter, value: object) -> None:
         waiter.session.account.reserve(-waiter.reserve)
         self._answer(waiter, value)

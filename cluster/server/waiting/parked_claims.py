@@ -13,6 +13,8 @@ A worker numbers its claims. A retry has the same number, and must receive the s
 
 Claims that do not wait pass through this module, too, because every claim must reserve memory for
 its answer.
+
+A `Tag` holds a request and its arrival time. It is passed back to the session with the answer.
 """
 
 from __future__ import annotations
@@ -59,7 +61,7 @@ class ParkedClaims:
         # The queues in which a claim has just finished, and may have left tasks for others.
         self._recheck: set[str] = set()
         # The claims that found no task in the current log entry, and will be parked again.
-        self._losers: list[Waiter] = []
+        self._unsuccessful: list[Waiter] = []
         self._turns = LimitTurns(self._room_of, self._wake, self._queues)
         self.gathering = Gathering(clock.loop, self._wake)
         self.large_answers = LargeAnswers(clock.loop, replica, self._answer)
@@ -83,7 +85,7 @@ class ParkedClaims:
         waiter = Waiter(session, tag, arrival + wait_ms / 1000, self._expire)
         waiter.want = min(command.max_tasks, settings.max_batch_claim)
         is_retry = machine.has_claim(command.worker_id, command.claim_number)
-        if is_retry and session.sessions.is_promised():
+        if is_retry and session.sessions.is_memory_fully_reserved():
             # A claim can be retried any number of times, and each answer needs memory again.
             text = "the node's client buffers are full: retry the claim later"
             self._answer(waiter, refuse(ErrorCode.TOO_MANY_REQUESTS, text, RETRY_AFTER_MS))
@@ -145,12 +147,12 @@ class ParkedClaims:
         self._replica.machine.note_claim(command.worker_id, command.queues)
         if type(value) is Granted:  # the payloads are large, and have not been read yet
             self.large_answers.add(waiter, value)
-            self._propose_repeat(waiter)
+            self._propose_retry(waiter)
         elif value.tasks:
             self._answer(waiter, value)
-            self._propose_repeat(waiter)
+            self._propose_retry(waiter)
         elif self._may_wait(waiter):
-            self._losers.append(waiter)
+            self._unsuccessful.append(waiter)
         else:
             self._answer(waiter, value)
 
@@ -182,7 +184,7 @@ class ParkedClaims:
     def _is_refused(self, waiter: Waiter) -> bool:
         return self._replica.machine.refuses_claims_of(_worker(waiter))
 
-    def _propose_repeat(self, granted: Waiter) -> None:
+    def _propose_retry(self, granted: Waiter) -> None:
         """Proposes the parked retry of a claim that has just been granted tasks, if there is one.
 
         The retry gets the same tasks, because the worker may never receive the first answer.
@@ -222,10 +224,10 @@ class ParkedClaims:
     def applied(self, applied: Applied) -> None:
         """After a log entry, parks its unsuccessful claims, and serves queues with ready tasks."""
         self.gathering.applied()
-        if self._losers:
-            losers = self._losers
-            self._losers = []
-            for waiter in reversed(losers):
+        if self._unsuccessful:
+            unsuccessful = self._unsuccessful
+            self._unsuccessful = []
+            for waiter in reversed(unsuccessful):
                 if not waiter.session.wants(waiter.tag):
                     self._answer(waiter, None)
                 else:
@@ -377,9 +379,9 @@ class ParkedClaims:
     def refuse_all(self, refusal: Refusal) -> None:
         """Refuses all claims that are parked, about to be parked, or waiting for a large answer."""
         self.large_answers.refuse_all(refusal)
-        losers = self._losers
-        self._losers = []
-        for waiter in losers:
+        unsuccessful = self._unsuccessful
+        self._unsuccessful = []
+        for waiter in unsuccessful:
             self._answer(waiter, refusal)
         for claims in list(self._queues.values()):
             for waiter in list(claims):

@@ -2,6 +2,8 @@
 
 A waiting query is called *parked*. If its wait expires first, it is answered from the current
 state.
+
+A `Tag` holds a request and its arrival time. It is passed back to the session with the answer.
 """
 
 from __future__ import annotations

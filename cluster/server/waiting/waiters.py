@@ -7,7 +7,6 @@ expires. It also ends when this node loses leadership or shuts down.
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 
 from cluster.server.requests.replica import ReplicaPort
 from cluster.server.requests.requester import Requester, Tag
@@ -83,7 +82,7 @@ class Outcomes:
         self._expects_submit = False  # whether the last entry had a submit
         replica.on_packing(self._packing)
 
-    def _packing(self, commands: list[Any]) -> None:
+    def _packing(self, commands: list[object]) -> None:
         """Records whether the commands about to be written to the log include a submit."""
         self._expects_submit = not {SubmitTask, Enqueue}.isdisjoint(map(type, commands))
 

@@ -42,10 +42,10 @@ class Log:
 def test_nothing_is_due_in_an_empty_queue() -> None:
     log = Log()
     assert duties.propose_advance(*log.now) is None
-    assert duties.advance_wake_ms(*log.now) == duties.ADVANCE_LOOK_MS
+    assert duties.advance_wake_ms(*log.now) == duties.ADVANCE_POLL_MS
     assert duties.propose_time_mark(*log.now) is None
     assert duties.propose_retain(*log.now) is None
-    assert duties.retain_wake_ms(*log.now) == duties.RETAIN_LOOK_MS
+    assert duties.retain_wake_ms(*log.now) == duties.RETAIN_POLL_MS
 
 
 @pytest.mark.parametrize(
@@ -139,7 +139,7 @@ def test_ended_tasks_go_when_their_time_is_over() -> None:
     log = Log(retention_ms=60_000)
     finished(log, 1)
     due = 60_000 + duties.COLLECT_MS
-    assert duties.retain_wake_ms(*log.now) == duties.RETAIN_LOOK_MS
+    assert duties.retain_wake_ms(*log.now) == duties.RETAIN_POLL_MS
     log.pass_ms(due - 1)
     assert (duties.propose_retain(*log.now), duties.retain_wake_ms(*log.now)) == (None, 1)
     log.pass_ms(1)

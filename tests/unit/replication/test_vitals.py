@@ -36,8 +36,8 @@ def verdicts(group: Group, secs: float = 40.0) -> dict[str, str]:
     for _ in range(int(secs / 0.5)):
         group.tick(0.5, steps=2)
         for one, judge in judges.items():
-            judge.look(told(group[one]), group.loop.now)
-            found[one] = judge.wedged().partition(", for")[0]
+            judge.add_sample(told(group[one]), group.loop.now)
+            found[one] = judge.why_stalled().partition(", for")[0]
     return found
 
 
@@ -88,8 +88,8 @@ def test_a_leader_of_a_majority_that_takes_nothing_is_wedged(group: Group) -> No
     group.elect("n1")
     group.slow |= {"n2", "n3"}
     group.submit("n1", [1])
-    wedged = {"n1": health.ENTRIES, "n2": health.LOG, "n3": health.LOG}
-    assert verdicts(group) == wedged
+    why_stalled = {"n1": health.ENTRIES, "n2": health.LOG, "n3": health.LOG}
+    assert verdicts(group) == why_stalled
 
 
 def test_a_leader_lives_while_the_majority_is_being_given_the_state(group: Group) -> None:
@@ -136,8 +136,8 @@ def test_a_follower_that_is_behind_is_not_ready(group: Group) -> None:
     judge = Readiness()
     for _ in range(8):
         group.tick(0.5)
-        judge.look(told(group["n3"]), "", group.loop.now)
-    assert judge.lacking() == ""
+        judge.add_sample(told(group["n3"]), "", group.loop.now)
+    assert judge.why_not_ready() == ""
 
 
 def test_recovery_counts_what_was_committed_at_the_start(rig: Rig) -> None:

@@ -12,7 +12,7 @@ def test_it_stays_a_producer_when_the_configured_keys_change():
     access = Access.of(AUTH, "relay")
     grant = access.admit("relay")
     access.replace([ApiKey(hash=hash_of("next"), role="worker")])
-    assert access.still(grant)
+    assert access.is_still_valid(grant)
     assert access.admit("relay").rights == ("producer", "*")
 
 

@@ -30,8 +30,8 @@ class Course:
     def go_on(self, secs: float, refusal: str = "", step: float = 0.5, **vitals: Any) -> str:
         for _ in range(max(int(secs / step), 1)):
             self.now += step
-            self.judge.look(Vitals(**vitals), refusal, self.now)
-        return self.judge.lacking()
+            self.judge.add_sample(Vitals(**vitals), refusal, self.now)
+        return self.judge.why_not_ready()
 
 
 def ready(**vitals: Any) -> Course:
@@ -41,7 +41,7 @@ def ready(**vitals: Any) -> Course:
 
 
 def test_before_the_first_look() -> None:
-    assert Readiness().lacking()
+    assert Readiness().why_not_ready()
 
 
 def test_a_leader_is_ready_at_once() -> None:

@@ -26,8 +26,8 @@ class Course:
         for _ in range(int(secs / step)):
             self.now += step
             self.rounds += 1
-            self.judge.look(Vitals(**{"rounds": self.rounds, **vitals}), self.now)
-        return self.judge.wedged()
+            self.judge.add_sample(Vitals(**{"rounds": self.rounds, **vitals}), self.now)
+        return self.judge.why_stalled()
 
 
 @pytest.mark.parametrize(
