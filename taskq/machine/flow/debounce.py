@@ -22,7 +22,6 @@ from taskq.limits import LIMITS_PER_TASK_MAX
 from taskq.machine.flow.lines.memory import Flow
 from taskq.machine.flow.lines.traffic import is_blocked, join_line, line_name, quit_line
 from taskq.machine.flow.unique import (
-    REPLACED_BY,
     Hold,
     delay_ms_of,
     is_waiting,
@@ -31,7 +30,7 @@ from taskq.machine.flow.unique import (
     set_ttl,
 )
 from taskq.machine.live.state import State
-from taskq.machine.rules.ending import cancel_waiting, leave_waiting
+from taskq.machine.rules.ending import REPLACED_BY, cancel_waiting, leave_waiting
 from taskq.machine.rules.schedule import set_due, wait_until
 from taskq.machine.rules.submit import why_full
 from taskq.machine.store.task import (

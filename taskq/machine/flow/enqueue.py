@@ -28,7 +28,6 @@ from taskq.machine.flow.lines.slots import why_no_slot
 from taskq.machine.flow.lines.traffic import line_name
 from taskq.machine.flow.room import may_exceed_caps, why_no_room, why_no_room_for_all
 from taskq.machine.flow.unique import (
-    REPLACED_BY,
     Hold,
     extend_ttl,
     find_hold,
@@ -44,7 +43,7 @@ from taskq.machine.flow.webhooks import keep_webhook_queue
 from taskq.machine.live.queue import Queue, ensure_queue
 from taskq.machine.live.state import State
 from taskq.machine.rules.cancel import cancel
-from taskq.machine.rules.ending import cancel_waiting
+from taskq.machine.rules.ending import REPLACED_BY, cancel_waiting
 from taskq.machine.rules.schedule import wait_until
 from taskq.machine.rules.submit import (
     RETRY_AFTER_MS,

@@ -59,10 +59,6 @@ from taskq.machine.store.task import (
 )
 from taskq.messages.terms import SUBMITTER, Terms, read_tokens
 
-# Begins the stored `reason` of a task that was cancelled in favour of a later submit with its key.
-# `rules/ending.py` writes the same text. It must not change, because `was_displaced` in
-# `enqueue.py` recognises such tasks by it.
-REPLACED_BY = "replaced by "
 # The number of fields that a `Hold` has at feature level 2.
 _LEVEL_2_COUNT = 6
 

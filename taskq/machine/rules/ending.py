@@ -20,6 +20,10 @@ from taskq.machine.records.record import pack
 from taskq.machine.rules.schedule import leave_schedule
 from taskq.machine.store.task import BEGUN, CANCELLED, DEAD, EXPIRED, OWES_UNDOS, READY, Task, shown
 
+# Begins the stored `reason` of a task that was cancelled in favour of a later submit with the same
+# unique key. It must not change, because `was_displaced` recognises such tasks by it.
+REPLACED_BY = "replaced by "
+
 
 def finish(state: State, task: Task, to: int, reason: str, result: bytes | None = None) -> None:
     """Moves a task to the final state `to`, and indexes it for retention.
@@ -101,7 +105,7 @@ def cancel_if_replaced(state: State, task: Task) -> bool:
         return False
     successor: bytes = state.flow.replaced_by(state, task)
     if successor:
-        cancel_now(state, task, f"replaced by {shown(successor)}")
+        cancel_now(state, task, REPLACED_BY + shown(successor))
     return bool(successor)
 
 
