@@ -120,13 +120,13 @@ class RunState:
         # Whether workflow code has read `attempt` or `retries_left` outside a step.
         self.uses_attempt = False
         # The value of `KEY_HEADER`, in hex. The task's idempotency key is its id XOR this value.
-        # A workflow sets the header in order to choose the key of a child.
-        self.key_header = "0"
+        # A workflow sets the header in order to choose the key of a child. Empty for other tasks.
+        self.key_header = ""
 
     @property
     def idempotency_key(self) -> uuid.UUID:
         """The task's idempotency key. The keys of its steps and children are derived from it."""
-        with suppress(ValueError):  # The header may be invalid, because any client can set it.
+        with suppress(ValueError):  # The header may be missing or invalid: any client can set it.
             return uuid.UUID(int=int.from_bytes(self.task_id) ^ int(self.key_header, 16))
         return uuid.UUID(bytes=self.task_id)
 
