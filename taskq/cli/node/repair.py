@@ -56,7 +56,7 @@ def repair_command(
     folder = folder.absolute()
     try:
         if skip_entry is not None:
-            _skip_entry(folder, skip_entry, accepted=accept_loss, as_json=as_json)
+            _skip_entry(folder, skip_entry, accepted=accept_loss, dry_run=dry_run, as_json=as_json)
             return
         findings = examine(folder)
         lines = findings.lines()
@@ -94,7 +94,7 @@ def _is_confirmed(lossless: bool, yes: bool, accept_loss: bool) -> bool:
     return ask("Repair the folder?" if lossless else "Repair the folder and accept the loss?")
 
 
-def _skip_entry(folder: Path, index: int, *, accepted: bool, as_json: bool) -> None:
+def _skip_entry(folder: Path, index: int, *, accepted: bool, dry_run: bool, as_json: bool) -> None:
     """Shows the log entry at `index`, and marks it to be skipped after the user confirms.
 
     Raises Failure if the user declines, and StorageError if the folder cannot be used.
@@ -108,6 +108,11 @@ def _skip_entry(folder: Path, index: int, *, accepted: bool, as_json: bool) -> N
             f"Entry {index}, term {record.term}, {len(record.entry)} bytes, checksum "
             f"{record.checksum:08x}: {content}"
         )
+    checksum = f"{record.checksum:08x}"
+    document = {"index": index, "term": record.term, "checksum": checksum, "content": content}
+    if dry_run:
+        print_answer(document, "Nothing was changed.", as_json)
+        return
     if not accepted:
         note("The changes in this entry will be lost, even if they were acknowledged. The other")
         note("nodes must skip the same entry, with the same checksum, before they are started.")
@@ -116,11 +121,7 @@ def _skip_entry(folder: Path, index: int, *, accepted: bool, as_json: bool) -> N
                 "Nothing was changed. Pass --accept-loss to skip the entry without confirmation."
             )
     add_skip(folder, record)
-    if as_json:
-        checksum = f"{record.checksum:08x}"
-        print_json({"index": index, "term": record.term, "checksum": checksum, "content": content})
-    else:
-        print_text(f"This node will skip entry {index} when it starts.")
+    print_answer(document, f"This node will skip entry {index} when it starts.", as_json)
 
 
 def _describe_entry(entry: bytes) -> str:

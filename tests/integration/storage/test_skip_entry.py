@@ -118,3 +118,11 @@ def test_a_spoilt_list_is_refused(tmp_path: Path) -> None:
         (tmp_path / SKIPS_NAME).write_text(body)
         with pytest.raises(DataDamaged, match="list of entries to skip"):
             read_skips(tmp_path)
+
+
+def test_a_dry_run_skips_nothing(poisoned):
+    node, index = poisoned
+    result = skip(node.folder, index, "--dry-run", "--accept-loss")
+    assert result.exit_code == 0
+    assert "Nothing was changed." in result.output
+    assert not (node.folder / "skip.json").exists()
