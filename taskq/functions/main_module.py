@@ -24,7 +24,7 @@ def main_name() -> str | None:
     main = sys.modules.get("__main__")
     spec = getattr(main, "__spec__", None)
     if spec is not None and spec.name != "__main__":
-        # `python -m shop` runs the module shop.__main__.
+        # The program was started with `python -m`, so the spec has the module's real name.
         return str(spec.name)
     file = main_file()
     return None if file is None else _name_of_file(Path(file))
@@ -71,7 +71,7 @@ def share_main() -> ModuleType | None:
     Otherwise, `from shop import app` would load a running `shop.py` a second time, and create a
     second app with its own tasks.
 
-    Returns the duplicate module if that has already happened, or else None.
+    Returns the second copy of the module if one has already been loaded, or else None.
     """
     name = main_name()
     if name is None:
@@ -80,6 +80,7 @@ def share_main() -> ModuleType | None:
     registered = sys.modules.setdefault(name, main)
     if registered is not main:
         return registered
+    # Like a normal import, make the module an attribute of its parent package.
     package, _, attribute = name.rpartition(".")
     if package in sys.modules and not hasattr(sys.modules[package], attribute):
         setattr(sys.modules[package], attribute, main)

@@ -5,11 +5,12 @@ if the process dies. The worker batches the items and sends them to the cluster 
 `taskq/worker/output`).
 
 A "run" is one execution of a task's function. Its output is sent in chunks called "pieces". The
-"weight" of a piece is its size in bytes plus a fixed overhead. A workflow replays its earlier code
-whenever it resumes, and the progress and log lines of that replay are suppressed.
+"weight" of a piece is its size in bytes plus a fixed overhead. A workflow is a task that consists
+of named steps. It replays its earlier code whenever it resumes, and the progress and log lines of
+that replay are suppressed.
 
-Any thread may call this code, but it uses no locks. RunStopped can be raised at any point, and
-could leave a lock held.
+Any thread may call this code, but it uses no locks. After a timeout or a cancellation, the worker
+raises RunStopped at an arbitrary point in the task's thread, which could leave a lock held.
 """
 
 from __future__ import annotations
@@ -36,12 +37,12 @@ from taskq.results import U63
 if TYPE_CHECKING:
     from taskq.functions.context import TaskContext
 
-# The kinds of items that `Outlet.put` accepts.
+# The kinds of items for `Outlet.put(token, kind, step, value)`.
 PIECE = 0  # A piece of output. The value is its bytes.
 AGAIN = 1  # The step starts over, so its earlier output is discarded. The value is None.
 LINE = 2  # A log line. The value is its bytes.
 PROGRESS = 3  # The value is the pair (done, total).
-VALUE = 4  # A named value. `step` holds the name, and the value is the pair (bytes, order).
+VALUE = 4  # A named value. `step` is its name, and `value` is the `(data, order)` of `set_value`.
 
 # How many suppressed log lines to keep, in case they help to explain an error during a replay.
 _WITHHELD_COUNT_MAX = 100
@@ -53,9 +54,10 @@ AHEAD_MAX = 512 * KIB
 ASK_WEIGHT = AHEAD_MAX // 8
 # The polling interval of a waiting writer.
 LOOK_SECS = 0.01
-# The log lines of a batch are copied to each of its tasks. This limits their total weight.
+# A batch is one run that processes several tasks. Each of those tasks gets a copy of the run's log
+# lines. This limits the total weight of the copies.
 BATCH_LOG_WEIGHT_MAX = 4 * MIB
-# The bytes that are reserved for the note in a shortened log line.
+# The space for the text "[N bytes left out]" in a shortened log line.
 _OMISSION_NOTE_SIZE = 100
 
 
@@ -156,7 +158,8 @@ class RunOutput:
     def set_value(self, name: str, data: bytes, order: list[int]) -> None:
         """Queues a named value for `send_values`. Raises ValueError if there are too many names.
 
-        The cluster ignores the value if an earlier run has stored one with a greater `order`.
+        `order` says how far a workflow had got when it set the value. The cluster keeps the value
+        with the greatest `order`, so that a replay does not bring back an outdated value.
         """
         if name not in self._value_names and len(self._value_names) >= VALUE_COUNT_MAX:
             raise ValueError(f"value {name}: a task may have at most {VALUE_COUNT_MAX} values")
@@ -172,11 +175,12 @@ class RunOutput:
         state = self._context._state
         outlet = self._own_outlet()
         for name in list(self.unsent):
-            data, order = self.unsent.pop(name, (b"", []))  # Another thread may have sent it.
+            # `data` is empty if another thread has sent the value in the meantime.
+            data, order = self.unsent.pop(name, (b"", []))
             if data and outlet is not None:
                 if state.key is not None:
-                    place = sealed.VALUE, state.task_id, name.encode()
-                    data = state.key.seal(data, *place, nonce=FIXED_NONCE)
+                    bound_to = sealed.VALUE, state.task_id, name.encode()
+                    data = state.key.seal(data, *bound_to, nonce=FIXED_NONCE)
                 outlet.put(self._context.token, VALUE, name, (data, order))
 
     def log(self, text: str, copies: int) -> None:
@@ -186,6 +190,7 @@ class RunOutput:
         line = _shortened(_encoded(text))
         if copies > 1:
             self._log_weight += copies * (PIECE_WEIGHT + len(line))
+        # The first line over the limit becomes the marker `LOST`. Later lines are dropped above.
         is_kept = self._log_weight <= BATCH_LOG_WEIGHT_MAX
         line = self._sealed(line, sealed.LOG) if is_kept else LOST
         self._outlet.put(self._context.token, LINE, "", line)
@@ -200,8 +205,8 @@ class RunOutput:
     def release(self, step_count: int) -> None:
         """Logs the lines that were suppressed at `step_count`, and drops the other ones.
 
-        Call this when an error occurs during a replay. Earlier runs may not have logged the lines
-        since the last step, and those lines may explain the error.
+        Call this when an error occurs during a replay, with the replay's current step count. The
+        lines since the last step may be new, and may explain the error.
         """
         while self._withheld:
             emit, line_step_count = self._withheld.popleft()
@@ -300,7 +305,7 @@ def kept_level(keep_logs: object) -> int:
         raise ValueError(
             f'keep_logs: must be True, False or a level such as "WARNING", not {keep_logs!r}'
         )
-    return max(level, 1)
+    return max(level, 1)  # `logging.NOTSET` is 0, but must store all records.
 
 
 class _UtcFormatter(logging.Formatter):
@@ -319,7 +324,8 @@ class _TaskLogHandler(logging.Handler):
         run = cast("TaskContext | None", current_run.get(None))
         if run is None or not run._state.log_level or record.levelno < run._state.log_level:
             return False
-        # Skip taskq's own records. Its event loops are shared, so `run` may be an unrelated task.
+        # Skip taskq's own records. They may come from an event loop that many tasks share, so `run`
+        # may be an unrelated task.
         if record.name in ("taskq.worker", "taskq.client"):
             return False
         try:
@@ -353,6 +359,7 @@ def keep_log(run: TaskContext, level: int) -> None:
     root = logging.getLogger()
     if _HANDLER not in root.handlers:
         if not root.handlers and logging.lastResort is not None:
-            # Python stops using its fallback handler once another one exists, so add it explicitly.
+            # Python uses `lastResort` only while there are no handlers. Add it explicitly, so that
+            # warnings still reach stderr.
             root.addHandler(logging.lastResort)
         root.addHandler(_HANDLER)

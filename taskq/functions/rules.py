@@ -5,7 +5,7 @@ The exception that a task's function raises determines what happens next:
     NoRetry()             The task fails permanently.
     Retry()               The task uses up a retry, and runs again after its backoff.
     Retry(after=30)       The task runs again in 30 seconds, without using up a retry.
-    Pause("api", 30)      As above, and no other task with the limit "api" starts until then.
+    Pause("api", 30)      Like Retry(after=30), and also pauses the rate limit named "api".
     any other exception   The task's `retry_on` and `give_up_on` options decide.
 """
 
@@ -93,6 +93,7 @@ class Pause(Retry):
         if type(limit) is not str or not re.fullmatch(QUEUE_NAME_PATTERN, limit):
             raise ValueError(f"limit: must be the name of a limit, not {limit!r}")
         super().__init__(after=_seconds(duration, "duration"))
+        # Unpickling calls the constructor with `args`, so they must match its parameters.
         self.args = (limit, duration)
         self.limit = limit
 
@@ -134,8 +135,8 @@ class Rules(NamedTuple):
     batch: int = 0
     # How long the first task of a batch waits for more tasks.
     batch_wait_ms: int = 0
-    # The task's queue if the task has a `lane` or `limits` option, or else "". Workers prefetch
-    # fewer tasks from such a queue.
+    # The name of the task's queue if the task has a `lane` or `limits` option, or else "". These
+    # options ration the starts of tasks, so workers prefetch fewer tasks from such a queue.
     metered_in: str = ""
     # Converts the arguments and the result according to the function's annotations.
     types: Types = Types(None)
@@ -146,8 +147,8 @@ class Rules(NamedTuple):
     log_level: int = 0
     # The app's encryption keys, if it has any.
     encryption: Encrypted | None = None
-    # The names of the decorator's options that every submit should include. A worker logs a
-    # warning if a task arrives without one of them.
+    # The names of the options in the task's decorator that every submit should include. A worker
+    # logs a warning if a task arrives without one of these options.
     safeguards: frozenset[str] = frozenset()
 
     def retries(self, error: BaseException) -> bool:

@@ -79,9 +79,11 @@ def parse_target(text: str) -> Target:
 def _example(module: str, name: str) -> str:
     """Suggests a valid target that resembles the user's invalid one, without importing anything."""
     path = module.removeprefix(os.getcwd() + os.sep).replace("\\", "/")
+    # A file outside the working directory must be imported from its own folder.
     if path.startswith(("/", "../")):
         folder, _, file = path.rstrip("/").rpartition("/")
         return f"{_example(file, name)} in the folder {folder or '/'}"
+    # Split the path into the components of a module name. "shop" is only a placeholder.
     parts = re.findall(r"[^./]+", path.removesuffix(".py").removesuffix("__init__")) or ["shop"]
     if "src" in parts[:-1]:
         end = parts.index("src") + 1
@@ -115,6 +117,7 @@ def app_advice(target: Target) -> str:
     """
     name = target.module
     members = getattr(sys.modules.get(name), "__dict__", {}).copy()
+    # An app is recognized by its method `worker_functions`.
     apps = [key for key, value in members.items() if hasattr(type(value), "worker_functions")]
     if apps:
         return f" Did you mean {' or '.join(f'{name}:{app}' for app in apps)}?"
@@ -132,6 +135,7 @@ def target_of(function: Callable[..., Any]) -> Target:
     """Returns the target for a function. Raises WorkerError if it cannot be imported by name."""
     module = getattr(function, "__module__", None)
     name = getattr(function, "__qualname__", None)
+    # The names of lambdas and nested functions contain "<lambda>" or "<locals>".
     if not module or not name or "<" in name:
         raise WorkerError(
             f"{name or function!r} cannot be found by name in another process; define it at the "
@@ -222,13 +226,14 @@ def _load_module(target: Target) -> ModuleType:
     A script is loaded under its importable name, so that multiprocessing and pickle can find its
     functions. Its `if __name__ == "__main__":` block does not run.
     """
-    global _loading  # noqa: PLW0603 - `may_begin` has no other way to know
+    global _loading  # noqa: PLW0603 - tells `may_begin`, below, which module is being imported
     name = target.module
     if name in sys.modules:
         return sys.modules[name]
     spec = _spec_of_script(target) if target.script else _find_spec(name)
     if spec is None or spec.loader is None:
         return importlib.import_module(name)
+    # Import the module manually, because `import_module` would discard it after WorkerBegins.
     module = importlib.util.module_from_spec(spec)
     sys.modules[name] = module
     previously_loading = _loading
@@ -242,6 +247,7 @@ def _load_module(target: Target) -> ModuleType:
         raise
     finally:
         _loading = previously_loading
+    # Like a normal import, make the module an attribute of its parent package.
     package, _, attribute = name.rpartition(".")
     if package in sys.modules:
         setattr(sys.modules[package], attribute, module)
@@ -253,7 +259,8 @@ def _spec_of_script(target: Target) -> ModuleSpec | None:
     path = Path(target.script)
     spec = _find_spec(target.module)
     if spec is None or not _is_same(spec, path):
-        # `python shop/tasks.py` puts `shop` on the path, but `import shop.tasks` needs its parent.
+        # `python shop/tasks.py` puts the folder `shop` on the path, but `import shop.tasks` needs
+        # the folder above. Go up one folder for each dot in the module's name.
         sys.path.append(str(path.parents[target.module.count(".")]))
         spec = _find_spec(target.module)
     if spec is not None and _is_same(spec, path):

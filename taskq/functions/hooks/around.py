@@ -29,7 +29,7 @@ from typing import Any, NamedTuple
 from taskq.client.runtime.loop_thread import Bell, loop_thread
 from taskq.functions.hooks.django import close_connections
 
-# Waits need a timeout, because gevent raises LoopExit if one of its pool threads waits without one.
+# The timeout of each blocking wait. Without a timeout, gevent would raise LoopExit in pool threads.
 _WAIT_SECONDS = 1.0
 
 Function = Callable[..., Any]
@@ -83,7 +83,8 @@ async def around_async(hooks: list[Function], subject: object, call: Function) -
 def _refuse(coroutine: CoroutineType[Any, Any, Any]) -> None:
     """Raises TypeError for a coroutine that a synchronous hook has returned.
 
-    The coroutine cannot be awaited, because it was given a blocking `call_next`.
+    The coroutine cannot be run, because it expects an async `call_next` but was given a blocking
+    one.
     """
     coroutine.close()
     raise TypeError(
@@ -213,6 +214,7 @@ def on_loop(
 
 async def in_thread(function: Callable[[], Any]) -> Any:
     """Calls a synchronous function in a new daemon thread, and returns its result."""
+    # Treat the function as a hook that ignores its bridge. The second argument is never called.
     return await _in_thread(lambda _: function(), function)
 
 
@@ -236,7 +238,7 @@ async def _in_thread(hook: Callable[[Function], Any], call_next: Function) -> An
 
     def work() -> None:
         outcome = capture(hook, bridge)
-        close_connections()
+        close_connections()  # The hook may have opened Django database connections in this thread.
         send(outcome)
 
     # Do not use a thread pool, because its size would limit how many async tasks can run at once.

@@ -110,6 +110,7 @@ class Carry:
 
 def _listed(option: str, variables: _Variables) -> list[ContextVar[Any]]:
     """Returns one or more variables as a list. `option` names the argument in error messages."""
+    # A string is invalid too. Wrap it, so that the error shows more than its first character.
     listed: list[Any] = [variables] if isinstance(variables, ContextVar | str) else list(variables)
     for variable in listed:
         if not isinstance(variable, ContextVar):
@@ -134,6 +135,7 @@ def _default_of(variable: ContextVar[Any]) -> list[Any]:
 
 
 def _is_default(variable: ContextVar[Any], value: object) -> bool:
+    # Compare JSON texts, because `==` would treat 1, 1.0 and True as the same value.
     return json.dumps(_default_of(variable), sort_keys=True) == json.dumps([value], sort_keys=True)
 
 

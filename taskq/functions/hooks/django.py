@@ -28,8 +28,8 @@ Result = TypeVar("Result")
 
 _NOTHING = nullcontext()
 _thread_state = threading.local()
-# The `ThreadSensitiveContext` objects that are free for reuse. asgiref gives each of them a query
-# thread on first use.
+# Django's async support, asgiref, creates one query thread for each `ThreadSensitiveContext`. These
+# are the contexts that no run is using.
 _idle_contexts: list[Any] = []
 
 
@@ -104,7 +104,7 @@ class RenewingThreadPool(ThreadPoolExecutor):
 
 def _is_used() -> bool:
     """Returns whether the program has imported and configured Django's database layer."""
-    # The module lacks the attribute while another thread is importing it.
+    # `django.db` may be loaded but still lack `connections`, if another thread is importing it.
     if not hasattr(sys.modules.get("django.db"), "connections"):
         return False
     return bool(sys.modules["django.conf"].settings.configured)
@@ -156,6 +156,7 @@ def _own_query_thread() -> Iterator[None]:
         if renewed is None:
             _idle_contexts.append(context)
         else:
+            # The thread may still be busy, so reuse it only after the renewal has finished.
             renewed.add_done_callback(lambda _: _idle_contexts.append(context))
 
 
@@ -227,7 +228,8 @@ def _close_broken() -> None:
 def _logged(connection: Any) -> Iterator[None]:
     """Logs and suppresses connection errors, so that they cannot change the task's outcome.
 
-    For example, pytest-django raises an error in every test that has not requested database access.
+    For example, pytest-django raises an error if a test touches a connection without having
+    requested database access.
     """
     try:
         yield

@@ -1,8 +1,9 @@
 """Validates an app's hooks when they are registered, and calls them in worker processes.
 
 Any hook can be a synchronous or an async function. `on_process_start`, `around_run` and
-`around_submit` hooks can also be context managers or generators. Other hooks cannot, because their
-bodies would never run, so registering such a hook raises TypeError.
+`around_submit` hooks can also be context managers or generators. The remaining kinds of hooks are
+simply called, which would not run a generator's body. Registering a generator or a context manager
+as one of those kinds raises TypeError.
 """
 
 from __future__ import annotations
@@ -80,12 +81,14 @@ class ProcessHooks:
                 self.stop()
                 text = f"The on_process_start hook {_title_of(hook)} failed with\n{describe(error)}"
                 raise WorkerError(text) from error
+        # A stop hook serves as its own cleanup function.
         self._cleanups += [(hook, hook) for hook in self._hooks.on_process_stop]
 
     def _begin(self, hook: Function) -> None:
         """Runs one start hook. A context manager or generator is entered now, and exited later."""
         result = hook()
         if inspect.iscoroutine(result):
+            # Run the coroutine, and copy the context variables that it sets to this thread.
             _adopt(on_loop(lambda _: _context_after(result), self.loop()))
         elif inspect.isgenerator(result):
             next(result, None)
@@ -122,6 +125,7 @@ class ProcessHooks:
         _adopt(entered.result())
 
         def end() -> None:
+            # Let `hold` exit the manager, unless `hold` has already been cancelled.
             if leave.set_running_or_notify_cancel():
                 leave.set_result(None)
             holding.result().unwrap()
@@ -215,8 +219,8 @@ def called_with(hook: Function, *parameters: str) -> Function:
 def around_hook(hook: Function, subject: str) -> Function:
     """Converts an `around_run` or `around_submit` hook to a function of `(subject, call_next)`.
 
-    `subject` is the name of the first parameter in error messages. Raises TypeError if the hook is
-    invalid.
+    The subject is the task that is being run or submitted. The argument `subject` is only the name
+    that error messages use for it. Raises TypeError if the hook is invalid.
     """
     if _is_manager(hook):
         if any(map(uses_value_of_yield, _parts(hook))):
@@ -268,6 +272,7 @@ def _manager_as_function(hook: Function) -> Function:
             return await call_next(_next_subject(yielded, subject))
 
     is_async = any(map(_is_async_manager, _parts(hook)))
+    # The hook may be a class. `updated=()` avoids copying its attributes to the wrapper.
     return functools.update_wrapper(awaited if is_async else plain, hook, updated=())
 
 
