@@ -11,6 +11,7 @@ which are the additional options of its submit. This package makes two decisions
 queries, such as why a task is waiting. `webhooks.py` sends a notification when a task ends.
 `feature.py` registers all of this with the core of the state machine.
 
-Flow control affects a task without terms in only three cases: its name is blocked, its queue has
-lanes, or it is a new workflow and `steps_max_bytes` is exceeded.
+Flow control affects a task without terms in only three cases: an operator has blocked its name, it
+takes turns with lanes (tenants) in its queue, or it is a new workflow and the storage limit
+`steps_max_bytes` is exceeded.
 """

@@ -4,12 +4,15 @@ The waiting task takes the arguments and options of the new submit. Its retries,
 reset, as for a new task. Merging never lifts a restriction: the task starts at the later of the two
 start times, and counts against the limits of both. It also gets the tags of both.
 
-If the two cannot be merged, the submit creates its own task. That task normally replaces the
-waiting task. If the waiting task is blocked, the new task waits behind it instead.
+If the two cannot be merged, the submit creates a new task, which normally replaces the waiting
+task. If an operator has blocked the waiting task, the new task waits behind it instead.
 
-Below, `task` is the waiting task and `new` is the task that the submit describes. A task's options
-are its *terms*. A `Hold` is the record of a unique key. It names the key's *holder*, and at most
-one *successor* that waits for the holder to end (`unique.py`).
+Below, `task` is the waiting task and `new` is the task that the submit describes. A `Draft` holds
+`new` with its payload and delay. A task's options are its *terms*, which include its *lane*
+(tenant) and its named rate or concurrency *limits*.
+
+A `Hold` is the record of a unique key. It names the task that has the key (the *holder*), and at
+most one *successor* that waits for the holder to end (`unique.py`).
 
 These rules apply from feature level 3 on. `legacy.py` has the older rules.
 """
@@ -56,6 +59,7 @@ def must_stay(state: State, task: Task, new: Task) -> bool:
     new_terms = new.terms or NO_TERMS
     if len(_both_limits(old_terms, new_terms)) > LIMITS_PER_TASK_MAX:
         return True
+    # A block selects tasks by name and lane. If both stay the same, it also applies to `new`.
     changes_lane = new_terms.lane not in ("", old_terms.lane)
     if task.name == new.name and not changes_lane:
         return False
@@ -116,6 +120,7 @@ def _take_on_terms(state: State, new: Task, task: Task, notify: str) -> None:
     old_terms = task.terms or NO_TERMS
     new_terms = new.terms or NO_TERMS
     flow = state.memory(Flow)
+    # Leave out the limits that have been deleted.
     names = [name for name in _both_limits(old_terms, new_terms) if flow.find_limit(name)]
     terms = new_terms
     if len(names) <= LIMITS_PER_TASK_MAX:
@@ -151,6 +156,7 @@ def _due_of_both(state: State, hold: Hold, task: Task, terms: Terms) -> Due:
     if terms.debounce_max_ms:
         due = min(due, _since_ms(state, hold, task) + terms.debounce_max_ms)
     if hold.successor:
+        # `task` is the successor, whose due time is kept in the hold until the holder ends.
         old_clock = hold.due_clock
         old_due = hold.due_ms
     else:
@@ -159,6 +165,7 @@ def _due_of_both(state: State, hold: Hold, task: Task, terms: Terms) -> Due:
     if task.token or old_clock == NO_DUE:  # The task has already run, or is already ready.
         return BY_ELAPSED, due
     now_on_old_clock = state.wall if old_clock == BY_WALL else state.elapsed
+    # The two times may be on different clocks, so compare the remaining durations.
     if old_due - now_on_old_clock > due - state.elapsed:
         return old_clock, old_due
     return BY_ELAPSED, due
@@ -166,6 +173,7 @@ def _due_of_both(state: State, hold: Hold, task: Task, terms: Terms) -> Due:
 
 def _since_ms(state: State, hold: Hold, task: Task) -> int:
     """Returns when the current burst of submits began. Each run of the task ends a burst."""
+    # Each run gives the task a new token, so an unchanged token means that it has not run since.
     return hold.since_ms if hold.token == task.token else state.elapsed
 
 
@@ -196,11 +204,13 @@ def renew(state: State, key: bytes, hold: Hold, task: Task, draft: Draft) -> Ref
     task.expiries = 0
     task.unknown_releases = 0
     if task.state == READY and state.runs(levels.READY_TIMES):
-        # `moved_wall` stays unchanged, so that the queue's backlog does not appear younger.
+        # `moved_wall` says since when the task has been ready. Changing it would make the queue's
+        # backlog appear younger, so record the merge in a separate field.
         task.renewed_wall = state.wall
     else:
         task.moved_wall = state.wall
     set_ttl(state, task, new.ttl_left, starts_now=task.state == READY)
+    # `wanted_until` is a TTL extension from earlier submits, which the new TTL supersedes.
     hold = hold._replace(since_ms=_since_ms(state, hold, task), token=task.token, wanted_until=0)
     if hold.successor:
         hold = hold._replace(due_clock=clock, due_ms=due, keeps_holder=False)
@@ -225,7 +235,7 @@ def _change_line(state: State, task: Task, new: Task) -> None:
         quit_line(state, task)
     if task.priority != new.priority:
         task.priority = new.priority
-        task.place = b""
+        task.place = b""  # The task's sort key depends on its priority, and must be recomputed.
     if task.terms is not None and (task.terms.lane or task.terms.limits):
         join_line(state, task)
 
@@ -234,6 +244,7 @@ def _drop_outdated(state: State, hold: Hold, successor: Task) -> None:
     """Cancels the key's holder if it awaits a retry, because the successor has newer arguments."""
     holder = state.tasks.load(hold.holder)
     assert holder is not None, "a key without its task"
+    # A waiting task that has a token has run before, so it awaits a retry.
     if is_waiting(holder) and holder.token and not must_stay(state, holder, successor):
         cancel_waiting(state, holder, REPLACED_BY + shown(successor.id))
 

@@ -94,12 +94,15 @@ def enqueue(state: State, command: Enqueue) -> BatchReply | Refusal:
     for fields in members:
         draft = Draft(fields)
         raw_terms = fields[_TERMS_INDEX] if len(fields) > _TERMS_INDEX else {}
+        # Only a submit with an idempotency key has a fingerprint, which is a hash of its content.
         fingerprint = b""
         if FINGERPRINT in raw_terms:
             fingerprint = repeats.take_fingerprint(state, draft, raw_terms)
         tasks.append((draft, raw_terms))
         fingerprints.append(fingerprint)
 
+    # An atomic batch is checked in advance. A single task is not, because its own refusal can serve
+    # as the refusal of the command.
     is_batch = len(tasks) > 1
     if command.atomic and is_batch:
         refusal = _why_not_all(state, tasks, fingerprints)
@@ -116,6 +119,7 @@ def enqueue(state: State, command: Enqueue) -> BatchReply | Refusal:
         only_answer = answers[0]
         if isinstance(only_answer, Refusal):
             return only_answer
+    # Each item of the reply is the pair [succeeded, answer].
     return BatchReply([[type(answer) is Enqueued, answer] for answer in answers])
 
 
@@ -152,6 +156,7 @@ def enqueue_one(
     new = draft.task
     task_id = new.id
     if task_id and state.tasks.knows(task_id):
+        # This is a repeated submit, so give the same answer as the first time.
         joined_id = repeats.joined_by(state, task_id)
         return Enqueued(joined_id or task_id, joined=bool(joined_id))
     terms = _attach_terms(state, draft, raw_terms)
@@ -160,6 +165,7 @@ def enqueue_one(
     key = key_in(new.queue, terms.unique) if terms.unique else b""
     hold: Hold | None = None
     if key:
+        # The rules of older versions let a submit join a task whose TTL has passed.
         is_legacy = state.lacks(levels.JOIN_ONLY_LIVING)
         hold = find_hold(state, key) if is_legacy else unexpired_hold(state, key)
     if hold is not None and new.parent:
@@ -170,7 +176,8 @@ def enqueue_one(
             return answer
 
     refusal = None
-    if needs_room and not new.parent:  # For a child, the parent has already checked the capacity.
+    # A workflow has already checked the capacity for the child tasks that it submits.
+    if needs_room and not new.parent:
         replaced: Task | None = None
         if hold and terms.on_conflict == REPLACE:
             replaced = newest_waiting(state, hold)
@@ -200,6 +207,7 @@ def _add_with_taken_key(
 ) -> None:
     """Adds a task in place of its key's waiting tasks, or as the successor of the key's holder."""
     remaining = _displace(state, draft, key, hold)
+    # `kept_until` is set only if the holder has completed. There is then no task to wait for.
     if remaining is not None and not remaining.kept_until:
         _add_successor(state, draft, key, remaining)
         if replaces:
@@ -212,9 +220,12 @@ def _add_with_taken_key(
 def _attach_terms(state: State, draft: Draft, raw_terms: dict[str, str]) -> Terms | Refusal:
     """Parses the terms, attaches them to the draft's task, and validates the task."""
     try:
+        # SUBMITTER identifies the running task that sends the submit. PAST_CAPS asks to exceed the
+        # queue's cap on waiting tasks. Both concern only the submit, and are not stored with the
+        # task.
         if SUBMITTER in raw_terms and state.runs(levels.JOIN_ONLY_LIVING):
             raw_terms = dict(raw_terms)
-            read_tokens(raw_terms.pop(SUBMITTER))  # Only validates. This term is not stored.
+            read_tokens(raw_terms.pop(SUBMITTER))  # Raises ValueError if the term is malformed.
         if PAST_CAPS in raw_terms and state.runs(levels.CAPS):
             raw_terms = dict(raw_terms)
             wants_exemption = raw_terms.pop(PAST_CAPS) == "1"
@@ -233,6 +244,7 @@ def _attach_terms(state: State, draft: Draft, raw_terms: dict[str, str]) -> Term
         refusal = why_no_slot(state, task.parent, task.queue, terms)
         if refusal is not None:
             return refusal
+    # The check of an atomic batch may have attached the terms already.
     if task.terms is None and terms != NO_TERMS:
         task.terms = terms
         task.head_size += terms_size(terms)
@@ -306,7 +318,7 @@ def _why_not_all(
     existing = state.queues.by_name
     new_queues = [name for name in queues if name not in existing]
     if len(existing) + len(new_queues) > QUEUE_COUNT_MAX:
-        # Spare queues are deleted when a new queue needs their place.
+        # Spare (unused) queues do not count, because they are deleted to make space for new ones.
         in_use = {name for name, queue in existing.items() if not queue.is_spare}
         if len(in_use | queues) > QUEUE_COUNT_MAX:
             return refuse(ErrorCode.TOO_MANY_QUEUES, f"the limit is {QUEUE_COUNT_MAX} queues")
@@ -374,8 +386,8 @@ def _resolve_conflict(
             return refusal
     else:
         extend_ttl(state, key, hold, draft)
-    # A schedule's submit is remembered only briefly, so that a later backfill can still create a
-    # task for the same due time.
+    # `DUE_HEADER` marks a submit from a schedule. Its id is remembered only briefly. Otherwise, a
+    # later backfill of the same due time would be taken for a repeat, and create no task.
     repeats.keep_joined(state, new.id, hold.newest, briefly=DUE_HEADER in new.headers)
     return Enqueued(hold.newest, joined=True)
 
@@ -398,7 +410,10 @@ def _displace(state: State, draft: Draft, key: bytes, hold: Hold | None) -> Hold
 
 
 def _roll_back_holder(state: State, hold: Hold) -> None:
-    """Cancels the key's holder if it is a workflow with pending compensations, which then run."""
+    """Cancels the key's holder if it is a workflow with pending compensations.
+
+    The cancellation makes the workflow run those compensations.
+    """
     if not state.step_counts.is_used:
         return  # The cluster has no workflows.
     holder = state.tasks.load(hold.holder)
@@ -427,6 +442,7 @@ def _add_successor(state: State, draft: Draft, key: bytes, hold: Hold) -> None:
     if state.runs(levels.SUCCESSOR_REPLACES_RETRY):
         replaces = terms.on_conflict == REPLACE or bool(terms.debounce_ms)
         holder_is_running = hold.holder in state.leases.by_task
+        # `keeps_holder` says whether a failed holder is still retried before its successor runs.
         new_hold = new_hold._replace(
             keeps_holder=not (replaces and holder_is_running),
             holder_since_ms=hold.since_ms,

@@ -6,6 +6,9 @@ core calls when a task changes state. `live/feature.py` documents each field.
 A task's *terms* are its options for flow control, such as a lane (tenant), limits or a unique key.
 A task with a lane or limits belongs to a *line*, which groups the tasks that have the same options.
 A *scope* is the pattern of queue names to which an API key is limited.
+
+A running task occupies a *slot* of capacity in its lane and limits. With the option `until_end`,
+the task also keeps that slot between its runs.
 """
 
 from __future__ import annotations
@@ -35,6 +38,8 @@ def _watches_all(state: State) -> bool:
     Such tasks matter once they compete with lanes, can be held back, or wait for other tasks.
     """
     memory = state.memory(Flow)
+    # In order: lines exist, an operator has blocked tasks, a running task waits for another task,
+    # or workflow storage is full.
     return bool(memory.bands or memory.blocks or memory.waits.count or memory.name_share)
 
 
@@ -51,7 +56,7 @@ def _started(state: State, task: Task) -> None:
 
 
 def _stopped(state: State, task: Task) -> None:
-    """Frees a run's capacity and forgets its waits. A task with `until_end` keeps the capacity."""
+    """Frees a run's slot unless the task has `until_end`, and forgets which tasks it awaited."""
     traffic.count_run(state, task, step=-1)
     waits = state.memory(Flow).waits
     if waits.count:
@@ -75,6 +80,7 @@ def _ended(state: State, task: Task) -> None:
         traffic.quit_line(state, task)
     terms = task.terms
     if terms is not None:
+        # A workflow that has died with compensations pending keeps its key until an operator acts.
         if terms.unique and not task.is_dead_with_undos:
             unique.free_key(state, task, terms)
         if terms.notify:
@@ -121,12 +127,13 @@ def _settle(state: State) -> None:
     if state.step_counts.is_used:
         rules.update_held_workflows(state)
     if memory.opened or memory.readied:
-        # The leader retries the waiting claims of these queues.
+        # Report the queues and limits in which tasks may now start. The leader then retries the
+        # workers' claims that are waiting for such tasks.
         state.readied |= memory.readied
         state.opened = memory.opened
         memory.opened = {}
         memory.readied = set()
-    memory.keepers_from.clear()
+    memory.keepers_from.clear()  # This cache is valid for only one log entry.
     memory.records.save()
 
 
@@ -197,8 +204,8 @@ FLOW = Feature(
         flow.ListLanes: questions.list_lanes,
         flow.ListBlocks: questions.list_blocks,
     },
-    # `Enqueue` and `RetryAfter` are checked like other submits and outcomes. Weights and blocks
-    # affect all queues, so limited API keys may not change them.
+    # The node checks `Enqueue` and `RetryAfter` like other submits and outcomes. The commands for
+    # weights and blocks affect all queues. They have no entry, which forbids them to limited keys.
     scope_rules={
         flow.PauseRun: _check_pause_run,
         flow.NoteWait: _check_note_wait,

@@ -3,8 +3,9 @@
 A cluster follows these rules until an upgrade raises its feature level. They differ from the
 current rules in `unique.py` and `debounce.py` in two ways:
 
-- A submit *joins* the existing task: it returns that task's id and creates nothing. Here, that
-  happens even if the task has outlived its TTL, is being cancelled, or is itself the submitter.
+- A submit can *join* the existing task, which means returning that task's id and creating nothing.
+  The older rules allow this even if the task has outlived its TTL, is being cancelled, or has sent
+  the submit itself.
 - A debounce changes only the payload, headers and due time of the waiting task.
 """
 
@@ -48,7 +49,8 @@ def _renew(state: State, key: bytes, hold: Hold, task: Task, draft: Draft) -> Re
     """Debounces a waiting task: gives it the draft's payload and headers, and postpones it."""
     new = draft.task
     terms = draft.task.terms or NO_TERMS
-    # The task keeps its own options (`terms`), so count their size instead of the draft's.
+    # `head_size` is the size of the metadata, including the options (`terms`). The task takes the
+    # draft's headers but keeps its own options.
     head_size = new.head_size - terms_size(terms) + terms_size(task.terms or NO_TERMS)
     growth = new.payload_size + head_size - task.payload_size - task.head_size
     if growth > 0:

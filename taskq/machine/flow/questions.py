@@ -6,6 +6,9 @@ A *limit* is a named bound on rate and concurrency. A *lane* is one tenant of a 
 an operator's rule that stops tasks from starting. Tasks with the same queue, priority, lane, name
 and limits wait in one *line*, so they all wait for the same reason. A *scope* is the pattern of
 queue names to which the caller's API key is limited, or None if the key is not limited.
+
+A task with the option `until_end` *keeps its slot*: it counts against its lane and limits even
+between its runs. A new workflow is *held* if it must wait because workflow storage is full.
 """
 
 from __future__ import annotations
@@ -53,6 +56,7 @@ _DEADLOCK_SIZE_MAX = 2_000
 def why_waiting(state: State, task: Task) -> Cause | None:
     """Returns why flow control prevents a task from starting, or None if it does not."""
     if task.state != READY:
+        # The task may be waiting for an earlier task that has the same unique key.
         holder = holder_before(state, task)
         if not holder:
             return None
@@ -95,6 +99,7 @@ def _first_in_order(line: Line) -> list[bytes]:
     first = line.lane.first
     if first is None or not line.is_out_of_turn:
         return []
+    # Each item of `front` is a ready task's sort key, followed by its id.
     task_id = first.front[0][PLACE_SIZE:]
     return [task_id]
 
@@ -110,6 +115,7 @@ def fronts_of(state: State, queue: str) -> list[bytes]:
 
     Each item is the task's sort key followed by its id.
     """
+    # A band contains the lines of one priority.
     bands = state.memory(Flow).bands.get(queue, {}).values()
     lines = (line for band in bands for line in band.waiting)
     return [line.front[0] for line in islice(lines, _LINES_SEEN)]
@@ -123,6 +129,7 @@ def _line_cause(state: State, line: Line) -> Cause | None:
     for limit in line.kind.limits:
         if line.kind.room_of(limit) <= 0:
             cause = cause or _limit_cause(state, limit)
+    # Tasks that already have their slots are not subject to the lane's bounds below.
     if cause is not None or line.keeps_slots:
         return cause
     if 0 < line.concurrency <= line.lane.running:
@@ -154,7 +161,8 @@ def _used_up(state: State, rate: Rate, code: WaitCode, held_by: str) -> Cause:
 def _reservation_cause(state: State, line: Line) -> Cause | None:
     """Returns a cause if the capacity that a line needs is reserved for another line.
 
-    The caller has ruled out all other causes.
+    Capacity is reserved for lines that would otherwise starve. The caller has ruled out all other
+    causes, so any remaining lack of capacity is due to a reservation.
     """
     for limit in line.kind.limits:
         if line.kind.room_of(limit) <= 0:
@@ -218,6 +226,7 @@ def list_limits(state: State, question: ListLimits, scope: KeyScope | None) -> L
     candidates = _names_after(flow.limit_names, _cursor_text(question.after))
     if scope is not None:
         candidates = filter(scope.covers, candidates)
+    # Fetch one extra item to find out whether there is another page.
     names = list(islice(candidates, question.limit + 1))
     views = [_limit_view(state, flow.limits[name]) for name in names[: question.limit]]
     if len(names) <= question.limit:
@@ -251,6 +260,7 @@ def list_lanes(state: State, question: ListLanes, scope: KeyScope | None) -> Lan
 
     Lanes that have a weight but no tasks belong to no queue, and are listed first.
     """
+    # Fetch one extra item to find out whether there is another page.
     views = list(islice(_lane_views(state, question, scope), question.limit + 1))
     if len(views) <= question.limit:
         return LanePage(views, None)
@@ -262,6 +272,7 @@ def _lane_views(state: State, question: ListLanes, scope: KeyScope | None) -> It
     """Yields the lanes after the cursor that match the query and the scope."""
     flow = state.memory(Flow)
     after_queue, _, after_lane = _cursor_text(question.after).partition("/")
+    # Lanes without a queue appear only in an unfiltered listing, before the first queue.
     if scope is None and question.queue is None and not after_queue:
         weighted = _names_after(flow.weighted_names, after_lane)
         # Skip the lanes that have tasks. They are listed under their queues below.
@@ -284,6 +295,7 @@ def _lane_views(state: State, question: ListLanes, scope: KeyScope | None) -> It
 
 
 def _lane_view(state: State, queue: str, name: str, lane: Lane) -> LaneView:
+    # Ignore the lines that only wait for an earlier task in another line of this lane.
     causes = [
         _line_cause(state, line) for line in lane.lines if line.ready and not line.is_out_of_turn
     ]
@@ -332,9 +344,10 @@ def _blocked_count(flow: Flow, task_name: str, lane_name: str) -> int:
 
 
 class _Dependency(NamedTuple):
-    """A node of the wait graph is stuck if at least `threshold` of the nodes in `others` are.
+    """Lists what one node of the wait graph waits for. The graph is used to detect deadlocks.
 
-    A node is a task id, or a *resource*: a lane or limit, paired with its concurrency.
+    A node is a task id, or a *resource*: a lane or limit, paired with its concurrency. The node is
+    stuck if at least `threshold` of the nodes in `others` are stuck.
     """
 
     threshold: int
@@ -342,7 +355,7 @@ class _Dependency(NamedTuple):
 
 
 def deadlocked(state: State, tasks: list[Task]) -> set[bytes]:
-    """Returns the ids of the given tasks that a running task waits for, but that are stuck.
+    """Returns the ids of those `tasks` that are both stuck and awaited by a running task.
 
     - A running task is stuck if it waits for a stuck task.
     - A waiting task is stuck if it needs a stuck lane or limit, or if it must follow a stuck task.
@@ -390,7 +403,10 @@ def _add_to_graph(state: State, graph: dict[Hashable, _Dependency], first: bytes
 
 
 def _full_resources(state: State, task: Task) -> Iterator[tuple[tuple[Hashable, int], set[int]]]:
-    """Yields each resource of a task that is filled by waiting runs, with their lease tokens."""
+    """Yields the task's resources that are filled by running tasks which wait for other tasks.
+
+    Each resource comes with the lease tokens of those running tasks.
+    """
     if task.line and not keeps_slot(state, task):
         line = state.memory(Flow).lines[task.line]
         resources: list[tuple[Lane | RunLimit, int]] = [(line.lane, line.concurrency)]
@@ -411,10 +427,11 @@ def _stuck_among(graph: dict[Hashable, _Dependency]) -> set[Hashable]:
         surplus[node] = len(dependency.others) - dependency.threshold
         for other in dependency.others:
             dependents[other].append(node)
+    # A node outside the graph has ended or was not examined, and counts as free.
     freed = [node for node in dependents if node not in graph or surplus[node] < 0]
     while freed:
         for dependent in dependents[freed.pop()]:
             surplus[dependent] -= 1
-            if surplus[dependent] == -1:
+            if surplus[dependent] == -1:  # The node has just become free.
                 freed.append(dependent)
     return {node for node, count in surplus.items() if count >= 0}

@@ -1,8 +1,8 @@
 """Recognises repeated submits in the cases where the task's own record is not enough.
 
 A client repeats a submit with the same id if the answer was lost. The store `forgotten_ids`
-remembers ids that have no task, for a time called the *repeat window*. Each id can have a *note*.
-This module stores two kinds of notes:
+remembers ids that have no task, for a time called the *repeat window*. It can keep a few bytes with
+each id, called a *note*. This module stores two kinds of notes:
 
 - A submit may *join* an existing task that has the same unique key. The note of the submit's id is
   then the id of that task.
@@ -27,7 +27,8 @@ from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.store.task import COMPLETED, ENDED_STATES, RECORD_SIZE, Draft, Task
 from taskq.messages.keyed_ids import ANOTHER_BODY, FINGERPRINT, FINGERPRINT_SIZE, keyed_id
 
-# Takes the place of a queue name when the id of a receipt is derived. No queue has this name.
+# `keyed_id` derives a new id from a queue name and an id. Receipts use this invalid queue name, so
+# that their ids never collide with the ids of tasks.
 _RECEIPTS: Final = "/receipts"
 
 # The longest interval between two checks, six hours. A note may outlive its task by this much.
@@ -61,8 +62,9 @@ def task_of_submit(state: State, task_id: bytes) -> Task | None:
 def take_fingerprint(state: State, draft: Draft, raw_terms: dict[str, str]) -> bytes:
     """Removes the fingerprint from a submit's options, and returns it.
 
-    This also gives the task a new id, which is derived from the submitted id and the queue. Tasks
-    from before feature level 3 have the submitted id. If the queue has such a task, that id stays.
+    This also gives the task a new id, which is derived from the submitted id and the queue. Before
+    feature level 3, tasks were stored under the submitted id itself. If the queue still has a task
+    under that id, the id is left unchanged, so that the repeat is recognised.
 
     If the fingerprint is invalid, this returns empty bytes and leaves the options unchanged. The
     submit is then refused for having an unknown option.
@@ -85,9 +87,9 @@ def take_fingerprint(state: State, draft: Draft, raw_terms: dict[str, str]) -> b
 def why_no_repeat(state: State, draft: Draft, fingerprint: bytes) -> Refusal | None:
     """Returns a refusal if the submit's id, which is known, was used for a different request."""
     note = state.tasks.forgotten_ids.note_of(keyed_id(_RECEIPTS, draft.task.id))
-    stored = note[ID_SIZE : _timestamp_offset(note)]
-    if stored:
-        if stored == fingerprint:
+    stored_fingerprint = note[ID_SIZE : _timestamp_offset(note)]
+    if stored_fingerprint:
+        if stored_fingerprint == fingerprint:
             return None
     elif _may_be_the_same(state, draft):
         return None
@@ -131,10 +133,12 @@ def keep_longer(state: State, task_id: bytes) -> bool:
     note = state.tasks.forgotten_ids.note_of(task_id)
     if not note or note[ID_SIZE:] == _BRIEF:
         return False
-    if note.startswith(task_id):  # This is the receipt of a signal, not of a submit.
+    # Signals to workflows leave notes in the same store. Such a note begins with its own id.
+    if note.startswith(task_id):
         return False
     records = state.memory(Flow).records
     joined = note[:ID_SIZE]
+    # `since` is empty until the note's first extension. `joined_count` counts the extended notes.
     since = note[_timestamp_offset(note) :]
     if not _is_needed(state, joined):
         if since:
@@ -151,14 +155,15 @@ def keep_longer(state: State, task_id: bytes) -> bool:
 def schedule_check(state: State, task_id: bytes, since_ms: int) -> None:
     """Schedules the next check of an id. The interval grows with the time since `since_ms`."""
     interval_ms = min(state.elapsed - since_ms, _CHECK_INTERVAL_MS_MAX)
+    # The extra millisecond ensures that the next check is always in the future.
     state.tasks.forgotten_ids.due.add(state.window_end(state.elapsed + interval_ms + 1), task_id)
 
 
 def _is_needed(state: State, joined: bytes) -> bool:
     """Returns whether the notes that refer to the task `joined` should be kept.
 
-    They are always kept until one repeat window after the task has ended. After that, they are kept
-    only while all extended notes together fit into the size limit of retention.
+    The notes are always kept until one repeat window after the task has ended. After that, they are
+    kept only while all extended notes together are smaller than `retention_size_max`.
     """
     task = state.tasks.load(joined)
     if task is None:

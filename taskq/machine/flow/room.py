@@ -37,7 +37,7 @@ def why_no_room(state: State, draft: Draft, replaced: Task | None) -> Refusal | 
     new = draft.task
     lane = _lane_of(draft.task)
     refusal = None
-    if not draft.is_past_caps:  # Otherwise, the task is exempt from caps.
+    if not draft.is_past_caps:  # `is_past_caps` exempts a task from caps.
         if replaced is None:
             refusal = refuse_at_cap(state, new.queue, count=1)
         if lane and (replaced is None or _lane_of(replaced) != lane):
@@ -81,8 +81,9 @@ class Bound(NamedTuple):
 def exceeded_bound(state: State, children: list[NewTask]) -> Bound | None:
     """Returns an exceeded bound that applies to any of a workflow's children, or None.
 
-    A bound that is exactly full refuses ordinary submits, but still accepts children. Children
-    are therefore the first to get capacity that becomes free.
+    The children themselves are not counted. A bound that is exactly full therefore accepts
+    children, although it refuses ordinary submits. As a backlog shrinks, children are accepted
+    first.
     """
     bounds: set[Bound] = set()
     for child in children:
@@ -90,6 +91,7 @@ def exceeded_bound(state: State, children: list[NewTask]) -> Bound | None:
         bounds.add(Bound(is_for_delayed=is_far(state, child.delay_ms, child.run_at_wall_ms)))
     # A child in a lane is also subject to the cap of its queue.
     bounds |= {Bound(bound.queue) for bound in bounds if bound.lane}
+    # The reverse order checks a lane before its queue, and the cluster last.
     for bound in sorted(bounds, reverse=True):
         if why_exceeded(state, bound):
             return bound
@@ -125,15 +127,17 @@ def _why_lane_capped(state: State, queue: str, name: str, count: int) -> Refusal
     cap = stored_queue.lane_max_waiting
     flow = state.memory(Flow)
     lane = flow.find_lane(queue, name)
-    # A lane's tasks are grouped in lines. Running tasks and workflows in progress do not count.
-    # A suspended workflow is either in no line, or in a line with `keeps_slots`.
+    # Add the lane's waiting tasks to `count`. They are stored in groups called lines. Tasks in
+    # progress do not count: running tasks, resumed workflows (`woken`), and tasks that occupy
+    # capacity between two runs (`keeps_slots`).
     lines = [] if lane is None else lane.lines
     for line in lines:
         if line.keeps_slots:
             continue
         count += line.tasks - line.running - line.woken
         if line.name.is_held and flow.name_share:
-            count -= line.ready  # These new workflows are held back by `steps_max_bytes`.
+            # New workflows do not count while they wait because workflow storage is full.
+            count -= line.ready
     if count <= cap:
         return None
     text = lane_cap_text(name, queue, cap)

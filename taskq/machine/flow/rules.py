@@ -44,7 +44,8 @@ from taskq.messages.flow import (
 from taskq.results import Done, OutcomeReply
 from taskq.text.waiting_text import block_words
 
-# While `steps_max_bytes` is exceeded, a quarter of it is divided among the workflow names.
+# The setting `steps_max_bytes` limits the storage of workflows. While it is exceeded, each workflow
+# name gets an equal allowance. The allowances add up to the setting divided by this number.
 _SHARES_DIVISOR = 4
 
 
@@ -61,7 +62,8 @@ def put_limit(state: State, command: PutLimit) -> Done | Refusal:
         insort(flow.limit_names, limit.name)
     has_same_period = limit.rate and command.rate and limit.period_ms == command.period_ms
     if not has_same_period and state.runs(levels.CLAIMS_AHEAD):
-        # Earlier runs may not have been counted in this rate, so `_take_back` must skip them.
+        # Runs up to the latest lease token may not have been counted against the new rate. If a
+        # worker returns such a task unstarted, its start must not be refunded.
         limit.since_token = state.token
     limit.rate = command.rate
     limit.period_ms = command.period_ms
@@ -76,7 +78,8 @@ def delete_limit(state: State, command: DeleteLimit) -> Done | Refusal:
     limit = flow.find_limit(command.name)
     if limit is None:
         return _no_limit(command.name)
-    # Tasks may still refer to the object. Reset its stored fields, as a restart of the node would.
+    # The object stays in memory while tasks name the limit. Reset it to a limit without bounds,
+    # which is also what a restarted node would create for those tasks.
     empty_record = RunLimit(command.name).encode()
     limit.decode(unpack(empty_record))
     flow.review(limit)
@@ -120,7 +123,7 @@ def pause_run(state: State, command: PauseRun) -> OutcomeReply | Refusal:
 
 
 def return_tasks(state: State, command: ReturnTasks) -> Done:
-    """Releases tasks that a worker claimed but never started, and refunds their starts."""
+    """Releases tasks that a worker claimed but never ran, so that they count against no rate."""
     for token in command.tokens:
         lease = state.leases.by_token.get(token)
         if lease is None or lease.worker_id != command.worker_id:
@@ -128,6 +131,7 @@ def return_tasks(state: State, command: ReturnTasks) -> Done:
         task = state.leases.task_of(lease)
         if task.line:
             _take_back(state, state.memory(Flow).lines[task.line], token, lease.claim.started_ms)
+        # A task with `until_end` normally keeps its capacity after a run. Exempt this task.
         state.memory(Flow).returned_token = token
         release_run(state, task, lease, 0)  # No delay. This also saves and reranks the lane.
     return Done()
@@ -160,9 +164,12 @@ def note_wait(state: State, command: NoteWait) -> Done | Refusal:
             if not command.waits:
                 waits.remove(token, task_id)
         elif command.waits and lease and awaited and awaited.state < COMPLETED:
+            # If the awaited task is a workflow that waits for free storage, let it start anyway.
             release_held(state, awaited)
             run_line = state.leases.task_of(lease).line
-            # If the run occupies a lane or limit, the awaited task may use reserved capacity.
+            # Capacity can be reserved for a starved line, which may be waiting for this very run to
+            # end. To avoid a deadlock, the awaited task's line may use reserved capacity. That is
+            # unnecessary if the run is in no line, and so occupies no lane or limit.
             privileged_line = awaited.line if run_line else 0
             waits.add(token, task_id, run_line, privileged_line)
     return Done()
@@ -170,10 +177,10 @@ def note_wait(state: State, command: NoteWait) -> Done | Refusal:
 
 def rates_due(state: State) -> int:
     """Returns the cluster time at which the next limit or lane rate reopens, or `NEVER`."""
-    rank = state.memory(Flow).rates_due.first()
-    if rank == OUT:
+    sort_key = state.memory(Flow).rates_due.first()
+    if sort_key == OUT:
         return NEVER
-    return rank >> NUMBER_BITS  # The high bits of the rank are the time.
+    return sort_key >> NUMBER_BITS  # The high bits of the sort key are the time.
 
 
 def open_rates(state: State, count_max: int) -> int:
@@ -305,13 +312,13 @@ def update_held_workflows(state: State) -> None:
     if share:
         flow.records.add(HOLDS, partial(pack, share))
     flow.name_share = share
-    state.watches_all = True
+    state.watches_all = True  # Any task may be a new workflow, so flow control must see them all.
     for name in sorted(flow.held_names):
         follow_name(flow, name)
 
 
 def follow_name(flow: Flow, name: str, queue: str = "") -> None:
-    """Calls `Flow.follow_name`, and ends the reservations of the lines that are now held back."""
+    """Updates whether tasks with this name may start. If not, frees their reserved capacity."""
     for kinds in flow.follow_name(name, queue):
         if not kinds.barrier.is_open:
             for line in list(kinds.reserved):

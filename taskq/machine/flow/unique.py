@@ -6,8 +6,8 @@ over, the key is *kept* for the rest of that time.
 A submit whose key is taken has three ways to succeed:
 
 - It *joins* the existing task: it returns that task's id, and creates nothing.
-- It creates a *successor*. This task is scheduled without a due time, and gets the key and its due
-  time when the holder ends. A key has at most one successor.
+- It creates a *successor*, which is a task that waits for the key's holder to end. Only then does
+  the successor get the key and a due time. A key has at most one successor.
 - It creates a new task, which takes the key at once.
 
 The outcome depends on the submit's options (its *terms*), and on the key's newest task:
@@ -20,11 +20,13 @@ The outcome depends on the submit's options (its *terms*), and on the key's newe
 
 (1) The waiting task is cancelled.
 (2) If the running task fails, it is cancelled instead of being retried.
-(3) It is being cancelled, is rolling back, or is itself the submitter.
+(3) The task is being cancelled, is rolling back, or has sent the submit itself.
 
-A workflow counts as running from its first step on, even if it has died with compensations pending.
-Only `replace` cancels such a workflow, and only if it has compensations pending. A workflow's child
-whose key is taken is always refused.
+A workflow counts as running from its first step on. It may declare *compensations*, which undo its
+steps when it rolls back. While compensations are pending, even a dead workflow keeps its key, and a
+submit with `replace` cancels the workflow.
+
+If a workflow submits a child task whose key is taken, the child is always refused.
 
 A *feature level* is a version of the rules that all nodes follow. `legacy.py` has the older rules
 of level 2.
@@ -184,7 +186,7 @@ def take_key(state: State, key: bytes, task_id: bytes) -> None:
     else:
         assert old.kept_until, "two tasks of one key"
         flow.kept_keys.remove(old.kept_until, key)
-        flow.records.count -= 1  # The expiry time was a record of its own.
+        flow.records.count -= 1  # The entry in `kept_keys` counted as a separate record.
         save_hold(state, key, new)
 
 
@@ -213,9 +215,11 @@ def free_key(state: State, task: Task, terms: Terms) -> None:
     assert hold is not None, "a task without its key"
     kept_until = hold.since_ms + terms.unique_for_ms
     if hold.successor == task.id:
+        # The successor has ended before the holder, so restore the holder's original record.
         since_ms = hold.holder_since_ms or hold.since_ms
         save_hold(state, key, Hold(hold.holder, since_ms, wanted_until=hold.wanted_until))
     elif hold.successor:
+        # The holder has ended, and its successor takes over the key.
         successor = state.tasks.load(hold.successor)
         assert successor is not None, "a key without its successor"
         set_due(state, successor, hold.due_clock, hold.due_ms)
@@ -244,7 +248,8 @@ def forget_holder(state: State, task: Task) -> None:
 def drop_kept_keys(state: State, count_max: int) -> int:
     """Deletes up to `count_max` kept keys that have expired, and returns their number.
 
-    The rates of idle lanes are stored in the same way (`lines/rates.py`), and also expire here.
+    `kept_keys` also contains the rate counters of idle tenants (`lines/rates.py`), so this function
+    deletes those too.
     """
     flow = state.memory(Flow)
     if flow.kept_keys.next() > state.elapsed:
@@ -253,6 +258,7 @@ def drop_kept_keys(state: State, count_max: int) -> int:
     for due in expired:
         state.view.delete(KEY + due.rest)
     flow.records.count -= 2 * len(expired)  # Each record and its expiry time.
+    # Store the position at which the next scan of `kept_keys` begins.
     flow.records.keys_low = flow.kept_keys.low
     return len(expired)
 
@@ -263,6 +269,7 @@ def is_unjoinable(state: State, hold: Hold, raw_terms: dict[str, str]) -> bool:
     Such a task will not do the submitted work. The submit therefore neither joins it, nor is
     refused because of it.
     """
+    # Only workflows have these flags, so skip the lookup if the cluster has no workflows.
     if state.step_counts.is_used and not hold.kept_until:
         task = state.tasks.load(hold.newest)
         if task is not None and task.steps & (CANCEL_STORED | ROLLS_BACK):
@@ -289,6 +296,7 @@ def extend_ttl(state: State, key: bytes, hold: Hold, draft: Draft) -> None:
         # A running task cannot be changed, so `after_run` applies the extension later.
         save_hold(state, key, hold._replace(wanted_until=max(until, hold.wanted_until)))
         return
+    # `ttl_deadline` is 0 while the TTL is not counting down.
     current_deadline = task.ttl_deadline or (state.elapsed + task.ttl_left)
     if until > current_deadline:
         ttl_ms = NO_TTL if until == NEVER else until - state.elapsed

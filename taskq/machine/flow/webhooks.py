@@ -52,14 +52,14 @@ def keep_webhook_queue(state: State) -> Refusal | None:
     if isinstance(queue, Refusal):
         return queue
     if not queue.lease_ms:
-        # A queue with an explicit setting is never deleted to make space for other queues.
+        # Give the queue an explicit setting. That protects it from being deleted as unused.
         queue.lease_ms = LEASE_MS_DEFAULT
         queue.touch()
     return None
 
 
 def note_end(state: State, task: Task, url: str) -> None:
-    """Prepares the notice for a task that has just ended. `submit_notices` submits it later."""
+    """Prepares the webhook's message (a notice) for an ended task. `submit_notices` submits it."""
     notice = {
         "url": url,
         "task_id": shown(task.id),
@@ -114,6 +114,7 @@ def _add_to_lane(state: State, draft: Draft, queue: Queue, receiver: str) -> Non
     task = draft.task
     lane_name = receiver
     lane = flow.find_lane(WEBHOOK_QUEUE, lane_name)
+    # A lane's tasks are stored in groups called lines. In this queue, each lane has one line.
     if lane is None and len(flow.lines_of.get(WEBHOOK_QUEUE, {})) >= RECEIVER_COUNT_MAX:
         lane_name = OTHER_RECEIVERS
         lane = flow.find_lane(WEBHOOK_QUEUE, lane_name)

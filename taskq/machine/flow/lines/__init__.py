@@ -32,9 +32,9 @@ gate opens again when the run ends.
 These invariants hold between any two commands:
 
 - Whatever holds back one ready task of a line holds back all of them.
-- A line has a rank only while its lane allows its first task to start. Limits and blocked task
-  names do not affect ranks, because each may concern thousands of lines. The search checks them as
-  it descends the tree.
+- A line has a rank only while its lane allows its first task to start. A full limit or a blocked
+  task name does not change the ranks of lines, because thousands of lines might need updating.
+  Instead, a claim checks limits and names as it descends the tree.
 - No two lines have the same rank, because places are unique. The choice of the next task is
   therefore the same after a restart, although memory is then filled in a different order.
 - A used-up rate reopens only when a log entry is applied, so all replicas see it reopen at the same

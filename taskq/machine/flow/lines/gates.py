@@ -1,4 +1,4 @@
-"""The search tree in which a claim finds the first tasks that no limit or block holds back.
+"""The search tree that finds the next task for a worker's claim, skipping tasks that cannot start.
 
     root --- gate (a limit) --- gate (a second limit) --- kinds
 
@@ -151,6 +151,7 @@ class Gate:
             if rank == OUT:
                 return None
             node = self.children.at[rank]
+            # A gate has the rank of its first child, so the same rank leads all the way down.
             while isinstance(node, Gate) and node.barrier.is_open:
                 node = node.children.at[rank]
             barrier: Barrier = node.barrier
@@ -201,7 +202,7 @@ class Ranking(Generic[Item]):
             self.at[new] = item
             heappush(self._heap, new)
             if len(self._heap) > 2 * len(self.at) + _STALE_RANKS_MARGIN:
-                self._heap = sorted(self.at)
+                self._heap = sorted(self.at)  # A sorted list is a valid heap.
 
     def first(self) -> int:
         """Returns the lowest rank, or `OUT` if the ranking is empty."""

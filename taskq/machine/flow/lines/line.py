@@ -77,7 +77,8 @@ class Lane:
         self.weight = weight  # The lane's working time is divided by its weight.
         self.running = 0  # The slots in use, including those that are kept between runs.
         self.kept = 0  # The part of `running` that belongs to lines with `keeps_slots`.
-        # Among the lines with `is_ordered`, the line whose first task has been ready longest.
+        # Some lines must start their tasks strictly in order (`Line.is_ordered`). Among those, this
+        # is the line whose first task has been ready longest.
         self.first: Line | None = None
         self.lines: list[Line] = []  # The lane's lines of all priorities.
         self.reserved_by: Line | None = None  # The line that has a reservation in this lane.
@@ -109,8 +110,8 @@ class Band:
         # exists.
         self.shares: dict[str, Share] = {}
         self.kinds: dict[KindName, Kind] = {}
-        # The roots of two search trees. Lines without a lane have a separate tree, because their
-        # tasks must stay in order with the queue's tasks that are in no line.
+        # The roots of two search trees. Lines without a lane have a separate tree. Their tasks are
+        # served in queue order together with ordinary tasks, which have no lane, limit or line.
         self.with_lane = Gate(queue, Barrier(), parent=None)
         self.without_lane = Gate(queue, Barrier(), parent=None)
         # Rivals are lanes that compete for the same full limits (see `traffic._by_weight`). This
@@ -136,8 +137,11 @@ class Band:
 class KindsOfName:
     """The state shared by all kinds that have the same task name, across queues.
 
-    The barrier is closed while an operator blocks the name. Kinds of held lines have a separate
-    object in each queue. Its barrier is also closed while the workflows must wait.
+    A `Barrier` is a switch that hides kinds from claims while it is closed. This object's barrier
+    is closed while an operator blocks the name.
+
+    The kinds of held lines use a separate `KindsOfName` for each queue. There, the barrier is also
+    closed while the new workflows must wait.
     """
 
     def __init__(self) -> None:
@@ -164,6 +168,7 @@ class Kind:
         self.lines: Ranking[Line] = Ranking()  # The lines whose lanes have capacity.
         self.rank = OUT  # The rank among the children of `gate`.
         sorted_limits = sorted(limits, key=_most_shared_first)
+        # A limit has three barriers, because it can be open for some kinds and closed for others.
         if name.keeps_slots:
             barriers = [limit.for_keepers for limit in sorted_limits]
         elif name.is_privileged:
@@ -192,12 +197,13 @@ class Kind:
     def room_of(self, limit: RunLimit) -> int:
         """Returns how many tasks of this kind the limit allows to start now."""
         if self.name.keeps_slots:
+            # These tasks already have their slots, so only a paused limit stops them.
             return 0 if limit.closed_until else PLENTY
         return limit.room() if self.name.is_privileged else limit.room_for_all()
 
 
 def _most_shared_first(limit: RunLimit) -> int:
-    """Returns a sort key that puts first the limits that the most kinds need."""
+    """Returns a sort key that orders limits from the most widely used to the least."""
     return -limit.kind_count
 
 
@@ -251,6 +257,7 @@ class Line:
 
     def encode(self) -> bytes:
         """Returns the line's record. Unused fields at the end are omitted."""
+        # The record contains only the first item of `front`.
         first = self.front[:1]
         name: Any = self.name
         if not self.name.until_end:
@@ -295,6 +302,7 @@ class Line:
         position = 0
         if not self.front[0].startswith(place):  # Usually, the first task is the one to remove.
             position = bisect_left(self.front, place)
+        # A task beyond the end of `front` is not cached.
         if position < len(self.front):
             del self.front[position]
         if self.ready and not self.front:
@@ -319,7 +327,8 @@ class Line:
         """Returns the limits' lists that must contain this line while it has ready tasks."""
         limits = [] if self.keeps_slots else self.kind.limits
         lists = [limit.waiting for limit in limits]
-        # A contender is a line that needs free capacity under more than one bound.
+        # A line that needs capacity under several bounds at once can starve. Each limit also lists
+        # such lines in `contenders`.
         bound_count = len(limits)
         if self.concurrency:
             bound_count += 1
@@ -415,6 +424,7 @@ class Line:
                 return
             self._ranked_first = first
             self._ranked_worked = worked
+            # The place forms the low bits of the rank, and the working time the high bits.
             rank = int.from_bytes(first[: keys.PLACE_SIZE], "big")
             if self.has_lane:
                 rank |= worked << _PLACE_BITS

@@ -110,16 +110,17 @@ class Flow:
         self.waits = Waits(self.records, self.lines, self.update_privilege)
 
         # Temporary data about the log entry that is being applied.
-        # For each limit that has opened, the queues that were waiting for it. The key "" is used
-        # for lifted blocks, and for tasks that need no free capacity.
+        # Maps the name of each limit that has capacity again to the queues that were waiting for
+        # it. The key "" collects queues whose tasks need no capacity of a particular limit, for
+        # example after a block was lifted.
         self.opened: dict[str, list[str]] = {}
         self.readied: set[str] = set()  # The queues in which more tasks may now be able to start.
         self.notices: list[tuple[str, bytes]] = []  # The URL and body of each webhook to send.
         self.keepers_from: dict[bytes, list[Task]] = {}  # The cache of `slots.keepers_from`.
         self.returned_token = 0  # The lease token of the task that a worker is returning unstarted.
 
-        # How many webhook deliveries have overflowed since the node last reported them, and the
-        # receiver of the latest. These are for monitoring only, and are not replicated state.
+        # How many webhook deliveries have exceeded their backlog limit since the last report, and
+        # the receiver of the latest such delivery. Both serve monitoring, and are not replicated.
         self.overflow_count = 0
         self.overflow_receiver = ""
         self._load()
@@ -157,6 +158,7 @@ class Flow:
             self.review(rate)
         for line in self.lines.values():
             line.rerank()
+        # Discard the notifications that loading has caused as a side effect.
         self.opened = {}
         self.readied = set()
 
@@ -195,6 +197,8 @@ class Flow:
         """Updates a limit's barriers or a lane's ranks, and schedules the rate's reopening."""
         is_open = rate.room_for_all() > 0
         if isinstance(rate, RunLimit):
+            # The three barriers apply to lines that may use reserved capacity, to ordinary lines,
+            # and to tasks that still have their capacity from an earlier run.
             self._set_barrier(rate.name, rate.for_privileged, is_open=rate.room() > 0)
             self._set_barrier(rate.name, rate.for_all, is_open)
             self._set_barrier("", rate.for_keepers, is_open=not rate.closed_until)
@@ -230,8 +234,8 @@ class Flow:
     def follow_name(self, name: str, queue: str = "") -> list[KindsOfName]:
         """Opens or closes the barriers of a task name, and returns the affected groups of kinds.
 
-        Call this when the name is blocked or unblocked, or when the result of `holds` may have
-        changed. If `queue` is given, only the held workflows of that queue are affected.
+        Call this when the name is blocked or unblocked, or when its new workflows may start or stop
+        being held. If `queue` is given, only the held workflows of that queue are affected.
         """
         is_open = (name, "") not in self.blocks
         affected = []
@@ -256,8 +260,8 @@ class Flow:
     def holds(self, queue: str, name: str) -> bool:
         """Returns whether new workflows with this queue and name must wait.
 
-        A name is exempt while its workflows use few bytes. The large workflows that fill the
-        cluster may be waiting for a signal from such a small workflow.
+        A name whose workflows use less than `name_share` is exempt. Holding them could cause a
+        deadlock, because the workflows that fill the storage may be waiting for their signals.
         """
         return self.name_share > 0 and name_size(self.records.view, queue, name) >= self.name_share
 
@@ -359,6 +363,7 @@ class Flow:
                 share = Share(name.queue, name.priority, lane, band.clock.admit(now))
                 if keeps_idle_shares:
                     self.records.changed[band.clock.key] = band.clock.encode
+                # A lane that starts behind the band's clock is allowed to catch up.
                 share.owed = max(0, band.clock.served - share.worked)
                 share.is_new = keeps_idle_shares and bool(lane)
                 band.shares[lane] = share
@@ -441,6 +446,8 @@ class Flow:
         del band.kinds[kind.name]
         kind.barrier.remove(kind)
         name = kind.name.name
+        # `barrier.gates` lists the remaining kinds with this task name. If there are none, delete
+        # their `KindsOfName` too.
         if not kind.barrier.gates and kind.name.is_held:
             del self.held_names[name][kind.queue]
             if not self.held_names[name]:
@@ -499,6 +506,7 @@ class Flow:
         self.records.changed[band.clock.key] = band.clock.encode
         insort(self.idle, (share.kept_until, band.queue, band.priority, lane))
         if len(self.idle) > IDLE_COUNT_MAX:
+            # With the time `NEVER`, every share counts as expired, so this deletes the first one.
             self.forget_idle(NEVER, count_max=1)
 
     def idle_due(self) -> int:
@@ -535,11 +543,15 @@ class Flow:
 
     def _update_front_max(self) -> None:
         """Divides `FRONT_TOTAL` evenly among the lines."""
+        # The `+ 1` avoids a division by zero when there are no lines.
         self.front_max = max(_FRONT_MIN, min(FRONT_MAX, FRONT_TOTAL // (len(self.lines) + 1)))
 
 
 def wants_reservation(line: Line) -> bool:
-    """Returns whether a line is starved, which means that `overtaken` has several bits set."""
+    """Returns whether a line is starved, because it was overtaken in at least two places.
+
+    `line.overtaken` has one bit for each limit or lane in which a later task went first.
+    """
     # `bits & (bits - 1)` clears the lowest set bit.
     return bool(line.overtaken & (line.overtaken - 1))
 

@@ -10,7 +10,8 @@ into 64 slots. All starts of a slot count until the slot's last start has left t
 is never exceeded, and at most 1/64 of it is lost.
 
 Example: at 3 starts per second, a slot lasts 16 ms. Starts at 0, 10 and 500 ms use up the rate.
-They give `times` [10, 500] and `counts` [2, 1]. At 1,011 ms, two more tasks may start.
+The first two share a slot, whose last start is at 10 ms. Both therefore count until 1,010 ms, and
+two more tasks may start at 1,011 ms.
 
 Old starts are dropped only by `catch_up`, which is called while a log entry is applied. All nodes
 therefore agree on whether a rate is used up, even after a restart.
@@ -88,6 +89,7 @@ class Rate:
     def take_back(self, started: int, now: int) -> None:
         """Reverses a start that was counted at the time `started`, because the task never ran."""
         slot = bisect_left(self.times, started)
+        # A start that has already left the window needs no refund.
         if started + self.period_ms >= now and slot < len(self.times):
             self.started -= 1
             self.counts[slot] -= 1
@@ -107,6 +109,7 @@ class Rate:
         if self.is_withheld:
             used += 1
         if self.times and 0 < self.rate <= used:
+            # This is the first millisecond at which the oldest slot is outside the window.
             return self.times[0] + self.period_ms + 1
         return 0
 
@@ -129,8 +132,8 @@ class RunLimit(Rate):
         self.concurrency = 0  # 0 means no bound.
         self.closed_until = 0  # The time at which a pause ends, or 0 if the limit is not paused.
         self.note = ""  # The reason for the pause.
-        # The latest lease token when the limit got its rate or period. The starts of runs up to
-        # this token might not have been counted.
+        # Each run gets a lease token from an increasing counter. This is the counter's value when
+        # the limit got its rate or period. Earlier runs might not have been counted.
         self.since_token = 0
 
         # The remaining attributes are not stored.
@@ -246,7 +249,7 @@ class LaneRates:
 def _idle_name(name: RateName) -> bytes:
     """Returns the key of an idle rate's record, without the prefix `KEY`.
 
-    The unique keys of tasks have the same prefix, followed by a queue name. The zero byte keeps the
-    two apart.
+    The records of tasks' unique keys also begin with `KEY`, followed by a queue name. No queue name
+    begins with a zero byte, so the two kinds of keys cannot collide.
     """
     return key_of(b"\0", *name)

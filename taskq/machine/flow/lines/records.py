@@ -9,13 +9,13 @@ name and limits. These keys are used:
     F w <lane>                    the weight of a lane
     F p <queue, priority>         the state of fair queueing between lanes
     F s <queue, priority, lane>   the working time that a lane has used
-    F l <number>                  a line, whose ready tasks are under `r <queue>/<number> 00`
+    F l <number>                  a line; its ready tasks are stored separately
     F h                           the bytes allowed per workflow name while step storage is full
     F a <token, task id>          a running task waits for another task
     F r <queue, lane, rate>       the recent starts of a lane's tasks with that `lane_rate`
     F e <line> <task id>          a task with `until_end` occupies capacity
     K <queue> 00 <key>            the holder of a unique key
-    K 00 <queue, lane, rate>      the same as `F r`, while the lane has no such task
+    K 00 <queue, lane, rate>      replaces `F r` while no task of the lane has that rate
     J <time> <key without K>      the expiry time of a K record
 
 The F records, except `F e`, are loaded at startup and written at the end of each log entry.
@@ -63,7 +63,7 @@ class Records:
         self.number = self._head[0]  # The last result of `next_number`.
         self.count = self._head[1]  # The number of F, K and J records, excluding the head.
         self.keys_low = self._head[2]  # Where scans of the J records begin (`DueIndex.low`).
-        # The number of submit ids whose lifetime `repeats.keep_longer` has extended.
+        # The number of ids that `repeats.keep_longer` is keeping to recognise repeated submits.
         self.joined_count = self._head[3] if len(self._head) > 3 else 0
         # For each changed key, the function that encodes its record, or None to delete it.
         self.changed: dict[bytes, Callable[[], bytes] | None] = {}
@@ -93,7 +93,8 @@ class Records:
     def save(self) -> None:
         """Writes the changed records, and then the head if it has changed.
 
-        The keys are sorted, because a node that has restarted may collect them in another order.
+        The keys are sorted so that all nodes write in the same order. The order of `changed` may be
+        different on a node that has restarted.
         """
         if self.changed:
             for key in sorted(self.changed):

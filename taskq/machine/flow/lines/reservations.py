@@ -10,9 +10,10 @@ name, limits and *lane* (tenant). A line asks for a reservation in these cases:
 
 - It was overtaken in two places. A line is overtaken when a later task takes capacity in its lane
   or in one of its limits, while the line waits for capacity elsewhere.
-- It needs a lower `lane_concurrency` than the later tasks that keep its lane busy.
-- It keeps losing the last capacity of a limit, and fair queueing cannot correct that. Either the
-  winners are in another queue, or the line's lane uses up its turns on work outside the limit.
+- Its `lane_concurrency` is lower than that of later tasks, which keep the lane too busy for it.
+- Other lines keep taking the last free capacity of a limit. Lanes normally take turns, but that
+  does not help if the other lines are in another queue, or if the line's own lane spends its turns
+  on tasks that do not need the limit.
 - A later task took the last start of its `lane_rate` while the line had no capacity elsewhere. The
   line asks only when the rate reopens, so that it does not hold up other lanes meanwhile.
 
@@ -58,7 +59,8 @@ MISSED_COUNT: Final = 4
 # The number of requests for a reservation that a claim decides before it takes its next task.
 _ASKING_COUNT: Final = 8
 
-# The bits of `Line.overtaken`. Each bit below `_IN_LANE` stands for one of the line's limits.
+# The bits of `Line.overtaken`, which record where a line was overtaken. A line with two bits set
+# asks for a reservation. Each bit below `_IN_LANE` stands for one of the line's limits.
 _IN_LANE: Final = 1 << LIMITS_PER_TASK_MAX  # The line was overtaken in its lane.
 _EVERYWHERE: Final = _IN_LANE | (_IN_LANE << 1)  # Two bits, so the line asks at once.
 _IN_RATE: Final = _IN_LANE << 2  # The line was overtaken in its `lane_rate`.
@@ -69,6 +71,7 @@ def note_overtakes(state: State, line: Line, task: Task) -> None:
     if len(line.lane.lines) > 1:
         _note_in_lane(state, line, task)
     for limit in line.kind.limits:
+        # `contenders` are the waiting lines that need capacity elsewhere, too.
         for number in sample(limit.contenders, _SAMPLE_SIZE, task.token):
             other = state.memory(Flow).lines[number]
             if _is_before(other, line, task) and _waits_elsewhere(other, line):
@@ -89,6 +92,7 @@ def _note_in_rate(state: State, line: Line, task: Task) -> None:
             continue
         could_start = other.free > 0 and _is_open(other)
         if not could_start:
+            # Leave only one bit set, so that the line does not ask before the rate reopens.
             _unmark(state.memory(Flow), other)
             other.overtaken = _IN_RATE
 
@@ -121,6 +125,8 @@ def _works_elsewhere(state: State, other: Line, line: Line, limit: RunLimit) -> 
     if other.band is not line.band or other.share.worked <= line.share.worked:
         return False
     if not other.has_lane:
+        # All tasks without a lane act as one lane. It has other work if a task is running, or if
+        # the queue has ready tasks outside the lines of this band.
         ready: int = state.queues.by_name[other.name.queue].ready
         return other.share.running > 0 or ready > other.band.ready
     limited = [sibling for sibling in other.lane.lines if limit in sibling.kind.limits]
@@ -138,6 +144,8 @@ def _note_in_lane(state: State, line: Line, task: Task) -> None:
         if other.slots and other.concurrency:
             strictest = min(strictest, other.concurrency)
     for other in lane.lines:
+        # `lane.kept` is the capacity that tasks occupy between their runs. If that alone reaches a
+        # line's bound, the line is not waiting because of `task`.
         if other.concurrency > lane.kept and other.ready and _is_before(other, line, task):
             lane_is_too_busy = other.concurrency <= lane.running
             if lane_is_too_busy and other.concurrency < strictest:
@@ -159,12 +167,13 @@ def _is_before(other: Line, line: Line, task: Task) -> bool:
     if other is line or _is_blocked(other) or other.is_throttled or other.keeps_slots:
         return False
     if other.lane is line.lane and other.is_ordered and line.is_ordered:
-        return False
+        return False  # These lines start their tasks strictly in order, so neither overtakes.
     if other.band is not line.band:
         return other.name.priority >= line.name.priority
     if other.share is not line.share:
+        # When `task` starts, its lane's working time is raised to at least `clock.served`.
         return other.share.worked <= max(line.share.worked, line.band.clock.served)
-    return other.front[0] < task.place
+    return other.front[0] < task.place  # Compare the two tasks' positions in the queue.
 
 
 def _is_blocked(line: Line) -> bool:
@@ -175,8 +184,8 @@ def _is_blocked(line: Line) -> bool:
 def _waits_elsewhere(other: Line, line: Line) -> bool:
     """Returns whether `other` lacks capacity in a lane or limit that `line` does not need.
 
-    A full lane does not count while `other` has a running task. The end of that task frees capacity
-    in the lane and in all its limits at once.
+    A full lane does not count while `other` has a running task. When that task ends, `other` gets
+    capacity in its lane and in all of its limits at once.
     """
     if other.lane is not line.lane and not other.running and other.lane_room() == 0:
         return True
@@ -213,6 +222,7 @@ def reserve_for(state: State, queue: str, plain: Task | None) -> None:
         if all(_order(line) < _order(rival) for rival in rivals):
             for rival in rivals:
                 flow.end_reservation(rival)
+            # The duration counts from the time at which all paused or used-up limits reopen.
             opens_at = max([state.elapsed, *[limit.due() for limit in line.kind.limits]])
             duration_ms = FIRST_MS << min(line.lapses, _DOUBLINGS_MAX)
             flow.set_reservation(line, opens_at + duration_ms)
@@ -225,10 +235,12 @@ def _waits_for_keepers(line: Line) -> bool:
     would do harm here: the keepers may sleep for weeks, or wait for children that need the reserved
     capacity.
     """
+    # Find the places that keepers fill completely, using the same bits as `line.overtaken`.
     filled_bits = _IN_LANE if 0 < line.concurrency <= line.lane.kept else 0
     for index, limit in enumerate(line.kind.limits):
         if 0 < limit.concurrency <= limit.kept:
             filled_bits |= 1 << index
+    # The line is starved after all if later tasks keep taking those places.
     was_overtaken_there = bool(line.overtaken & filled_bits)
     return filled_bits > 0 and not was_overtaken_there and line.missed < MISSED_COUNT
 
@@ -243,6 +255,7 @@ def _is_behind(flow: Flow, line: Line, plain: Task | None) -> bool:
     takes_turns = line.has_lane and plain is not None and plain.priority == band.priority
     if plain is not None and plain.place < first and not takes_turns:
         return True
+    # Collect the lines that could start now: in the same lane, and at the front of other bands.
     startable = [
         other for other in line.lane.lines if other.band is band and other.free and _is_open(other)
     ]

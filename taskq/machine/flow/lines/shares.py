@@ -20,15 +20,15 @@ From here on, the lanes take turns. If `globex` had weight 2, each task would ad
 This basic algorithm is unfair when lanes come and go. Feature level 3 adds three rules:
 
 - A lane that runs out of tasks keeps its sum for a while, and continues from it if it returns.
-- A new lane starts at the final sum of the last short-lived lane, if that lane ended recently. A
-  sequence of one-task lanes thus gets the share of one lane. Many such sequences in parallel get
-  the share of eight lanes.
+- If a short-lived lane has just ended, the next new lane starts at that lane's final sum. A
+  sequence of one-task lanes thus gets as much time as one lane. Any number of such sequences in
+  parallel get at most as much time as eight lanes.
 - A lane may fall behind because its only task is running while other lanes are served. It may then
   catch up, by at most the duration of one long run.
 
-A worker that prefetches tasks holds several leases for each task that it can run. From feature
-level 4 on, the band's clock then slows down by that factor, so that lanes are not charged for tasks
-that only wait in the worker.
+A worker that prefetches may hold, say, ten tasks for each task that it can run. All ten count as
+running. From feature level 4 on, the band's clock then runs ten times slower, so that lanes are not
+charged for tasks that only wait in the worker.
 """
 
 from __future__ import annotations
@@ -44,20 +44,21 @@ UNITS: Final = 10_000
 START_UNITS: Final = UNITS // 10
 _WORKED_MAX: Final = (1 << 62) - 1  # 14,000 years. Compiled code is slow with larger numbers.
 
-# The bounds on how long an idle lane keeps its sum. A lane that is 30 s ahead keeps it for 30 s.
-# Expiry times are multiples of the lower bound, so that one log entry deletes many sums.
+# An idle lane whose sum is 30 s above `Clock.served` keeps that sum for 30 s. These are the bounds
+# on that time. Expiry times are multiples of the lower bound, so one log entry deletes many sums.
 KEPT_MS_MIN: Final = 10_000
 KEPT_MS_MAX: Final = 3_600_000
-# A *step* is the amount by which a short-lived lane raises the initial sum of new lanes. It is at
-# most this multiple of the usual step, so that one long task does not delay the next tenant.
+# A *step* is the amount by which a short-lived lane raises the initial sum of new lanes. A step is
+# at most this multiple of the average step, so that one long task does not delay the next tenant.
 _STEP_GROWTH: Final = 4
-# When that maximum is computed, a smaller usual step is rounded up to this value.
+# The lowest value that is assumed for the average step in that calculation.
 _STEP_MIN: Final = 25 * UNITS
 # A steady stream of new lanes gets the share of at most this many lanes.
 _NEW_LANE_SHARES_MAX: Final = 8
 # A raised initial sum applies for twice the duration of a step, and at least for this time.
 _INITIAL_SUM_MS_MIN: Final = 1_000
-# A long run is forgotten once `Clock.served` has advanced by this multiple of its duration.
+# The *stride* estimates the duration of one long run, and limits how far a lane may catch up. It
+# shrinks by one unit whenever `Clock.served` advances by this many units.
 _STRIDE_DECAY: Final = 8
 # The bounds of the factor by which the clock slows down. A factor of 2 is normal even without
 # prefetching, because a worker's next claim can arrive before its last result.
@@ -85,6 +86,7 @@ class Share:
 
     def encode(self) -> bytes:
         """Returns the share's record. Unused fields at the end are omitted."""
+        # `charged` is stored in milliseconds, or as [milliseconds, remaining units] if necessary.
         ms = self.charged // UNITS
         remainder = self.charged % UNITS
         charged = [ms, remainder] if remainder else ms
@@ -179,6 +181,7 @@ class Clock:
         """Refunds the estimated charge for a task that was claimed at `started`, but never ran."""
         share.charge(self.time(now), weight)
         cost = START_UNITS + (now - started) * UNITS // self._factor(now)
+        # The refund must not push the sum below `served`, which would give the lane credit.
         lowest = min(share.worked, self.served)
         share.worked = max(share.worked - cost // weight, lowest)
 
@@ -186,6 +189,8 @@ class Clock:
         """Counts the arrival of a new lane, and returns its initial sum."""
         if now >= self._initial_sum_until:
             return self.served
+        # Each new lane raises the minimum by a fraction of a step, which limits the combined share
+        # of lanes that arrive in parallel. The minimum is never more than a stride behind.
         lowest = self.served - self._stride
         self._initial_sum_min = max(
             lowest, self._initial_sum_min + self._usual_step // _NEW_LANE_SHARES_MAX
@@ -216,10 +221,10 @@ class Clock:
     def go_idle(self, share: Share, now: int) -> None:
         """Handles a lane that has run out of tasks, and sets the time until which its sum is kept.
 
-        A new lane that has run tasks raises the initial sum of the next new lanes. A new lane that
-        has never started a task is not kept.
+        A new lane that has run tasks raises the initial sum of the next new lanes. If a new lane
+        has never started a task, its sum is not kept.
         """
-        if share.first_worked >= 0:
+        if share.first_worked >= 0:  # The lane is new, and has started a task.
             step_max = _STEP_GROWTH * max(self._usual_step, _STEP_MIN)
             step = min(share.worked - share.first_worked, step_max)
             self._usual_step = (self._usual_step + step) // 2

@@ -14,8 +14,8 @@ whatever its state. Its later runs therefore need no free capacity, and count ag
 a block or a paused limit holds them back. When the task ends, it leaves the line and frees the
 slot.
 
-The move waits until the run stops, because a claim does not rewrite the task's record.
-Most tasks end in their first run, and never move.
+Moving the task at its first claim would cost an extra write of its record. Most tasks end in their
+first run, and so never have to move.
 
 `chaos/models/until_end.py` models this rule, and shows how simpler rules fail.
 """
@@ -89,8 +89,9 @@ def keepers_from(state: State, task_id: bytes) -> list[Task]:
 def why_no_slot(state: State, parent: bytes, queue: str, terms: Terms) -> Refusal | None:
     """Returns a refusal if a child needs a lane or limit in which an ancestor keeps a slot.
 
-    The child is refused even if there is capacity now. Enough such ancestors would take all slots,
-    and would then wait for their children forever. `terms` are the child's options.
+    The child is refused even if there is capacity now. Otherwise, many workflows like the ancestor
+    could take all slots, and then wait forever for children that cannot start. `terms` are the
+    child's options.
     """
     if not (terms.lane_concurrency or terms.limits):
         return None
@@ -133,5 +134,6 @@ def within_kept_slots(
     if limits:
         terms["limits"] = ",".join(limits)
     elif "lane_concurrency" not in terms:
+        # Without limits or a `lane_concurrency`, the child has no slot to keep.
         terms.pop("until_end", None)
     return terms

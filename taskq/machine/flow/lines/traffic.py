@@ -4,6 +4,10 @@ A *lane* is one tenant of a queue. A *line* holds the tasks that have the same q
 lane, name and limits, sorted by their *places* in the queue. The lines of one queue and priority
 form a *band*. A *plain* task is in no line.
 
+A new workflow is *held* if it must wait because workflow storage (`steps_max_bytes`) is full. Held
+workflows have separate lines. A task with the option `until_end` keeps its capacity, or *slot*,
+between its runs.
+
     when a task is           this function
     submitted or resumed     `join_line` makes it a member of its line
     ready                    `line_up` adds it to the line's ready tasks
@@ -14,8 +18,9 @@ form a *band*. A *plain* task is in no line.
     ended or suspended       `quit_line` ends its membership
 
 Within a band, `next_in_turn` chooses the lane with the lowest *sum* of working time (`shares.py`).
-A lane is charged while its tasks are still running. Otherwise, a lane with long tasks could take
-all workers before its first task ends.
+To *charge* a lane is to add the time that its tasks have run to that sum. This happens while the
+tasks are still running. Otherwise, a lane with long tasks could take all workers before its first
+task ends.
 
 Charging every lane at each claim would be too slow. Charging only raises a sum, so it is enough to
 charge the first lane, sort again, and repeat until the first lane is up to date.
@@ -84,6 +89,7 @@ def keep_slot(state: State, task: Task) -> None:
     line = flow.lines[task.line]
     if line.keeps_slots or task.outcome == DID_COMPLETE or task.token == flow.returned_token:
         return
+    # Later runs do not count against the lane's rate, so the new line has no rate.
     _join(state, task, line.name._replace(rate="", is_held=False, until_end=KEEPS))
     _count_slot(state, flow.lines[task.line], task, step=1)
 
@@ -131,11 +137,14 @@ def is_blocked_or_held(state: State, task: Task) -> bool:
 def is_held(state: State, task: Task) -> bool:
     """Returns whether a task is a new workflow that must wait because of `steps_max_bytes`."""
     flow = state.memory(Flow)
+    # A task is never held while a running task waits for it.
     if not flow.holds(task.queue, task.name) or task.id in flow.waits.for_task:
         return False
     terms = task.terms or NO_TERMS
     if terms.until_end and (terms.lane_concurrency == 1 or keeps_slot(state, task)):
-        return False  # A workflow in progress may need a task that waits behind this task.
+        # Holding this task would also stop the tasks behind it in its lane or limits, and a
+        # workflow in progress may need one of those.
+        return False
     return state.steps.can_wait(state, task)
 
 
@@ -161,7 +170,7 @@ def release_held(state: State, task: Task) -> None:
 
 
 def held_totals(state: State, queue: str) -> tuple[int, int]:
-    """Returns the number of held workflows in a queue, and the bytes of those in all queues.
+    """Returns (number of held workflows in this queue, bytes of held workflows in all queues).
 
     Both are 0 once new workflows may start again. The workflows then count as waiting tasks.
     """
@@ -209,6 +218,7 @@ def step_out(state: State, task: Task) -> Line:
     flow.records.changed[line.key] = line.encode
     if not line.ready:
         clear_starvation(flow, line)
+        # The lane stops competing with other lanes for this line's limits (see `_by_weight`).
         if line.share.rival_at:
             line.band.drop_rival(line.name.lane)
             flow.records.changed[line.share.key] = line.share.encode
@@ -239,6 +249,7 @@ def count_run(state: State, task: Task, step: int) -> None:
     now = state.elapsed
     changed = flow.records.changed
     if not task.line:
+        # Plain tasks are charged to the lane "", unless the run began before the band existed.
         bands = flow.bands.get(task.queue)
         band = None if bands is None else bands.get(task.priority)
         if band is not None and task.token > band.clock.since_token:
@@ -289,9 +300,11 @@ def _charge(state: State, band: Band, share: Share, weight: int, step: int) -> N
     time = band.clock.time(state.elapsed)
     share.charge(time, weight)
     if step > 0:
+        # `state.token` is the newest lease token, which belongs to the run that is starting.
         claim = state.leases.by_token[state.token].claim
         if claim.worker.registered and state.runs(levels.CLAIMS_AHEAD):
-            # If the worker prefetches tasks, their time in its buffer must not be charged in full.
+            # A worker that prefetches holds more tasks than it can run. Slow the clock by that
+            # ratio, so that lanes are not charged for tasks that only wait in the worker.
             leased = claim.worker.leased + len(claim.leases)
             band.clock.slow_down(state.elapsed, leased // claim.worker.concurrency)
         band.clock.start(share)
@@ -322,6 +335,7 @@ def next_in_turn(state: State, queue: str, plain: Task | None) -> bytes:
     if queue not in flow.bands:
         return b""
     line = _next_line(state, flow.bands[queue], plain)
+    # Each item of `front` is a ready task's place, followed by its id.
     return b"" if line is None else line.front[0][keys.PLACE_SIZE :]
 
 
@@ -329,6 +343,7 @@ def _next_line(state: State, bands: dict[int, Band], plain: Task | None) -> Line
     """Returns the next line of a queue. None means that `plain`, if it exists, goes next."""
     best: Line | None = None
     best_place = b""
+    # If the plain task's priority has a band, the loop below considers the task instead.
     if plain is not None and plain.priority not in bands:
         best_place = plain.place
     for priority, band in bands.items():
@@ -357,6 +372,7 @@ def _next_in_band(state: State, band: Band, plain_place: bytes) -> Line | None:
     laneless_place = plain_place if laneless is None else laneless.front[0]
     line = first_line(band.with_lane)
     time = band.clock.time(state.elapsed)
+    # Charge the first lane and sort again, until the first lane's sum is up to date.
     while line is not None and line.share.running and line.share.charged < time:
         _charge(state, band, line.share, line.lane.weight, step=0)
         line.lane.rerank()
@@ -371,9 +387,9 @@ def _next_in_band(state: State, band: Band, plain_place: bytes) -> Line | None:
 def _by_weight(state: State, first: Line) -> Line:
     """Returns the line that takes the turn of `first`, among lanes that wait for the same limits.
 
-    Lanes that wait for a full limit fall behind the lanes that do not need it. Each start then
-    raises their sums to the band's current level. These lanes would therefore take equal turns,
-    whatever their weights.
+    While lanes wait for a full limit, their sums fall behind those of other lanes. No lane may save
+    up credit, so its next start raises its sum to the band's level, `Clock.served`. That erases the
+    differences between the waiting lanes, which would take equal turns whatever their weights.
 
     To prevent that, such lanes become *rivals*. A rival has a second sum, `Share.rival_worked`,
     which a start does not raise in this way. When any rival has its turn, the rival with the lowest
@@ -381,6 +397,7 @@ def _by_weight(state: State, first: Line) -> Line:
     """
     band = first.band
     first_share = first.share
+    # A line keeps its turn if it has its own slots, may use reserved capacity, or is not behind.
     if first.keeps_slots or first.kind.name.is_privileged or first_share.worked > band.clock.served:
         return first
     best = first
@@ -399,7 +416,8 @@ def _by_weight(state: State, first: Line) -> Line:
         share.rival_worked = max(share.rival_worked, best.share.rival_worked)
         _save_share(state, share)
     if best is not first:
-        # The lane of `first` has used its turn, and must not hold up new lanes.
+        # The lane of `first` has given its turn away. Raise its sum as a start would, or the lane
+        # would stay at the front and hold up new lanes.
         band.clock.catch_up(first_share)
         _save_share(state, first_share)
         first.lane.rerank()
@@ -489,6 +507,7 @@ def ready_ids_in_lines(state: State, queue: str, count_max: int) -> list[bytes]:
             break
         if not line.ready:
             continue
+        # A scan excludes its starting key, so begin just before the first task.
         start = line.prefix + keys.before(line.front[0][: keys.PLACE_SIZE])
         found = state.view.scan(line.prefix, start, min(line.ready, count_max - len(ids)))
         ids += [task_id for _, task_id in found]
