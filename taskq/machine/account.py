@@ -7,7 +7,7 @@ therefore be detected without a second copy of the state.
 A state may hold millions of tasks, so the check keeps only one sum, a *balance*, for each kind of
 record. It adds the hash of each expected record, and subtracts the hash of each actual record. In a
 consistent state, all balances end at zero. The kind of a record is the first byte of its key, and
-is called its *family*.
+is called its *family*. `records/keys.py` shows the layout of each family's keys.
 """
 
 from __future__ import annotations
@@ -96,11 +96,13 @@ class Account:
         self._dead_size = 0
         self._delayed = 0
         self._delayed_size = 0
-        # For each state: the tasks found, minus the stored counts by task name.
+        # For each task state: the number of tasks found, minus the sum of the counters that are
+        # stored per task name. Each difference must end at zero.
         self._named = [0] * len(self.states)
-        # The counts by task name cover the ids up to this one. None means all ids.
+        # After an upgrade, older tasks are added to those counters gradually. They include the task
+        # ids up to this one so far. None means all ids.
         self._named_to: bytes | None = b""
-        # Each feature checks its own families.
+        # Features, such as schedules, check their own families with a checker called a tally.
         self._tallies = [(feature.families, feature.tally()) for feature in FEATURES]
 
     def take(self, key: bytes, record: bytes) -> None:
@@ -120,13 +122,16 @@ class Account:
         elif family == keys.DEAD:
             self._balances[family] -= hash(key[_AFTER_TIME:])
         elif family in (keys.PAYLOAD, keys.RESULT):
-            # Weighting by size also checks the size. The record's first byte is not content.
+            # Multiplying by the content's size also detects a wrong size. The content begins after
+            # the record's first byte.
             self._balances[family] -= hash(key) * (len(record) - 1)
         elif family == keys.ATTEMPT:
             self._balances[family] -= hash(key[1 : 1 + ID_SIZE]) * len(record)
         elif family == keys.FINISHED:
             self._balances[family] -= sum(map(hash, _ids_in(record)))
         elif family == keys.FORGET_DUE:
+            # The ids of removed tasks are remembered for a while. This record schedules the expiry
+            # of such ids, so each must also appear in one of the next two families.
             self._balances[keys.FORGOTTEN] += sum(map(hash, _ids_in(key[_AFTER_TIME:] + record)))
         elif family == keys.FORGOTTEN:
             self._balances[family] -= hash(key[1:])
@@ -139,6 +144,7 @@ class Account:
 
     def _take_other(self, family: bytes, key: bytes, record: bytes) -> None:
         if family == keys.CLAIM:
+            # A claim lists tasks that a worker is running. The worker's id follows the family.
             ids: bytes = unpack(record)[_CLAIM_IDS]
             self._claimants.add(key[1 : 1 + ID_SIZE])
             self._leased.update(_ids_in(ids))
@@ -148,6 +154,7 @@ class Account:
         elif family == keys.WAITS:
             self._balances[family] += balance_of(key, record)
         elif family == keys.READY_TIMES:
+            # The key has the form: family, queue name, zero byte, time.
             queue_name = key[1:].partition(b"\0")[0]
             ready_count = unpack(record)[_READY_TIMES_COUNT]
             self._balances[family] -= hash(queue_name) * ready_count
@@ -175,9 +182,11 @@ class Account:
         fields = unpack(record)
         self.queues[name.decode()] = fields[_QUEUE_COUNTS]
         if len(fields) > _QUEUE_STORED_TIMES:
+            # This optional field is the expected total of the queue's READY_TIMES records.
             self._balances[keys.READY_TIMES] += hash(name) * fields[_QUEUE_STORED_TIMES]
 
     def _take_bundle(self, moment: bytes, bundle: Bundle) -> None:
+        """Processes a bundle, which holds completed tasks whose ids begin with the same time."""
         for task in bundle.tasks():
             assert task.id.startswith(moment), "a task in the bundle of another millisecond"
             self._take_task(task)
@@ -187,7 +196,8 @@ class Account:
         balances = self._balances
         task_id = task.id
         state = task.state
-        # A running task's head says READY. Its claim has a smaller key, and was seen earlier.
+        # A running task's head still says READY, and only its claim shows that it is running.
+        # Claims sort before heads, so `_leased` is already filled.
         if task_id in self._leased:
             assert state == READY, "a leased task whose record is not READY"
             self._leased.remove(task_id)
@@ -211,6 +221,7 @@ class Account:
         if state in ENDED_STATES:
             self._finished_size += task.size_ended
             balances[keys.FINISHED] += hash(task_id)
+            # A smaller result is stored in the head, and has no record of its own.
             if task.result_size > CONTENT_SIZE_IN_HEAD:
                 balances[keys.RESULT] += hash(keys.RESULT + task_id) * task.result_size
         elif state == DEAD:

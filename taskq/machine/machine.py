@@ -113,18 +113,21 @@ SCOPE_RULES: dict[type, Callable[[State, Any, KeyScope], Refusal | None]] = {
     actions.StopWorker: by_own_worker
 }
 
-# `small_reply` reads the payloads of a claim only up to this total size.
-# An entry has at most 512 claims, so their small replies together have at most 128 MiB.
+# A claim is a worker's request for tasks. `small_reply` loads their payloads only up to this total
+# size. An entry has at most 512 claims, so it loads at most 128 MiB.
 _SMALL_CLAIM_SIZE_MAX: Final = 256 * KIB
 
-_AWAITED = {shape: awaited for feature in FEATURES for shape, awaited in feature.awaited.items()}
+# For each type of long-polling query, the function that returns the keys to wait for.
+_AWAITED = {
+    query_type: awaited for feature in FEATURES for query_type, awaited in feature.awaited.items()
+}
 
 
 def _watching(handler: Handler) -> Handler:
     """Wraps a handler of flow control so that it first turns on `State.watches_all`.
 
-    The command may create a rule that affects any task, so flow control must see all state changes
-    from then on.
+    Flow control enforces rules such as rate limits. The command may create a rule that affects any
+    task, and `watches_all` makes the machine report every task's state changes to flow control.
     """
 
     def handle(state: State, command: Any) -> Any:
@@ -136,8 +139,8 @@ def _watching(handler: Handler) -> Handler:
 
 # Add the handlers of the features to the tables above.
 for _feature in FEATURES:
-    for _shape, _handler in _feature.handlers.items():
-        HANDLERS[_shape] = _handler if _feature.flow is None else _watching(_handler)
+    for _command_type, _handler in _feature.handlers.items():
+        HANDLERS[_command_type] = _handler if _feature.flow is None else _watching(_handler)
     QUESTIONS.update(_feature.questions)
     SCOPE_RULES.update(_feature.scope_rules)
 
@@ -145,14 +148,14 @@ for _feature in FEATURES:
 class Applied(NamedTuple):
     """The effects of one log entry."""
 
-    results: list[Any]  # for each command: a reply, a `Granted` or a `Refusal`
+    results: list[Any]  # for each command: a reply, a `Refusal`, or a claim's tasks (`Granted`)
     readied: set[str]  # the queues in which tasks became ready
     ended: list[bytes]  # the ids of tasks that reached a final state
     cancels: list[CancelWanted]  # the running tasks that should stop
     lost: list[LeaseLost]  # the leases that ended without an outcome
     written: Collection[bytes] = ()  # the changes to maps and output, for long-polling queries
-    # Maps each limit that has capacity again to the queues that this node saw it hold back.
-    # The shared default is never modified.
+    # Maps each rate or concurrency limit that has capacity again to the queues that were waiting
+    # for that limit. The default dictionary is shared between instances, but is never modified.
     opened: Mapping[str, list[str]] = {}
 
 
@@ -234,19 +237,20 @@ class Machine:
     def ready_count(self, queue: str) -> int:
         """Returns how many tasks of a queue could be claimed now.
 
-        The count is an estimate if flow control holds tasks back. It is at least 1 if a claim would
-        reserve capacity of a limit.
+        The count is an estimate if flow control holds tasks back.
         """
         found = self._state.queues.find(queue)
         if found is None or found.paused:
             return 0
         state = self._state
-        if not state.watches_all:
+        if not state.watches_all:  # Flow control is not in use.
             return found.ready
         flow = state.flow
         startable_count = flow.startable_count(state, found)
         if startable_count:
             return startable_count
+        # No task can start, but a starved task may need capacity to be reserved for it. Only a
+        # claim makes such a reservation, so report one task to trigger a claim.
         return 1 if flow.awaits_claim(state, queue) else 0
 
     def room_of(self, limit: str) -> int:
@@ -268,8 +272,8 @@ class Machine:
     def has_claim(self, worker_id: bytes, number: int) -> bool:
         """Returns whether a claim with this number is a duplicate, and would lease no new tasks.
 
-        That is the case if the claim has already returned tasks, or if the worker has confirmed its
-        reply.
+        Each worker numbers its claims. `worker.claims` has those that have returned tasks. The
+        worker has already received the replies to all claims below `claim_floor`.
         """
         worker = self._state.workers.find(worker_id)
         return worker is not None and (number < worker.claim_floor or number in worker.claims)
@@ -335,7 +339,7 @@ class Machine:
     def is_final(self, task_id: bytes) -> bool | None:
         """Returns whether a task has ended, or None if the task is unknown."""
         task = self._state.tasks.load(task_id)
-        return None if task is None else task.state >= COMPLETED
+        return None if task is None else task.state >= COMPLETED  # The final states come last.
 
     def queue_of(self, task_id: bytes) -> str | None:
         """Returns the queue of a task, or None if the task is unknown. The queue never changes."""
@@ -349,8 +353,8 @@ class Machine:
     def next_retention(self) -> tuple[int, bool]:
         """Returns when the next `Retain` command is due, as (time, is due now).
 
-        The time is on the clock of `age_ms`. The flag reports other work, such as an exceeded size
-        limit.
+        The command deletes old tasks. The time is on the clock of `age_ms`. The flag is true if
+        there is work regardless of the time, for example because a size limit is exceeded.
         """
         return next_retention(self._state)
 

@@ -67,7 +67,7 @@ class TaskSelection:
     def step(self, machine: Machine) -> ActOnIds | Acted | Refusal:
         """Returns the next command to propose, or the final reply to the request."""
         command = self._command
-        if self._answer is None:
+        if self._answer is None:  # This is the first call.
             refusal = why_invalid(command)
             if refusal is not None:
                 return refusal
@@ -83,8 +83,8 @@ class TaskSelection:
             covered = self._covered(machine, batch, self._answer)
             if covered:
                 return self._entry(covered, self._versions(machine, covered))
-        # Use the order of the request, so that the reply does not reveal which of the "missing"
-        # tasks exist in queues that the client may not access.
+        # Inaccessible tasks were reported as "not found" ahead of the tasks that really are
+        # missing. Restore the order of the request, so that the client cannot tell the two apart.
         positions = {task_id: position for position, task_id in enumerate(command.task_ids)}
         self._answer.skipped.sort(key=lambda skipped: positions.get(skipped.task_id, 0))
         return self._answer
@@ -113,7 +113,11 @@ class TaskSelection:
         return covered
 
     def _versions(self, machine: Machine, ids: list[bytes]) -> list[int]:
-        """Returns the version that each task must have to satisfy `if_state`, if that is set."""
+        """Returns the version that each task must have to satisfy `if_state`, if that is set.
+
+        A version combines a task's state and attempt number. `ActOnIds` compares versions to detect
+        that a task has changed.
+        """
         wanted = self._command.if_state
         if wanted is None:
             return []
@@ -132,6 +136,7 @@ class TaskSelection:
         self._answer = answer._replace(seen=page.seen, after=page.after)
         as_of = command.as_of_wall_ms
         now = machine.wall_ms
+        # Leave out the tasks that were submitted after the request's cutoff time.
         rows = [row for row in page.tasks if not is_later(row.submitted_wall_ms, as_of, now)]
         if not rows:
             return self._answer
@@ -146,8 +151,8 @@ class TaskSelection:
     def _by_state(self) -> bool:
         """Whether to skip a task whose state has changed since it was selected.
 
-        This is false when cancelling by tag, for example, because tasks that have started since
-        must be cancelled too.
+        A cancellation or deletion skips such tasks only if its filter depends on the state. For
+        example, cancelling by tag must also cancel a task that has started in the meantime.
         """
         command = self._command
         if command.action not in (Action.CANCEL, Action.DELETE):

@@ -88,7 +88,10 @@ def _names(
 
 
 class _CatalogueTally(Tally):
-    """Checks the stored byte count of each tenant (scope) against the tenant's records."""
+    """Checks that each tenant's stored byte count equals the size of the tenant's records.
+
+    API keys with the same scope form one tenant, and share a storage quota.
+    """
 
     def __init__(self) -> None:
         # For each tenant, the stored size minus the sizes of the records seen so far.

@@ -1,7 +1,8 @@
 """Stores the catalogue of the task functions that workers have published.
 
-A *tenant* is the queue pattern of a limited API key. All other API keys share the tenant "". A
-*publisher* is one app name within one tenant. All storage keys begin with the character "6":
+An API key can be limited to the queues that match a pattern. Keys with the same pattern form a
+*tenant*, which is named after the pattern. Unlimited keys form the tenant "". A *publisher* is one
+app name within one tenant. All storage keys begin with the character "6":
 
     6                    the revision, and the number of bytes that each tenant uses
     6a <hash>            a publisher, with its release history (`publishing.py`)
@@ -66,6 +67,7 @@ class Catalogue:
         if record is not None:
             self.revision, sizes = unpack(record)
             self._sizes.update(dict(sizes))
+            # Every function has one HOLDERS record, so those keys provide all the names.
             pairs = pairs_of(view, HOLDERS, None, _SCAN_COUNT)
             self.names = [key[len(HOLDERS) :].decode() for key, _ in pairs]
 
@@ -111,6 +113,7 @@ def _why_full(sizes: Counter[str], changes: Mapping[bytes, bytes | None]) -> str
     """Returns a description of the first size limit that is exceeded, or an empty string."""
     if sizes.total() > CATALOGUE_SIZE_MAX:
         return f"the catalogue may have {CATALOGUE_SIZE_MAX // MIB} MiB"
+    # The tenant "" has no quota of its own.
     if any(tenant and size > SHARE_SIZE_MAX for tenant, size in sizes.items()):
         return f"the keys of one pattern may publish {SHARE_SIZE_MAX // MIB} MiB"
     if any(len(record or b"") > RECORD_SIZE_MAX for record in changes.values()):

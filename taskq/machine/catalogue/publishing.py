@@ -1,13 +1,13 @@
 """Handles the commands that publish task functions in the catalogue, and delete them.
 
 During a deploy, old and new workers publish different functions. `schedules/programs.py` decides
-which release wins, as it does for schedules. A *program* there is one app across all its releases.
-The catalogue stores its own programs, and matches them differently in three ways:
+which release wins. It groups all releases of one app into a *program*. Unrelated apps can have the
+same name, so the catalogue uses these rules to find a worker's program:
 
 - Each *tenant*, which is the queue pattern of an API key, has separate programs. One tenant can
   therefore not hold up the deploys of another.
 - The same code with different queues is a different program, such as a staging system.
-- Different functions in the same queues are the same program, as after a module was renamed.
+- Different functions in the same queues are the same program. A module may have been renamed.
 
 Several apps may publish the same function, and are then its *holders*. The latest publication
 defines the function. It is removed when its last holder drops it.
@@ -65,8 +65,8 @@ class _Publisher:
         self.key = key
         self.tenant = tenant
         self.programs: list[Program] = []
-        # The digests whose functions are already published. Each maps to the name of one of these
-        # functions, by which `_confirm` finds the program.
+        # Maps each known digest to the name of one function that was published with it. `_confirm`
+        # uses that name to find the digest's program.
         self.digests: dict[bytes, str] = {}
         record = state.view.get(key)
         if record:
@@ -78,6 +78,7 @@ class _Publisher:
 
     def record(self, revision: int) -> bytes | None:
         """Returns the record to store, or None if no program has any functions left."""
+        # `program.owners` maps each function's name to the module and release that define it.
         programs = [program.encode() for program in self.programs if program.owners]
         if not programs:
             return None
@@ -125,7 +126,8 @@ def publish_functions(state: State, command: PublishFunctions) -> Published | Re
     catalogue = state.memory(Catalogue)
     roster = state.memory(Schedules).rosters.load(command.app)
     if command.again:
-        # A running worker only asks whether its release should take over again.
+        # A running worker asks whether its release should become current again, for example because
+        # the workers of a newer release have stopped.
         release = release_id(command)
         programs = [program for program in publisher.programs if program.release(release)]
         standings = (program.standing(state, command, roster) for program in programs)
@@ -134,6 +136,7 @@ def publish_functions(state: State, command: PublishFunctions) -> Published | Re
         return _confirm(state, publisher, command, roster)
     published = (Function(*fields) for fields in command.functions)
     functions = {full_name(function.queue, function.name): function for function in published}
+    # These releases are known to belong to the worker's app, even if all their functions differ.
     replaced_releases = roster.replaced_releases(command.worker_id)
     program = publisher.choose(list(functions), replaced_releases, force=command.force)
     standing = program.standing(state, command, roster)
@@ -141,6 +144,7 @@ def publish_functions(state: State, command: PublishFunctions) -> Published | Re
     changes = _changes_to_store(catalogue, publisher, functions)
     answer = Published()
     revision = catalogue.revision
+    # OLD and EARLIER are the two standings of an outdated release.
     if standing not in (Standing.OLD, Standing.EARLIER):
         release = release_id(command)
         for name, function in functions.items():
@@ -154,9 +158,11 @@ def publish_functions(state: State, command: PublishFunctions) -> Published | Re
         if changes:
             revision += 1
         if changes or standing is not Standing.CURRENT:
+            # The known digests may no longer match the catalogue's contents.
             publisher.digests = {}
         publisher.digests[command.digest] = next(iter(functions))
     elif changes or dropped:  # The release is outdated, and its functions differ.
+        # An EARLIER release applies again once the newer workers stop, so its worker should retry.
         answer = Published(outdated=True, repeat=standing is Standing.EARLIER)
         changes = {}
     program.note(state, command, standing)
@@ -203,11 +209,12 @@ def _dropped(
             return False
         if owner.release in replaced_releases:
             return True
+        # The function may be missing only because another service of the same app provides it.
         return not process.is_part(owner.module, _queue_of(name), program.release(owner.release))
 
     missing = sorted(program.owners.keys() - functions)
     removed = [name for name in missing if command.force or is_removed(name)]
-    return removed[:BATCH_COUNT_MAX]
+    return removed[:BATCH_COUNT_MAX]  # This bounds the work of one command.
 
 
 def _changes_to_store(
@@ -265,6 +272,7 @@ def delete_function(state: State, command: DeleteFunction) -> Done | Refusal:
         publisher = _Publisher(state, key)
         for program in publisher.programs:
             program.owners.pop(name, None)
+        # Storing the old revision invalidates the publisher's digests.
         changes[key] = publisher.record(catalogue.revision)
     refusal = catalogue.write(changes, catalogue.revision + 1)
     return refusal or Done()

@@ -29,8 +29,8 @@ Asked = Literal["redrive", "keeps_id", "cause"]
 class Feature(NamedTuple):
     """The handlers and hooks of one feature.
 
-    A feature must write nothing until one of its commands has been applied. This keeps the state
-    identical to that of older nodes at feature level 1.
+    A feature must write nothing until one of its commands has been applied. During an upgrade, the
+    state then stays identical to that of older nodes which lack the feature.
 
     No log entry may keep a node busy for long, and no state may grow without a bound. A feature
     must therefore also follow these rules:
@@ -41,11 +41,11 @@ class Feature(NamedTuple):
       query in each round of its loop.
     - Do unbounded work in batches, and have `next_due` report remaining work as due immediately.
       Otherwise, the leader does not propose another `Advance` command.
-    - If records are kept with an ended task, count their bytes in `finished_size` and `dead_size`
-      (`rules/removal.py`). Retention by size relies on these functions.
-    - If keys are consumed in ascending order, store where the remaining keys begin, as
-      `DueIndex.low` does. The storage layer compacts all keys by itself, but it detects a long run
-      of deleted keys only after a slow scan.
+    - If records are kept with an ended task, add their bytes in the functions `finished_size` and
+      `dead_size` of `rules/removal.py`. Old tasks are deleted according to those sizes.
+    - If keys are deleted in ascending order, store where the remaining keys begin, as
+      `DueIndex.low` does. Otherwise, scans would be slow, because they would have to step over the
+      deleted keys until the storage layer compacts them.
     """
 
     # The handler of each command type.
@@ -57,7 +57,7 @@ class Feature(NamedTuple):
     scope_rules: dict[type, Callable[[State, Any, KeyScope], Refusal | None]]
     # The class of the feature's in-memory state. `state.memory(cls)` returns its instance.
     memory: Callable[[View], object]
-    # The first bytes of the keys that the feature writes. Features must not share a family.
+    # The feature's key families. A family is the first byte of a key, and belongs to one feature.
     families: tuple[bytes, ...]
     # Creates the consistency checker for these families.
     tally: Callable[[], Tally]
@@ -77,9 +77,11 @@ class Feature(NamedTuple):
 
     # Prepares a dead task for its redrive, or refuses that.
     redrive: Callable[[State, Task], Refusal | None] | None = None
-    # Called before an id without a task is forgotten. Returns whether the feature keeps it longer.
+    # Some ids are remembered without a task, to detect repeated submits. This is called when such
+    # an id expires, and returns whether the feature keeps the id longer.
     keeps_id: Callable[[State, bytes], bool] | None = None
-    # Explains why the feature holds a task that is ready, suspended, or scheduled without a time.
+    # Explains why the feature keeps a task from starting. Called for tasks that are ready,
+    # suspended, or scheduled without a due time.
     cause: Callable[[State, Task], Cause | None] | None = None
 
     # Exactly one feature provides each of these. `State` exposes them under the same names.
@@ -95,7 +97,7 @@ class Tally(Protocol):
         """Processes one of the feature's records. Records arrive in the order of their keys."""
 
     def take_task(self, task: Task) -> None:
-        """Processes a task that has `terms`, a `line`, steps or output."""
+        """Processes a task that uses flow control, or has tags, workflow steps or output."""
 
     def mistakes(self) -> Iterator[str]:
         """Yields a description of each inconsistency, after all records have been processed."""
@@ -112,7 +114,7 @@ class FlowHooks(NamedTuple):
     watches_all: Callable[[State], bool]
 
     # The next six hooks report state changes of tasks for which `State.watch` is true. They run
-    # before the task is saved, so they must leave new submits to `Feature.settle`.
+    # while the task is still unsaved, and must not submit tasks. Do that in `Feature.settle`.
 
     # The task is new, or is about to become ready after a suspension.
     admitted: Callable[[State, Task], None]
@@ -136,11 +138,13 @@ class FlowHooks(NamedTuple):
     enter: Callable[[State, Task], None]  # adds a ready task to its line
     take: Callable[[State, Task], object]  # removes a task from its line because it was claimed
     leave: Callable[[State, Task], None]  # removes a task from its line for any other reason
-    # Before a claim, updates up to the given number of limits that are due. Returns the count.
+    # Before a claim, reopens the rate limits whose waiting time is over, up to the given number.
+    # Returns how many it reopened.
     open_due: Callable[[State, int], int]
     # Returns whether a claim from the queue must call `wants` and `next_in_turn`.
     concerns: Callable[[State, str], bool]
-    # Chooses between the queue's lines and the given task, which is the first task outside them.
+    # Chooses the next task of a queue. The task argument is the first ready task that is in no
+    # line.
     # Returns the id of a line's task if that task is next, and otherwise empty bytes.
     next_in_turn: Callable[[State, str, Task | None], bytes]
     # Returns up to the given number of task ids from a queue's lines, in a deterministic order.
@@ -151,11 +155,12 @@ class FlowHooks(NamedTuple):
     fronts: Callable[[State, str], list[bytes]]
     # Estimates how many ready tasks of a queue could start.
     startable_count: Callable[[State, Queue], int]
-    # Returns whether a claim from the queue is useful even if no task can start.
+    # Returns whether a starved line of the queue is waiting for a claim to reserve capacity for it.
     awaits_claim: Callable[[State, str], bool]
     # Returns how many more runs the named limit allows.
     room_of: Callable[[State, str], int]
-    # Returns (number of workflows held back in the queue, bytes held back in all queues).
+    # New workflows are held back while workflow storage is full. Returns their number in the given
+    # queue, and their bytes in all queues.
     # An empty queue name selects all queues.
     held: Callable[[State, str], tuple[int, int]]
     # Of the given tasks, returns the ids of those that a deadlocked run is waiting for.
@@ -196,11 +201,12 @@ class StepHooks(NamedTuple):
     # Marks an unfinished task as begun. The caller must then call `cancel`, unless the task is
     # running and has `cancel_requested` set.
     begin: Callable[[State, Task], None]
-    # Counts the unread signals of a task with `ENDED_WITH_SIGNALS`. Returns 0 if it has not ended.
+    # Counts the signals that a workflow left unread when it ended. Returns 0 if it has not ended.
     unread: Callable[[State, Task], int]
     # Describes what a suspended task is waiting for.
     note: Callable[[State, Task], str]
-    # Describes the work that delays or outlasts the cancellation of a task with `CANCEL_STORED`.
+    # For a cancelled workflow, describes the work that delays the cancellation or continues after
+    # it.
     cancel_note: Callable[[State, Task], str]
     # An operator is about to start a task with steps ahead of its due time.
     run_now: Callable[[State, Task], None]
@@ -208,7 +214,8 @@ class StepHooks(NamedTuple):
     is_workflow: Callable[[State, Task], bool]
     # Returns true if the task has not begun and no other workflow needs it.
     can_wait: Callable[[State, Task], bool]
-    # Maps the id of each task that is in a wait cycle to the members that the API key may see.
+    # Finds workflows that wait for each other in a cycle. Maps the id of each such task to those
+    # tasks of its cycle that the API key may see.
     cycles: Callable[[State, list[Task], KeyScope | None], dict[bytes, list[str]]]
 
 

@@ -19,7 +19,8 @@ from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
 from taskq.machine.store.leases import Worker
 
-# The number of slots, about 10 MB. They last a month if 300 workers are replaced ten times a day.
+# The number of slots. A full buffer takes about 10 MB. It covers a month of history if 300 workers
+# are replaced ten times a day.
 COUNT_MAX = 100_000
 
 _BY_ID: Final = keys.FORMER_WORKER + b"w"

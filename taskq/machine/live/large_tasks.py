@@ -7,8 +7,9 @@ exceeded, its oldest task is evicted. The keys begin with a literal `*`:
     * i <id>                         a `LargeTask`
     * o <is dead> <end time> <id>    an empty record that gives the eviction order
 
-A large task also stays in the ordinary indexes, so listings and retention by age still find it. A
-budget holds at most about a thousand tasks per GiB, so only the totals are cached.
+A large task also stays in the ordinary indexes, so listings and retention by age still find it.
+Only the totals are cached in memory. The other records are few, at most about a thousand per GiB of
+budget, and are read when needed.
 """
 
 from __future__ import annotations
@@ -29,7 +30,9 @@ class LargeTask(NamedTuple):
     """A task's entry in a budget."""
 
     is_dead: bool  # which budget it counts in
-    ended: int  # the `State.age_time` of its end, plus `SPARED` if it must not be evicted
+    # When the task ended (`State.age_time`). For a task that must not be evicted, the huge offset
+    # `SPARED` is added, so that the task sorts last.
+    ended: int
     size: int  # its bytes, with its steps and output
 
 
@@ -81,7 +84,7 @@ class LargeTasks:
         return key[-ID_SIZE:] if ended < SPARED else None
 
     def note_eviction(self, ended_wall: int) -> None:
-        """Records the end time of an evicted task. Older small tasks may still exist."""
+        """Updates `evicted_wall` after evicting a task that ended at `ended_wall`."""
         self._save(self.totals._replace(evicted_wall=max(self.totals.evicted_wall, ended_wall)))
 
     def _count(self, is_dead: bool, size: int) -> None:

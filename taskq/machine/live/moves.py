@@ -23,9 +23,9 @@
 "Waiting" means SCHEDULED, READY or RETRYING. A CANCELLED or EXPIRED task can also be redriven if
 its payload was kept. Every state change must go through `move`.
 
-The TTL starts when a task is submitted or first due, and is paused while the task runs. A task
-whose TTL has run out never reaches a worker. It expires in the next `Advance` command, or when a
-claim finds it.
+The TTL starts when a task is submitted, or for a delayed task when it first becomes due. It is
+paused while the task runs. A task whose TTL has run out never reaches a worker. It expires when the
+leader next processes deadlines (`Advance`), or when a claim finds it.
 """
 
 from __future__ import annotations
@@ -94,6 +94,7 @@ def move(state: State, task: Task, to: int) -> Queue:  # noqa: C901  # one funct
         counters.finished_size -= task.size_ended
         state.large.remove(task.id)
     if _WAITING_BITS >> to & 1:
+        # The arguments are the growth of the total and the size of the task, which are equal here.
         counters.add_waiting(size, size)
     elif to == DEAD:
         counters.dead_size += size
@@ -113,6 +114,7 @@ def move(state: State, task: Task, to: int) -> Queue:  # noqa: C901  # one funct
     # Update the statistics of the queue and of the task's name.
     queue = state.queues.of(task)
     if origin == READY:
+        # `moved_wall` is when the task entered its state, or 0 if that was at its submission.
         queue.times.remove(task.moved_wall or task.submitted_wall)
     elif to == READY and state.level >= _READY_TIMES:
         queue.times.add(state.wall)
@@ -153,9 +155,12 @@ def make_ready(state: State, task: Task) -> None:
         place = task.place
         state.tasks.add_place(task, queue.window.prefix, queue.by_state.ready)
         queue.window.push(place, task.id)
+        # Scans for ready tasks begin at `queue.low`, so no task may be before it.
         if place < queue.low:
             queue.low = place
-    state.watch(task)  # a redrive or a debounce may have created a new line
+    # A redrive or a debounce may have created a line. Flow control must then start watching all
+    # state changes, which this call ensures.
+    state.watch(task)
 
 
 def leave_ready(state: State, task: Task) -> None:

@@ -10,7 +10,7 @@ rests, the task is counted in one rest for the whole cluster.
 A task must stay in the same row from its submission to its removal. A queue therefore gets no new
 rows while its rest or the cluster's rest has tasks.
 
-`count_older` gradually adds the tasks from before level 3, in the order of their ids.
+After an upgrade to level 3, `count_older` gradually counts the existing tasks in order of id.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ ROW_COUNT_MAX = 5_000
 QUEUE_ROW_COUNT_MAX = 500
 # The maximum number of queues that have a rest.
 REST_COUNT_MAX = 5_000
-# The queue of the cluster's rest. No real queue has an empty name.
+# The queue name under which the cluster's rest is stored. No real queue has an empty name.
 NO_QUEUE: Final = ""
 # The maximum number of tasks that one call of `count_older` adds.
 _OLDER_COUNT_MAX: Final = 200
@@ -60,8 +60,8 @@ class Row:
         self.name = name
         suffix = b"\1" if name is None else b"\0" + name.encode()
         self.key = keys.NAME + queue.encode() + suffix
-        # Task counts, indexed by state. Each new task decrements `states[NEW]`, which therefore
-        # holds the negated total.
+        # Task counts, indexed by state. Every task begins by moving out of the pseudo-state NEW,
+        # which decrements `states[NEW]`. That item is therefore minus the total number of tasks.
         self.states = [0] * (EXPIRED + 1)
         self.since_wall = since_wall  # when the row was created
         self.durations = [0] * (len(DURATION_BUCKETS_MS) + 1)  # a histogram of completed runs
@@ -120,6 +120,7 @@ class TaskNames:
         # The last row used, as a shortcut for `_row_of`. It is set only if the row has tasks,
         # the row is marked as changed, and `counted_to` is None.
         self._last: Row | None = None
+        # The `+ 1` is for the cluster's rest.
         for _, record in view.scan(keys.NAME, None, ROW_COUNT_MAX + REST_COUNT_MAX + 1):
             row = decode_row(record)
             self._enter(row)
@@ -166,7 +167,7 @@ class TaskNames:
         if row is not None:
             row.states[task.state] -= 1
             row.states[NEW] += 1
-            if not row.states[NEW]:
+            if not row.states[NEW]:  # The row has no tasks left.
                 self._last = None
                 self._retire(row)
 
@@ -174,7 +175,7 @@ class TaskNames:
         """Finds or creates a task's row, and marks the row as changed.
 
         Returns None if `count_older` has not reached the task yet. `wall` is the creation time for
-        a new row. Callers pass 0 if the task is already counted.
+        a new row. Callers that never cause a new row pass 0.
         """
         if self.counted_to is not None and task.id > self.counted_to:
             return None
@@ -235,7 +236,7 @@ class TaskNames:
             insort(self._idle, (row.queue, row.name))
 
     def _delete(self, row: Row) -> None:
-        row.is_changed = False
+        row.is_changed = False  # Keeps `save` from writing the row again.
         self._view.delete(row.key)
 
     def count_older(self, tasks: TaskStore, limit: int, wall: int) -> None:
@@ -251,6 +252,7 @@ class TaskNames:
                 ids.append(task_id)
             if len(ids) == count_max:
                 break
+        # A short batch means that no tasks remain.
         self.counted_to = ids[-1] if len(ids) == count_max else None
         for task_id in ids:
             task = tasks.load(task_id)

@@ -79,14 +79,16 @@ class Queue:
         self.lane_max_waiting = 0  # the same cap for each lane (tenant) of the queue
         self.paused = False
 
-        # The counts of new and ended tasks are not stored, so they restart from 0 with the node.
+        # The number of tasks in each state. The counts of submitted, completed, cancelled and
+        # expired tasks are not stored, so they are 0 after a restart.
         tasks = StateCounts()
         self.by_state = tasks
         self._ready_high = 0  # ready tasks of high priority
         self._ready_low = 0  # ready tasks of low priority
         self.failed = 0  # failed runs since the node started
         self.suspended = 0  # suspended workflows, which also count as scheduled
-        # Workflows that are ready to resume. Those from before feature level 4 may be missing.
+        # The number of workflows that are ready to resume. It may omit workflows that became ready
+        # before the upgrade to feature level 4.
         self.woken = 0
         times = ReadyTimes(view, name)
         self.times = times
@@ -94,6 +96,7 @@ class Queue:
         # No ready task has a smaller place (sort key). Scans start here, and so skip the deleted
         # keys of claimed tasks. The value is replicated, so it must depend only on log entries.
         self.low = keys.FIRST_PLACE
+        # The cache of ready tasks loads the places after `edge`. A new queue has nothing to load.
         edge = None
         if record is not None:
             self.ageing_ms, self.lease_ms, self.paused, counts, self.low, *optional = unpack(record)
@@ -144,8 +147,8 @@ class Queue:
     def waiting(self) -> int:
         """The number of tasks that count against `max_waiting`.
 
-        Suspended and resuming workflows are excluded. They could otherwise use up the capacity that
-        their own children need.
+        Suspended and resuming workflows are excluded. They could otherwise fill the queue, and
+        leave no capacity for the child tasks that they need to submit.
         """
         return self.by_state.waiting - self.suspended - self.woken
 
@@ -315,6 +318,7 @@ class SpareQueues:
         for index, name in enumerate(self._names):
             queue = self._queues[name]
             if queue.is_spare:
+                # Drop the earlier names, whose queues turned out not to be spare.
                 del self._names[:index]
                 return queue
             queue.is_listed = False
@@ -364,7 +368,8 @@ def put_queue(state: State, command: PutQueue) -> Done | Refusal:
     """Creates a queue or changes its caps. Lowering a cap does not remove any tasks."""
     if command.queue == WEBHOOK_QUEUE:
         return refuse(ErrorCode.INVALID_REQUEST, f"queue: {WEBHOOK_QUEUE} is reserved")
-    # For an existing queue, `create_queue` only checks that these two settings are unchanged.
+    # `ageing_ms` and `lease_ms` cannot be changed. If the command sets either for an existing
+    # queue, `create_queue` checks that they match the queue's values.
     if command.ageing_ms or command.lease_ms or state.queues.find(command.queue) is None:
         created = create_queue(state, command)
         if isinstance(created, Refusal):

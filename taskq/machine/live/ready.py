@@ -20,14 +20,16 @@ from typing import Final
 from taskq.machine.records import keys
 from taskq.machine.records.view import View
 
-# A window's capacity starts at FIRST_COUNT tasks, and doubles with each refill up to REFILL_COUNT
-# (about 0.3 MiB). Large scans cost less per task.
+# An empty window is refilled by scanning the storage. Its capacity starts at FIRST_COUNT tasks, and
+# doubles with each refill up to REFILL_COUNT (about 0.3 MiB). Large scans cost less per task.
 FIRST_COUNT = 16
 REFILL_COUNT = 2_048
-# A window may grow to this multiple of REFILL_COUNT if it then holds its whole queue. That avoids
-# scans, which would flush the deferred writes of `store/young.py`.
+# A window may grow to this multiple of REFILL_COUNT if it then holds its whole queue. Such a window
+# needs no scans. A scan is costly, because it forces recently submitted tasks to be written
+# (`store/young.py`).
 WHOLE_REFILLS = 4
-# The capacity that all windows share, beyond FIRST_COUNT each. It takes about 20 MiB at most.
+# Each window has a capacity of at least FIRST_COUNT. This is the additional capacity of all windows
+# together, which takes at most about 20 MiB.
 TOTAL_COUNT = 65_536
 
 # Popped entries are freed in batches of this size, while they are still in the processor's cache.
@@ -166,4 +168,5 @@ class ReadyWindow:
         size = len(self.prefix)
         self._next = [key[size:] for key, _ in found]
         self._ids = [task_id for _, task_id in found]
+        # A scan that does not fill the window has reached the end of the queue.
         self._edge = self._next[-1] if len(found) == self.room else None

@@ -10,8 +10,9 @@ ready:
 The count of the newest second is stored in the queue's own record instead. A queue without a
 backlog therefore rarely writes these keys.
 
-Tasks that were ready before the upgrade are not counted. Removing such a task may still decrement
-the count of its second, so a count can be too low, but never too high.
+Tasks that were already ready before the upgrade to level 4 were never counted. `remove` cannot
+recognise them, and may still decrement a count. A count can therefore be too low, but never too
+high.
 """
 
 from __future__ import annotations
@@ -71,6 +72,7 @@ class ReadyTimes:
         """Adds `change` to the stored count of a second. A count of 0 has no record."""
         key = self._prefix + keys.u64(second)
         record = self._view.get(key)
+        # Only `add` creates a record, and `self.wall` then still belongs to `second`.
         wall = self.wall
         old_count = 0
         if record is not None:
@@ -84,15 +86,17 @@ class ReadyTimes:
         elif old_count:
             self._view.delete(key)
         if second <= self._low:
+            # The earliest record may have changed, so `oldest` must read it again.
             self._low = second
             self._first_wall = 0
 
     def oldest(self, now: int) -> int:
         """Returns when the oldest counted task became ready, to within a second.
 
-        Returns `now` if that is earlier, or if no task is counted.
+        The result is never later than `now`. It is `now` if no task is counted.
         """
         if self.stored and not self._first_wall:
+            # A scan excludes its starting key, so begin one second before `_low`.
             after = self._prefix + keys.u64(self._low - 1) if self._low else None
             _, record = self._view.scan(self._prefix, after, 1)[0]
             self._first_wall = unpack(record)[0]

@@ -35,7 +35,8 @@ from taskq.machine.store.tasks import TaskStore
 from taskq.messages.terms import controls_flow
 from taskq.results import Done
 
-# The deadline indexes, in the order in which their `low` values are stored. Only append to this.
+# The key prefixes of the deadline indexes. Each index has a `low` value, at which its scans begin.
+# Those values are stored in this order, so add new indexes only at the end.
 _INDEXED = (keys.DUE_ELAPSED, keys.DUE_WALL, keys.TTL, keys.DEAD, keys.FORGET_DUE)
 # The content of the `keys.CLOCKS` record in a new state. `State.__init__` names the fields.
 _NO_CLOCKS = [0, 0, 0, 0, [], keys.FIRST_PLACE, 0]
@@ -48,7 +49,6 @@ _SINCE = {
 }
 
 # The smallest backward and forward jumps of the wall clock that are recorded for operators.
-# The leader absorbs smaller jumps.
 MOVED_BACK_MS = -5_000
 MOVED_FORWARD_MS = 60_000
 
@@ -132,6 +132,7 @@ class State:
         # Indexes for retention and deadlines.
         self.finished = Finished(view, finished_low, finished_count)
         self.large = LargeTasks(view)
+        # A new or older state may lack the values of the last indexes.
         lows: list[int] = stored_lows + [0] * (len(_INDEXED) - len(stored_lows))
         self.indices = {
             family: DueIndex(view, family, low) for family, low in zip(_INDEXED, lows, strict=True)
@@ -168,6 +169,7 @@ class State:
             name: list(filter(None, [getattr(feature, name) for feature in features]))
             for name in Feature._fields
         }
+        # Exactly one feature provides each of these three sets of hooks.
         self.flow: FlowHooks = self.hooks["flow"][0]
         self.steps: StepHooks = self.hooks["steps"][0]
         self.output: OutputHooks = self.hooks["output"][0]
@@ -197,6 +199,7 @@ class State:
     @property
     def knows_waits(self) -> bool:
         """Whether the index `waits` contains all suspended workflows."""
+        # `built_to` tracks the progress of building the index, and is None once that is complete.
         return self.runs(levels.WAIT_INDEX) and self.waits.built_to is None
 
     def note_of(self, task: Task) -> str:
@@ -211,9 +214,10 @@ class State:
     def watch(self, task: Task) -> bool:
         """Returns whether flow control must be notified when this task changes state.
 
-        Most tasks need no notification. A task with flow control options, however, may create a
-        sub-queue that takes turns with all other tasks. Such a task therefore turns on
-        `watches_all` for the rest of the entry.
+        Flow control enforces limits and fairness, and can ignore most tasks. However, a task with
+        flow control options may create a sub-queue that takes turns with all other tasks. For such
+        a task, this method sets `watches_all`, so that all further state changes in the current log
+        entry are reported.
         """
         if not self.watches_all and task.terms is not None and controls_flow(task.terms):
             self.watches_all = True
@@ -233,8 +237,8 @@ class State:
         At feature level 1, this is the wall time. From level 2 on, it is the cluster time plus a
         fixed offset. Tasks then do not age because of a wrong clock, or while the cluster is down.
 
-        The offset makes both definitions agree at the moment of the upgrade, so old and new keys
-        sort correctly together.
+        The offset makes both definitions agree at the moment of the upgrade, so the times stored
+        before and after the upgrade remain comparable.
         """
         return wall if self.age_offset is None else elapsed + self.age_offset
 
@@ -244,18 +248,19 @@ class State:
 
     def window_end(self, since_ms: int) -> int:
         """Returns the end of a deduplication window that starts at cluster time `since_ms`."""
+        # The maximum keeps a very long window distinct from `NEVER`, which means "no deadline".
         return min(since_ms + self.settings.dedup_window_ms, NEVER - 1)
 
     def begin(self, elapsed: int, wall: int) -> None:
         """Prepares to apply a log entry with these timestamps.
 
-        Cluster time never goes back. Wall time can go back when the wrong clocks of most members
-        are corrected.
+        Cluster time never goes back. Wall time can go back if the clocks of most nodes were ahead,
+        and are then corrected.
         """
         assert elapsed >= self.elapsed, "cluster time went back"
         if self.lacks(levels.WALL_GOES_BACK):
             assert wall >= self.wall, "the log's wall time went back"
-        elif self.wall:
+        elif self.wall:  # This is 0 before the first entry.
             wall_change = wall - self.wall
             elapsed_change = elapsed - self.elapsed
             self._note_move(wall_change - elapsed_change, wall)
@@ -269,7 +274,7 @@ class State:
         self.written: set[bytes] = set()
         self.opened: dict[str, list[str]] = {}
         # The entry's budget for incidental clean-up, such as expired tasks that a claim finds.
-        # Below feature level 4 there is no shared budget, only a limit for each command.
+        # Below feature level 4, the budget is unlimited. `NEVER` serves as a very large number.
         self.spare_work: int = ADVANCE_LIMIT if self.runs(levels.SHARED_SPARE_WORK) else NEVER
 
     def _note_move(self, by_ms: int, wall: int) -> None:
@@ -286,6 +291,7 @@ class State:
         """Finishes the current entry, and writes the records that are batched per entry."""
         for settle in self.hooks["settle"]:
             settle(self)
+        # Recompute the flag as a restarted node would. Older feature levels only turn it off here.
         if self.watches_all or self.runs(levels.WATCH_AS_AFTER_START):
             self.watches_all = self.flow.watches_all(self)
         lows = [index.low for index in self.indices.values()]
@@ -332,6 +338,7 @@ def raise_level(state: State, command: RaiseLevel) -> Done:
         state.view.put(keys.LEVEL, pack(command.level, state.age_offset))
         state.follow_level()
         if state.names is not None and not any(state.counters.states):
+            # There are no existing tasks to add to the counts by task name.
             state.names.begin_empty()
     return Done()
 

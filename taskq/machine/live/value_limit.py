@@ -1,6 +1,7 @@
 """Defines the size limit for the values that a workflow stores.
 
-The limit applies to the results of steps and children, and to signals, answers and named values.
+The limit applies to the results of its steps and child tasks, to the signals that it receives and
+its answers to them, and to the named values that it publishes.
 """
 
 from __future__ import annotations
