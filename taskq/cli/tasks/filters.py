@@ -17,8 +17,8 @@ from taskq.text.duration import parse_duration
 from taskq.text.spelling import plain
 
 STATES = list(FILTER_WORDS.values())
-# Characters from this code point on are escaped in a printed command. It is the first combining
-# accent, so Latin letters remain readable.
+# In a printed command line, characters from U+0300 on are escaped. The combining accents begin
+# there. Letters such as "é" have lower code points, and remain readable.
 _FIRST_ESCAPED_CODE_POINT = 0x300
 
 
@@ -39,13 +39,14 @@ class _Moment(click.ParamType):  # type: ignore[type-arg]  # generic from click 
                 self.fail(
                     f"{value!r} needs a unit, such as {text}s; a date has hyphens", param, ctx
                 )
-            if text[4:5] == "-":  # The text begins with a year.
+            if text[4:5] == "-":  # A date has a hyphen after its year, as in "2027-01-31".
                 moment = datetime.fromisoformat(text.upper()).astimezone(UTC)
             else:
                 moment = datetime.now(UTC) - timedelta(seconds=parse_duration(text))
         except (ValueError, OverflowError):
             forms = "how long ago, such as 2h, nor a date, such as 2027-01-31T08:00"
             self.fail(f"{value!r} is neither {forms}", param, ctx)
+        # The protocol cannot represent a time before 1970.
         return max(moment, datetime.fromtimestamp(0, UTC))
 
 
@@ -92,7 +93,9 @@ def filter_flags(function: Callable[..., None]) -> Callable[..., None]:
         where = {name: value for name, value in values.items() if value is not None}
         function(*arguments, where=where, **others)
 
+    # click lists the option that was added last at the top, so add the flags in reverse order.
     for name, settings in reversed(_FLAGS.items()):
+        # `multiple=True` only serves to let `_single_value` detect a repeated flag.
         click.option(_flag(name), multiple=True, callback=_single_value, **settings)(run)
     return run
 

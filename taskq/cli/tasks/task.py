@@ -2,7 +2,9 @@
 
 A workflow is a task that stores its progress as steps. An undo is a compensation task that a
 workflow has declared to reverse a step. A task's "values" are named pieces of state that it has
-published for clients to read.
+published for clients to read. A dead task has failed permanently, and a redrive runs it again.
+
+An app may encrypt its tasks' data. `AppKeys` decrypts that data with the keys of `--app`.
 """
 
 from __future__ import annotations
@@ -68,8 +70,9 @@ if TYPE_CHECKING:
 _LOG_LINE_COUNT = 20
 # The number of characters that are shown per value without `--all`.
 _VALUE_LENGTH = 300
-# After this time, an unlimited wait tells the user if the task is stuck for one of these causes.
+# A wait without a timeout checks after this long whether the task is stuck.
 _SILENT_SECS = 3.0
+# A task counts as stuck if it is waiting for one of these reasons.
 _CAUSES_NEEDING_ACTION = (
     WaitCode.NO_WORKER,
     WaitCode.PAUSED,
@@ -157,7 +160,7 @@ def report_task(
     """
     step_fields: dict[str, Any] = {}
     step_tables: list[RenderableType] = []
-    # The table also shows a step that is being retried, even if no step has been stored yet.
+    # A step that is being retried has no stored result yet. Only the table shows such a step.
     if status.has_steps or (not as_json and _is_retrying_step(status)):
         from taskq.cli.tasks.tree import StepReader, steps_document, steps_table
 
@@ -171,6 +174,7 @@ def report_task(
     published = keys.values(client, status.id) if values else {}
     log = None
     if status.has_log and values:
+        # `read_log` is a coroutine. `finish` and `through_call` run it with a blocking client.
         log = finish(
             read_log(
                 through_call(client),
@@ -194,7 +198,8 @@ def report_task(
         ]
         log_parts = _log_parts(log, whole=every) if log else ()
         _show_status(status, args, rows, step_tables, log_parts)
-        if not every and len(args or "") == ARGS_LENGTH_MAX:
+        args_are_truncated = not every and len(args or "") == ARGS_LENGTH_MAX
+        if args_are_truncated:
             note(f"For the whole arguments: taskq status --all {status.id}")
 
 
@@ -220,7 +225,7 @@ def _show_status(
     steps: Sequence[RenderableType],
     log: Iterable[RenderableType],
 ) -> None:
-    """Shows tables of a task's fields, `values` and `steps`, and its attempts with their `log`."""
+    """Prints a task's fields, followed by its values, steps, attempts, log and last error."""
     from taskq.cli.terminal.table import pairs
 
     state = state_text(state_name(status))
@@ -275,7 +280,7 @@ def _show_status(
     parts += log
     if not status.finished or status.state.name == "DEAD":
         last_error = status.attempts[-1].error.strip() if status.attempts else ""
-        if "\n" in last_error:
+        if "\n" in last_error:  # The table of attempts shows only an error's first line.
             from rich.text import Text
 
             parts += [Text("Last error", style="bold"), last_error]
@@ -285,10 +290,12 @@ def _show_status(
 def _workflow_fields(status: TaskStatus) -> Iterator[tuple[str, str]]:
     """Yields table rows about a workflow's undos, its cancellation, and how to run it again."""
     is_dead = status.state is TaskState.DEAD
-    are_dropped = status.finished and not is_dead
-    undos_label = "dropped undos" if are_dropped else "undos"
+    # A dead workflow can still run its undos. After any other ending, they will never run.
+    undos_are_dropped = status.finished and not is_dead
+    undos_label = "dropped undos" if undos_are_dropped else "undos"
     yield undos_label, ", ".join(status.undos)
     if status.finished:
+        # `cancel_note` describes work that continues although the workflow was cancelled.
         note_label = "cancellation" if is_dead else "children"
         yield note_label, status.cancel_note
     if is_dead and status.undos:
@@ -312,6 +319,7 @@ def _attempts_table(status: TaskStatus) -> RenderableType:
         for attempt in status.attempts
     ]
     columns = ("#", "outcome", "started", "ran for", "worker", "error")
+    # The cluster keeps only a task's latest attempts.
     is_truncated = len(rows) >= ATTEMPT_HISTORY_MAX and status.attempts[0].number > 1
     title = f"The last {len(rows)} attempts" if is_truncated else "Attempts"
     return table(title, columns, rows, numbers=("#", "started", "ran for"))
@@ -377,6 +385,7 @@ def task_document(status: TaskStatus) -> dict[str, Any]:
 def wait_for_result(client: Client, task_id: UUID, timeout: float | None) -> bytes | None:
     """Waits for a task and returns its result. Raises Failure if `timeout` seconds pass first."""
     if timeout is None:
+        # Wait briefly at first. If the task is then stuck, say why before waiting indefinitely.
         with suppress(TimeoutError, ConnectionFailed, Unavailable):
             return client.result(task_id, timeout=_SILENT_SECS)
         with suppress(TaskqError):
@@ -457,6 +466,7 @@ def result_command(
     If the task failed, its error goes to standard error, and the exit code is 1. If it has not
     ended, the exit code is 5.
     """
+    # A JSON error includes the current task's id. Set a full id now, in case connecting fails.
     if isinstance(id_or_prefix, UUID):
         set_current_task(id_or_prefix)
     keys, url = keys_and_url(app_name, url)

@@ -1,7 +1,7 @@
 """Implements `taskq tasks` and `taskq search`, which list and count tasks.
 
 In this module, a task's "details" are its tags, its arguments, its failure reason and what it waits
-for. They vary in length, so the layout depends on the terminal's width.
+for. Details can be long, so their layout depends on the terminal's width.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from taskq.text.visible import visible_line
 # The filters that a plain listing supports. Other filters need a search, which old clusters lack.
 _BASIC_FILTERS = {"queue", "state", "name"}
 
-# On a narrower terminal, the details are printed below each task instead of in columns.
+# On a terminal narrower than this, the details are printed below each task instead of in columns.
 _WIDE_MIN = 150
 # When arguments are printed below a task, they get at least this width.
 _ARGUMENTS_WIDTH_MIN = 36
@@ -85,7 +85,8 @@ def tasks_command(client: Client, where: dict[str, Any], newest: bool, **options
     tasks = list(client.tasks(**where, limit=limit + 1, newest=newest))
     has_more = len(tasks) > limit
     tasks = tasks[:limit]
-    # A listing omits the arguments and some options, so copy them from each task's full status.
+    # A listing omits a task's arguments and its `terms` (options such as tags). Copy both from the
+    # task's full status.
     statuses = client.statuses([task.id for task in tasks], args=not options["no_args"])
     for index, status in enumerate(statuses):
         if status is not None:
@@ -137,22 +138,24 @@ def _search(
     tasks: list[FoundTask] = []
     interrupted = False
     with status_line() as show_status:
-        examined = SearchProgress("Counting" if count else "Searching", show_status)
+        progress = SearchProgress("Counting" if count else "Searching", show_status)
         try:
             if count:
-                client.count(**where, progress=examined)
+                # The count is read from `progress` below, which also works after Ctrl-C.
+                client.count(**where, progress=progress)
             else:
+                # `+=` appends the tasks one by one, so Ctrl-C keeps the tasks found so far.
                 tasks += client.search(
-                    **where, limit=limit + 1, args=not no_args, progress=examined
+                    **where, limit=limit + 1, args=not no_args, progress=progress
                 )
         except KeyboardInterrupt:
             interrupted = True
     has_more = len(tasks) > limit
     tasks = tasks[:limit]
-    last = examined.last
-    partly_searched = last.partly_searched if last else 0
+    last_report = progress.last
+    partly_searched = last_report.partly_searched if last_report else 0
     if count:
-        number = last.count if last else 0
+        number = last_report.count if last_report else 0
         document = {
             "count": number,
             "complete": not interrupted,
@@ -167,7 +170,7 @@ def _search(
             _suggest_tags(client, where["tag"])
     note_partly_searched(partly_searched)
     if interrupted:
-        note(f"Interrupted: {examined.text}. More may match.")
+        note(f"Interrupted: {progress.text}. More may match.")
         raise click.exceptions.Exit(exits.INTERRUPTED)
 
 
@@ -208,6 +211,7 @@ def _documents(client: Client, tasks: Sequence[FoundTask]) -> list[dict[str, Any
     Fields of the search result take precedence. Tasks that were deleted since the search are
     omitted.
     """
+    # `TaskStatus.tags` is a computed property, which `replace` cannot set.
     field_names = [field.name for field in fields(FoundTask) if field.name != "tags"]
     statuses = client.statuses([task.id for task in tasks], args=False)
     documents = []
@@ -283,15 +287,15 @@ def _show_table(
     ]
     numbers = ("priority", "attempt", "submitted", "age")
     columns = ("id", "state", "queue", "name", *numbers, *full_widths)
-    spare = ("submitted", "priority", "attempt", "age", "queue")
-    keep = ("id", "state", "name", *full_widths)
-    show(table(title, columns, rows, numbers=numbers, keep=keep, spare=spare))
+    hideable = ("submitted", "priority", "attempt", "age", "queue")
+    unwrapped = ("id", "state", "name", *full_widths)
+    show(table(title, columns, rows, numbers=numbers, keep=unwrapped, spare=hideable))
 
 
 def _show_lines(
     title: str, tasks: Sequence[_Task], details: Sequence[dict[str, str]], width: int
 ) -> None:
-    """Prints a heading for each task, with its call and its details indented below."""
+    """Prints a heading for each task, with `name(arguments)` and the other details below."""
     from rich.text import Text
 
     line_width = width - 2  # The lines below a heading are indented by two spaces.
@@ -303,12 +307,12 @@ def _show_lines(
         lines += [Text(), Text.assemble(f"{task.id}  ", state_text(state), (suffix, "dim"))]
         name = visible_line(task.name)
         arguments_width = max(line_width - len(name) - len("()"), _ARGUMENTS_WIDTH_MIN)
-        call = _truncate(task_details["arguments"], arguments_width)
+        arguments = _truncate(task_details["arguments"], arguments_width)
         if not task.payload_hidden and name and task.args is not None:
-            call = f"({call})"
-        elif name and call:
-            call = f" {call}"
-        below = [(name + call, ""), (_truncate(task_details["tags"], line_width), "cyan")]
+            arguments = f"({arguments})"
+        elif name and arguments:
+            arguments = f" {arguments}"
+        below = [(name + arguments, ""), (_truncate(task_details["tags"], line_width), "cyan")]
         below.append((_truncate(task_details["reason"], line_width), "red"))
         if task_details["waits for"]:
             below.append((_truncate(f"waits for {task_details['waits for']}", line_width), ""))

@@ -42,7 +42,7 @@ NESTED_COUNT_MAX = STEP_COUNT_MAX  # The total number of steps that are read fro
 _TOP_COUNT = 40  # The number of entries that are shown for the workflow itself.
 _NESTED_COUNT = 12  # The number of entries that are shown for each child.
 _PART_COUNT = 6  # The number of parts that are shown for a group, such as a `gather`.
-_ROW_COUNT = 80  # After this many rows, no further entry is expanded.
+_ROW_COUNT = 80  # After this many rows, entries are shown without their nested entries.
 
 _NAME_LENGTH = 48
 _COLUMN_GAP = 2
@@ -72,15 +72,15 @@ class StepReader:
     ) -> None:
         self.client = client
         self.whole = whole
-        # Whether no child has been skipped because of the limits.
+        # Becomes False if a child is skipped because of the limits.
         self.is_complete = True
         self._keys = keys
         self._show_status = show_status
-        self._value_size = 0
+        self._value_size = 0  # How many bytes of each step's value to read.
         if values:
             self._value_size = WHOLE_VALUES if whole else KIB
-        self._child_count = 0
-        self._nested_count = 0
+        self._child_count = 0  # The number of children read so far.
+        self._nested_count = 0  # The total number of steps in those children.
 
     def read(self, task_id: UUID) -> TaskSteps:
         """Returns the steps of a task. Raises NotFound if the task does not exist."""
@@ -89,9 +89,12 @@ class StepReader:
     def entries(self, task: TaskSteps, began: datetime | None, note: str = "") -> list[Entry]:
         """Returns the entries to show for a workflow.
 
-        If the workflow was declared as a graph of tasks, this includes tasks that have not started.
+        `began` is the workflow's start time. `note` says what the workflow is waiting for, if it is
+        suspended.
         """
         entries = outline(task, began, note)
+        # A workflow that was declared as a graph stores a plan, which lists all of the graph's
+        # tasks. The plan supplies entries for the tasks that have not started.
         request = plan_question(task)
         plan = None if request is None else plan_in(self.client.call(request))
         return entries + not_started(plan or [], entries)
@@ -103,7 +106,9 @@ class StepReader:
         """
         if step is None or step.child_id is None or not step.child_has_steps:
             return None
-        if step.kind != StepKind.CHILD:  # This step only waits for the child to answer a signal.
+        if step.kind != StepKind.CHILD:
+            # A step that waits for a task to answer a signal also has a `child_id`, but that step
+            # did not start the task.
             return None
         is_at_limit = self._child_count >= CHILD_COUNT_MAX or self._nested_count >= NESTED_COUNT_MAX
         if is_at_limit and not self.whole:
@@ -137,6 +142,7 @@ def steps_document(reader: StepReader, status: TaskStatus) -> dict[str, Any]:
 def _document(step: StepStatus) -> dict[str, Any]:
     document: dict[str, Any] = to_json(step)
     content_type = document.pop("content_type")
+    # Some steps record an event of an undo (a compensation task). Their values have a fixed format.
     undo_entry = entry_document(step.kind, step.name, step.value)
     if undo_entry is not None:
         return document | {"value": undo_entry, "value_base64": None}
@@ -187,13 +193,13 @@ def steps_table(reader: StepReader, status: TaskStatus) -> list[RenderableType]:
     now = task.time or datetime.now().astimezone()
     title = f"Steps ({task.count:,} of at most {STEP_COUNT_MAX:,}; {size_text(task.size)})"
     cells = [_cells(row, wait_reasons, now) for row in rows]
-    length, has_ids = _result_layout(cells)
+    result_width, shows_id_column = _result_layout(cells)
     for row, row_cells in zip(rows, cells, strict=True):
-        row_cells[-1] = _result(row_cells[-1], row.entry, length)
+        row_cells[-1] = _result(row_cells[-1], row.entry, result_width)
     parts: list[RenderableType] = [
         table(title, _COLUMNS, cells, numbers=("took",), keep=_COLUMNS, spare=_OPTIONAL_COLUMNS)
     ]
-    if not has_ids:
+    if not shows_id_column:
         parts += map(Text, _dead_children(rows))
     if task.hidden:
         parts.append(Text("The values are hidden, as the arguments are.", style="dim"))
@@ -240,7 +246,7 @@ class _Tree:
 
 def _reasons(reader: StepReader, shown: Sequence[Entry | Gap]) -> dict[UUID | None, str]:
     """Returns the reason why each unfinished child is waiting, by the child's id."""
-    # An entry gets its number when it finishes.
+    # An entry's `number` is 0 until the entry finishes.
     unfinished = [entry for entry in shown if isinstance(entry, Entry) and not entry.number]
     steps = [entry.step for entry in unfinished if entry.step]
     ids = [step.child_id for step in steps if step.child_id is not None]
@@ -261,10 +267,13 @@ def _cells(row: _Row, wait_reasons: dict[UUID | None, str], now: datetime) -> li
     if entry.due is not None and entry.state == WAITING:
         text = f"until {moment_text(entry.due)}"
     if entry.step is not None and entry.kind != UNDO:
+        # Show the child's task name, unless the entry's name already begins with that name.
         child_name = entry.step.child_name
         if not entry.name.startswith(child_name):
             text = f"{child_name}: {text}" if text else child_name
     took = ""
+    # Two kinds of entries have no duration: instant events, such as signals, and "unfinished"
+    # steps, which were still waiting when the workflow ended.
     if entry.began is not None and not entry.is_moment and entry.state != "unfinished":
         elapsed = (entry.ended or now) - entry.began
         took = duration_text(round(max(elapsed.total_seconds(), 0), 3))
@@ -291,18 +300,23 @@ def _result_layout(cells: Sequence[Sequence[object]]) -> tuple[int, bool]:
     Results are truncated to this width, because a wrapped line would break the tree's branches.
     """
     widths = {}
-    for index, name in enumerate(_COLUMNS[:-1]):
+    for index, name in enumerate(_COLUMNS[:-1]):  # All columns except the result.
         widest_cell = max(len(str(row[index])) for row in cells)
         widths[name] = max(len(name), widest_cell) + _COLUMN_GAP
     remaining = console().width - sum(widths.values()) - _COLUMN_GAP
     for name in _OPTIONAL_COLUMNS:
         if remaining < _TEXT_LENGTH_MIN:
             remaining += widths.pop(name)
+    # If the terminal is still too narrow, the result column shrinks to half its usual minimum.
     return max(remaining, _TEXT_LENGTH_MIN // 2), "task" in widths
 
 
 def _result(text: str, entry: Entry | Gap, length: int) -> str:
-    """Truncates a result to `length`. For a signal, up to half is reserved for its answer."""
+    """Truncates the text of a result cell to `length`.
+
+    An answered signal is shown as "signal → answer". If both parts are long, each gets half of the
+    width.
+    """
     if isinstance(entry, Entry) and entry.answer:
         answer = f" → {entry.answer}"
         signal_length = max(length - len(answer), length // 2)

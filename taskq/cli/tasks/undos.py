@@ -1,8 +1,8 @@
 """Tells the user how a command, such as `taskq delete`, affects the undos of workflows.
 
-An undo is a compensation task that a workflow has declared to reverse one of its steps. It is
-*pending* until it has run or is dropped. To redrive a workflow is to run it again after it has died
-(failed permanently).
+An undo is a compensation task that a workflow has declared to reverse one of its steps. An undo is
+*pending* until it has run or is dropped. A dead workflow has failed permanently, and a *redrive*
+runs that workflow again.
 
 Listings do not include undos, so a command reads each workflow's status before it acts. The
 statuses are used only for messages, so refused requests are ignored.
@@ -33,6 +33,7 @@ UndoNames = Mapping[UUID, Sequence[str]]
 
 # The maximum number of statuses to read, because each status needs a separate request.
 _EXAMINED_COUNT_MAX = 10_000
+# The maximum number of workflows that get their own line in a message.
 _SHOWN_COUNT = 20
 
 
@@ -59,7 +60,7 @@ def _may_have_undos(client: Client) -> bool:
         if client.call(GetCluster()).level < levels.DECLARED_UNDOS:
             return False
         totals = client.stats().totals
-        # An API key that is restricted to some queues gets no totals.
+        # An API key that is restricted to some queues gets no totals, so steps cannot be ruled out.
         return not totals or "steps" in totals
     return True
 
@@ -83,11 +84,12 @@ def with_descendants(client: Client, workflows: Sequence[TaskStatus]) -> list[Ta
 
 
 def _open_child_ids(client: Client, parents: Iterable[TaskStatus]) -> Iterator[UUID]:
+    """Yields the ids of the unfinished child workflows of `parents`."""
     for parent in parents:
         if parent.finished and not _has_pending(parent):
-            continue
+            continue  # Cancelling this parent has no effect.
         for step in client.steps.read(parent.id, value_size=0).steps:
-            # A step gets its number when it finishes.
+            # A step's `number` is 0 until the step finishes.
             is_open_child = step.kind == StepKind.CHILD and not step.number
             if is_open_child and step.child_has_steps and step.child_id is not None:
                 yield step.child_id
@@ -99,6 +101,7 @@ def pending_undos(workflows: Iterable[TaskStatus]) -> UndoNames:
 
 
 def _has_pending(status: TaskStatus) -> bool:
+    # A dead workflow counts as finished, but can still run its undos.
     return bool(status.undos) and (status.state is TaskState.DEAD or not status.finished)
 
 

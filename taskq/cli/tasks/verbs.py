@@ -5,7 +5,8 @@ Several commands may share a verb. For example, `taskq redrive` and `taskq dead 
 command to print.
 
 A dead task has failed permanently, and redriving it makes it run again. An undo is a compensation
-task that a workflow has declared to reverse one of its steps.
+task that a workflow has declared to reverse one of its steps. A child is a task that a workflow,
+its parent, has submitted.
 
 A cluster's feature level determines which requests it supports. The bulk requests in
 `client.actions` need level 3. Requests for dead tasks, cancellation by id and purging also exist in
@@ -46,14 +47,16 @@ INEXACT = "The number may be too low: an answer was lost, and its request was se
 
 _WAITING = ("scheduled", "ready", "retrying")
 _ENDED = ("completed", "dead", "cancelled", "expired")
-# These reasons mean that a task has changed since it was counted for the confirmation prompt.
+# Before it acts on a filter, a verb counts the matching tasks for the confirmation prompt. A task
+# is skipped for one of these reasons if it has changed since that count.
 _NO_LONGER_MATCHING = {
     SkipReason.CHANGED,
     SkipReason.NOT_FOUND,
     SkipReason.WRONG_STATE,
     SkipReason.RUNNING,
 }
-# A bulk redrive skips tasks for these reasons on purpose, so they are not reported as errors.
+# A bulk redrive deliberately skips a child whose parent is redriven too, or has run its undos.
+# These skips are not reported as errors.
 _INTENDED = {SkipReason.LEFT_TO_PARENT, SkipReason.UNDONE}
 # The errors that affect only one task, each with the reason under which the task is skipped.
 _REASON_OF_CODE: dict[str, str] = {
@@ -100,20 +103,21 @@ class Outcome:
     selected: int
     # The number of tasks that the verb acted on.
     done: int = 0
-    # How many of the `done` tasks were only asked to stop.
+    # How many of the `done` tasks have been asked to stop, but have not ended yet.
     stopping: int = 0
     # The number of skipped tasks, by `SkipReason`.
     skipped: Counter[str] = field(default_factory=Counter)
     errors: dict[UUID, str] = field(default_factory=dict)
     # False if a reply was lost, so that the counts may be too low.
     exact: bool = True
-    # Why tasks were skipped, including those that do not count as errors.
+    # A message for each skipped task. Unlike `errors`, this also keeps the deliberate skips.
     skip_messages: dict[UUID, str] = field(default_factory=dict)
     # The undos that a deletion, or a redrive from a step, has dropped without running them.
     dropped_undos: undos.UndoNames = field(default_factory=dict)
     # The undos of the workflows that a purge has asked to stop.
     due_undos: undos.UndoNames = field(default_factory=dict)
-    # For each redriven workflow that will raise a stored error again, the step for `--from`.
+    # A redriven workflow fails again if it has stored a step's error. This maps each such workflow
+    # to the step that the user should pass to `--from` instead.
     redrive_from: dict[UUID, str] = field(default_factory=dict)
 
     def workflow_fields(self) -> dict[str, Any]:
@@ -163,6 +167,8 @@ def redrive(client: Client, tasks: Selection, from_step: str | None, *, yes: boo
         if refusal is not None and workflow.parent is None:
             outcome.errors[workflow.id] = refusal  # The message says which `--from` to use.
         elif refusal is None and len(outcome.redrive_from) < outcome.done:
+            # `workflows` was read before the redrive, and may include tasks that were not redriven.
+            # The length check avoids reporting more workflows than were redriven.
             outcome.redrive_from[workflow.id] = workflow.redrive_from
     return outcome
 
@@ -205,7 +211,8 @@ def redrive_listed(client: Client, task_ids: Sequence[UUID], from_step: str | No
     outcome = redrive(client, Selection(task_ids, only_dead=True), from_step, yes=True)
     errors = outcome.errors
     redriven = set(task_ids) - errors.keys()
-    # Discard the errors of children whose parent was redriven, one generation at a time.
+    # A child's error does not matter if its parent was redriven. Such a child then counts as
+    # redriven itself, so the next pass discards the errors of its own children.
     while True:
         children = [task_id for task_id in errors if parents.get(task_id) in redriven]
         if not children:
@@ -237,7 +244,7 @@ def _parents(children: Sequence[TaskStatus]) -> dict[UUID, UUID]:
 def _warn_of_children(client: Client, parents: Mapping[UUID, UUID]) -> None:
     """Warns if a redrive includes children whose parent workflow has ended.
 
-    This is only a warning, because taskq cannot know whether their work is still wanted.
+    This is only a warning, because taskq cannot know whether the children's work is still wanted.
     """
     child_counts = Counter(parents.values())
     statuses = client.statuses(child_counts, args=False)
@@ -257,8 +264,8 @@ def _redrive_from(
 ) -> list[TaskqError | None]:
     """Redrives a single workflow from `step`. Takes and returns one-item lists, for `_in_chunks`.
 
-    `listed` contains the tasks as a filter found them. The request is unconditional, so this
-    function first checks that a listed task has not changed.
+    `listed` has each task's state from the time when a filter selected the task. The cluster would
+    redrive a task even if it has changed since then, so this function checks for changes first.
     """
     (task_id,) = task_ids
     try:
@@ -307,6 +314,7 @@ def delete(client: Client, tasks: Selection, *, yes: bool) -> Outcome:
 
 
 def _delete(client: Client, tasks: Selection, *, yes: bool) -> Outcome:
+    """Asks for confirmation unless `yes` is set, and deletes the selected tasks."""
     task_ids = tasks.task_ids
     if task_ids and not yes:
         if not tasks.only_dead:
@@ -314,6 +322,7 @@ def _delete(client: Client, tasks: Selection, *, yes: bool) -> Outcome:
         if _has_actions(client):
             snapshot = _Snapshot({"dead": task_ids}, missing=[], as_of=_cluster_time(client))
             return _delete_unchanged(client, snapshot)
+        # The cluster is too old to skip tasks that change during the prompt.
         confirm(f"Delete {counted(len(task_ids), 'dead task')}?", "delete", "deleted")
     if task_ids is not None and tasks.only_dead:
         return _in_chunks(DELETE, task_ids, client.delete_dead, _CHUNK_COUNT)
@@ -383,6 +392,7 @@ def _purge(client: Client, queue: str, pending: undos.UndoNames, *, yes: bool) -
 
 
 def _purge_counted(client: Client, queue: str, pending: undos.UndoNames) -> Outcome:
+    """Counts the waiting tasks, asks for confirmation, and cancels only the counted tasks."""
     tasks = _count(client, {"queue": queue}, _WAITING)
     if tasks.by_state:
         if pending:
@@ -399,8 +409,8 @@ def _purge_counted(client: Client, queue: str, pending: undos.UndoNames) -> Outc
 def act(client: Client, verb: Verb, tasks: Selection, *, yes: bool) -> Outcome:
     """Carries out a verb with the bulk requests of `client.actions`.
 
-    For a filter, it first counts the tasks and asks for confirmation. Tasks that match only after
-    the count are not affected.
+    For a filter, it first counts the tasks and asks for confirmation. A task that begins to match
+    the filter after that count is not affected.
     """
     if tasks.task_ids is not None:
         outcome = Outcome(verb, len(tasks.task_ids))
@@ -502,6 +512,7 @@ def _has_actions(client: Client) -> bool:
 def _confirm(verb: Verb, by_state: Mapping[str, int]) -> None:
     """Asks for confirmation if there are any tasks. Raises Failure if the user declines."""
     if by_state:
+        # Cancelled and expired tasks lose their arguments, unless they have the option `keep_args`.
         needs_args = verb is REDRIVE and "dead" not in by_state
         caveat = " (only those with keep_args can run again)" if needs_args else ""
         confirm(f"{verb.question.format(_counts_text(by_state))}{caveat}?", "go ahead", verb.done)
@@ -523,7 +534,8 @@ def _act_on_counted(client: Client, verb: Verb, tasks: _Counted) -> Outcome:
     outcome = Outcome(verb, sum(tasks.by_state.values()))
     states = tuple(tasks.by_state)
     if verb is PURGE and states:
-        # Purging a task may resume a related workflow, so cover states whose count was 0, too.
+        # Purging a task may wake a workflow, which then moves to another waiting state. So purge
+        # all waiting states, including those that had no tasks during the count.
         states = _WAITING
     with working(verb.done, outcome.selected) as work:
         for state in states:
@@ -534,11 +546,12 @@ def _act_on_counted(client: Client, verb: Verb, tasks: _Counted) -> Outcome:
             # because a request without a state has to scan all finished tasks as well.
             stopping_before = outcome.stopping
             _send_action(client, outcome, work, **tasks.where, all_tasks=True, as_of=tasks.as_of)
-            # Tasks that are still running have now been asked to stop twice. Count them once.
+            # Both the loop above and this request have counted the tasks that are still stopping.
             counted_twice = min(stopping_before, outcome.stopping - stopping_before)
             outcome.done -= counted_twice
             outcome.stopping -= counted_twice
-    # It is not an error if a task has merely changed since the count.
+    # A task that has changed since the count is no error. Remove the cluster's detailed reasons for
+    # such tasks. They are all counted as CHANGED below.
     for reason in _NO_LONGER_MATCHING:
         outcome.skipped.pop(reason, None)
     if outcome.skipped.keys() <= _INTENDED:

@@ -49,8 +49,8 @@ class TaskWatch:
     def show_during(self, wait: Callable[[], bytes | None]) -> bytes | None:
         """Shows the output on standard error while `wait` runs, and returns the result of `wait`.
 
-        `wait` runs in a thread rather than afterwards, because the cluster may delete a task as
-        soon as it has ended.
+        `wait` is a function that waits for the task's result. It runs concurrently in a thread. If
+        it ran after the output had ended, the cluster might already have deleted the task.
         """
         result: Future[bytes | None] = Future()
 
@@ -75,8 +75,8 @@ class TaskWatch:
     def _follow(self, show: Callable[[list[Item]], None], is_behind: Callable[[], bool]) -> bool:
         """Long-polls the task's stream, and passes each page of items to `show`.
 
-        `is_behind` returns whether the display has buffered output. The poll is then kept short, so
-        that `show` is called again soon.
+        `is_behind` returns whether the display has output that it has not shown yet. In that case
+        the poll is kept short, so that `show` is called again soon.
         """
         follower = self._follower
         while True:
@@ -89,7 +89,7 @@ class TaskWatch:
             except InvalidRequest as error:
                 if error.code != ErrorCode.UNKNOWN_MESSAGE:
                     raise
-                return False
+                return False  # The node is too old to stream output.
             show(follower.take(page))
             if follower.is_over or time.monotonic() >= self._deadline:
                 return follower.is_over

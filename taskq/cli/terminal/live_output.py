@@ -33,7 +33,7 @@ _BAR_WIDTH = 40
 # If several steps write concurrently, one step is shown while the output of the others is buffered.
 # The buffer is written when the current step has been silent for this long.
 PAUSE_SECS = 0.5
-# The buffer is also written when it has been waiting for this long.
+# Even if the current step keeps writing, the buffer is written once its oldest piece is this old.
 _TURN_SECS = 3.0
 
 
@@ -104,7 +104,7 @@ class PlainOutput:
         now = time.monotonic()
         for item in items:
             if isinstance(item, Progress):
-                is_reset = item == Progress(done=0)
+                is_reset = item == Progress(done=0)  # The task's progress has been cleared.
                 self._progress = None if is_reset else item
             elif not isinstance(item, Piece):
                 self._write_buffered()
@@ -123,7 +123,7 @@ class PlainOutput:
         """Writes the buffered output, ends the last line, and shows the final progress."""
         self._write_buffered()
         self._end_line()
-        self._next_progress_at = 0.0
+        self._next_progress_at = 0.0  # Print the final progress without the usual interval.
         self._flush()
 
     def _write_buffered(self) -> None:
@@ -139,7 +139,7 @@ class PlainOutput:
             self._writers.remove(item.step)
             subject = "The task" if item.step is None else f"The step {item.step}"
             self._write_notice(f"{subject} runs again. Its output above no longer counts.")
-            self._step = None
+            self._step = None  # A step's next piece then gets a new heading.
 
     def _write_notice(self, text: str) -> None:
         """Writes a notice, unless it would directly repeat the previous notice."""
@@ -149,7 +149,7 @@ class PlainOutput:
 
     def _write_piece(self, piece: Piece) -> None:
         if sealed.is_shown(piece):
-            # The piece is only a bracketed placeholder for encrypted text.
+            # Encrypted text arrives as a placeholder in brackets. The slice removes the brackets.
             self._write_notice(f"The output is {piece[1:-1]}; --app shows it.")
             return
         if piece.step != self._step:
@@ -158,6 +158,7 @@ class PlainOutput:
         self._writers.add(piece.step)
         self._wrote_at = time.monotonic()
         # Treat a carriage return as a line break, so that it cannot overwrite earlier output.
+        # If a "\r\n" is split between two pieces, drop the "\n" to avoid a second line break.
         text = piece.removeprefix("\n") if self._is_after_return else piece
         self._is_after_return = piece.endswith("\r")
         self._last_notice = ""
@@ -261,6 +262,7 @@ class _TerminalOutput(PlainOutput):
         text = progress_text(progress)
         if not progress.of:
             return Text(f"Progress: {text}")
+        # Leave two columns between the bar and the text, and one at the right edge.
         width = max(min(_BAR_WIDTH, self._console.width - len(text) - 3), 0)
         full = int(width * min(progress.done, progress.of) // progress.of)
         done_mark, todo_mark = ("#", "-") if self._console.options.ascii_only else ("━", "─")

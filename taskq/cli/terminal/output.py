@@ -138,7 +138,8 @@ def console(*, stderr: bool = False) -> Console:
 
     class Screen(Console):
         def on_broken_pipe(self) -> None:
-            raise  # noqa: PLE0704 - `Command` handles the error, not Rich
+            # Rich calls this from an `except` block. Re-raise the error for taskq to handle.
+            raise  # noqa: PLE0704
 
         def render(
             self, renderable: RenderableType, options: ConsoleOptions | None = None
@@ -221,5 +222,5 @@ def ask(question: str, read: Callable[[], str] = input) -> bool:
     try:
         return read().strip().lower() in ("y", "yes")
     except EOFError:
-        note("")
+        note("")  # End the prompt's line.
         return False

@@ -57,6 +57,7 @@ def status_line() -> Iterator[Callable[[str], None]]:
         if not on_terminal:
             note(text)
             return
+        # "\r" cannot overwrite a line that has wrapped, so leave a margin for an echoed "^C".
         text = text[: console(stderr=True).width - 3]
         size = max(size, len(text))
         sys.stderr.write("\r" + text.ljust(size))
@@ -121,10 +122,11 @@ def working(done_word: str, total: int | None) -> Iterator[Work]:
         threading.current_thread() is threading.main_thread()
         and signal.getsignal(signal.SIGINT) is signal.default_int_handler
     )
-    line = contextlib.ExitStack()
-    work = Work(done_word, total, line.enter_context(status_line()))
+    # The stack erases the status line before the `except` clauses print their messages.
+    status_stack = contextlib.ExitStack()
+    work = Work(done_word, total, status_stack.enter_context(status_line()))
     try:
-        with line:
+        with status_stack:
             if can_handle_sigint:
                 signal.signal(signal.SIGINT, interrupt)
             yield work
@@ -155,6 +157,7 @@ def _lines(labels: list[str], total: int) -> Step:
             return
         printed_at = now
         parts = [f"{name} {count_text(counts[name])}/{count_text(total)}" for name in labels]
+        # The line shows the rate of the last label only.
         rate = counts[labels[-1]] / max(now - began, 1e-3)
         note(f"{', '.join(parts)}, {rate:,.0f}/s")
 

@@ -21,7 +21,7 @@ from taskq.text.visible import visible, visible_line
 
 # A column is not folded to less than this width.
 FOLD_SIZE_MIN = 16
-# Longer tables use `LongTable`, because Rich needs about a second for this many rows.
+# A table with more rows uses the faster `LongTable`. Rich needs about a second for this many rows.
 ROW_COUNT_MAX = 500
 # The number of spaces between two columns.
 _GAP_SIZE = 2
@@ -89,7 +89,7 @@ def table(
         rich_table.add_row(*map(_text, row))
     needed = _total_width([min_widths[index] for index in chosen])
     if needed > width:
-        rich_table.width = needed
+        rich_table.width = needed  # Exceed the terminal's width rather than squeeze the columns.
     return rich_table
 
 
@@ -183,7 +183,7 @@ def _choose_columns(
     for index in droppable:
         if _total_width([min_widths[kept] for kept in indexes]) <= width or len(indexes) == 1:
             break
-        if index in indexes:
+        if index in indexes:  # An empty spare column is in `droppable` twice.
             indexes.remove(index)
     hidden = [
         name for index, name in enumerate(columns) if index not in indexes and index not in empty
@@ -226,18 +226,19 @@ class LongTable:
             column.width = size
         # Rich draws this placeholder row, which `__rich_console__` replaces with the real rows.
         table.add_row(*[""] * len(sizes))
+        # Add two spaces for each gap between columns, and two for the edges.
         table.width = sum(sizes) + 2 * len(sizes)
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> Iterator[Segment]:
         wide = options.update(width=max(options.max_width, self._table.width or 0))
         lines = console.render_lines(self._table, wide, pad=False)
         yield from _joined(lines[:_HEAD_COUNT])
-        all_lines = self._simple_lines()
-        if all_lines:
-            yield Segment(all_lines)
-        rows = () if all_lines else self._rows
+        fast_path_text = self._simple_lines()
+        if fast_path_text:
+            yield Segment(fast_path_text)
+        slow_path_rows = () if fast_path_text else self._rows
         plain: list[str] = []  # Consecutive unstyled pieces, which are merged into one segment.
-        for row in rows:
+        for row in slow_path_rows:
             for piece in self._row_pieces(row):
                 if isinstance(piece, str):
                     plain.append(piece)
@@ -246,7 +247,7 @@ class LongTable:
                     yield Segment(piece.plain, console.get_style(piece.style))
                     plain.clear()
         yield Segment("".join(plain))
-        yield from _joined(lines[_HEAD_COUNT + 1 :])
+        yield from _joined(lines[_HEAD_COUNT + 1 :])  # Everything below the placeholder row.
 
     def _simple_lines(self) -> str:
         """Returns all rows as one string, which is the fast path.
@@ -266,7 +267,7 @@ class LongTable:
 
     def _row_pieces(self, row: Sequence[Cell]) -> Iterator[Cell]:
         """Yields the cells of a row and the spaces between them, over as many lines as needed."""
-        overflow = [""] * len(row)
+        overflow = [""] * len(row)  # The text of each cell that must continue on the next line.
         gap = " "  # The spaces to write before the next cell.
         for index, cell in enumerate(row):
             size = self._sizes[index]

@@ -33,7 +33,7 @@ from taskq.text.visible import visible_line
 WIDTH_MIN = 60
 # The number of values in a sparkline.
 CURVE_SIZE = 20
-# A column of this size gets all the space that the other columns leave.
+# A special column size that means: use all the space that the other columns leave.
 _REMAINING_WIDTH = 0
 SENTENCE_LINES_MAX = 3
 # The table of members does not grow beyond this width.
@@ -46,7 +46,8 @@ _TIERS_WIDTH_MIN = 100
 STATES = ("ready", "scheduled", "retrying", "leased", "dead")
 _LABELS = {"leased": "running", "leases_lost": "leases lost"}
 _RATE_STYLES = {"failed": "yellow", "leases_lost": "red"}
-# Labels for the wait reasons that an operator can act on. Each must fit into `BAR_SIZE` columns.
+# Labels for the reasons why a queue's tasks wait, if an operator can act on the reason. A label is
+# shown in place of the queue's bar chart, so it may have at most `BAR_SIZE` characters.
 _REASONS = {
     WaitCode.NO_WORKER.value: "no worker",
     WaitCode.DISK_FULL.value: "disk full",
@@ -98,7 +99,8 @@ def frame(content: FrameContent, width: int, height: int) -> list[Text]:
     if sample.status is not None:
         lines += [Text(), *_members(sample.status, width)]
     if sample.stats is not None:
-        # Each of the two tables needs a blank line and a header, and gets at least one row.
+        # The tables of queues and workers each need a blank line and a header, which makes 4 lines.
+        # At least 2 rows remain, one for each table.
         free_rows = max(2, height - len(lines) - 4)
         # The queues get half of the rows, plus any rows that the workers do not need.
         worker_share = min(free_rows // 2, len(sample.workers))
@@ -124,7 +126,7 @@ def _header(content: FrameContent, width: int) -> list[Text]:
         title.append("  term ", style="dim").append(str(status.term))
     right = f"every {content.interval}  {content.time}"
     title.append(" " * max(2, width - title.cell_len - len(right))).append(right, style="dim")
-    if sample.trouble or status is None:
+    if sample.trouble or status is None:  # `trouble` is the error text of a failed request.
         return [title, *_wrapped(sample.trouble, "bold red", width)]
     members = status.members
     all_healthy = all(
@@ -225,9 +227,10 @@ def _queues(sample: Sample, width: int, row_limit: int) -> list[Text]:
     ]
     columns += [_Column(name, max(6, len(name))) for name in names]
     ordered = nsmallest(row_limit, queues, key=urgency)
+    # The column "behind" shows how long a queue's oldest ready task has waited.
     behind_width = max(len(behind_text(queue)) for queue in ordered)
     columns.insert(2, _Column("behind", max(6, behind_width)))
-    deepest = max(1, *map(depth, ordered))
+    deepest = max(1, *map(depth, ordered))  # A queue's depth is its number of waiting tasks.
     rows: list[Sequence[Cell]] = []
     for queue in ordered:
         name = Text().append("paused " if queue.paused else "", style="yellow").append(queue.name)
@@ -332,8 +335,9 @@ def _table_lines(
     """
     count = len(rows) if count is None else count
     shown = rows if count <= row_limit else rows[: max(0, row_limit - 1)]
-    taken = sum(column.size for column in columns) + 2 * len(columns)
-    sizes = [column.size or max(8, width - taken) for column in columns]
+    # Two spaces precede each column. `_REMAINING_WIDTH` is 0, so it adds nothing to the sum.
+    fixed_width = sum(column.size for column in columns) + 2 * len(columns)
+    sizes = [column.size or max(8, width - fixed_width) for column in columns]
     titles = [Text(column.title, style="bold") for column in columns]
     lines = [_line(columns, sizes, row) for row in (titles, *shown)]
     if len(shown) < count:

@@ -1,6 +1,6 @@
 """Reads the data for `taskq top`, and computes rates from consecutive samples.
 
-If the cluster has no leader, the connected node's own state is read, which may be stale. This keeps
+If the cluster has no leader, the data comes from the connected node and may be stale. This keeps
 `taskq top` useful during an outage.
 """
 
@@ -72,6 +72,7 @@ def take_sample(client: Client, at: float) -> Sample:
 
 def depth(queue: QueueStatus) -> int:
     """Returns the number of tasks in a queue that wait for a worker or for their due time."""
+    # `scheduled` also counts suspended workflows, which are not part of the backlog.
     return queue.ready + queue.scheduled - queue.suspended + queue.retrying
 
 
@@ -119,7 +120,7 @@ class Rates:
     def add(self, sample: Sample) -> None:
         """Adds the next sample."""
         if sample.stats is None:
-            return  # The next rates will be averaged over the gap.
+            return  # The sample failed. The next rates will span the time since the last good one.
         if not sample.stats.totals:
             return  # An API key that is restricted to some queues gets no totals.
         totals = sample.stats.totals

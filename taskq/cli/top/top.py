@@ -101,7 +101,7 @@ def _watch(client: Client, interval_secs: float) -> None:
 
 
 def _with_counts_of(sample: Sample, last: Sample | None) -> Sample:
-    """Returns `sample`, completed with the data of `last` if its own counts could not be read."""
+    """Returns `sample`. If its counts could not be read, they are filled in from `last`."""
     if sample.stats is not None or last is None:
         return sample
     status = sample.status or last.status

@@ -47,12 +47,15 @@ from taskq.results import Cause, TaskState, WaitCode
 from taskq.worker.executors.workload import Workload
 from taskq.workflows.checking import Finding, Problem, check
 
-# A resuming workflow moves to a later state in this list, so searching in this order finds it.
+# The states to search, in order. A workflow that resumes during the search moves from "suspended"
+# or "retrying" to "ready". Searching "ready" last still finds that workflow.
 _STATES = ("suspended", "retrying", "ready")
 # The number of workflows that are read concurrently. Each may have 32 MiB of steps.
 _READ_COUNT = 16
+# The number of task ids that the report lists for each group of similar problems.
 _EXAMPLE_COUNT = 3
-# After this many consecutive replays of a function have stalled, its other tasks are skipped.
+# A replay stalls if its code blocks outside a step. After this many consecutive stalls of workflows
+# with the same name, the remaining workflows with that name are skipped.
 _STALL_COUNT_MAX = 3
 _HEADINGS = {
     Problem.DIES: "would die",
@@ -125,7 +128,7 @@ def _check_all(app: App, target: str, client: Client) -> _Report:
 
 
 class _Workflow(NamedTuple):
-    """A task with its complete payload, and all its steps merged into one page."""
+    """A task with its complete payload, and a single `StepPage` that holds all its steps."""
 
     task: TaskStatus
     page: StepPage
@@ -156,8 +159,10 @@ async def _read(client: AsyncClient, task_id: bytes) -> _Workflow | None:
     """
     request = ReadSteps(task_id, value_size_max=WHOLE_VALUES)
     try:
+        # The loop repeats only if the workflow has restarted while it was being read.
         while (await client.call(DescribeTask(task_id))).has_steps:
             pages: list[StepPage] = [await read_page(client.call, request)]
+            # Fetch the task with its payload. Half a frame is the most that a node returns.
             details = await client.call(DescribeTask(task_id, FRAME_SIZE_MAX // 2))
             while pages[-1].after is not None and not pages[-1].hidden:
                 pages.append(await read_page(client.call, request._replace(after=pages[-1].after)))
@@ -167,6 +172,7 @@ async def _read(client: AsyncClient, task_id: bytes) -> _Workflow | None:
             first = pages[0]
             if task.finished or task.state is TaskState.DEAD:
                 return None
+            # `origin` changes if a new task reuses the id, and `generation` if steps are dropped.
             has_restarted = (first.origin, first.generation) != (last.origin, last.generation)
             if not has_restarted:
                 wait = details.causes[0] if task.suspended else None
@@ -182,6 +188,8 @@ def _merge_pages(pages: list[StepPage], wait: Cause | None) -> StepPage:
     `wait` describes what the workflow is waiting for, if it is suspended.
     """
     first = pages[0]
+    # Changes to steps are numbered. `step.made` is the change that created the step, and
+    # `first.last` was the latest change when the first page was read.
     steps = [step for page in pages for step in page.steps if step.made <= first.last]
     page = first._replace(steps=steps, after=None)
     if wait is None or wait.code != WaitCode.SUSPENDED:
@@ -219,7 +227,8 @@ class _Checker:
         workload = self._workload
         payload = task.payload or b""
         function = workload.find(task.name) if workload.is_workflow(task.name) else None
-        # Every app has the built-in graph workflow, so that name does not show who owns the task.
+        # A task in a queue that this app does not serve may belong to another app. Check the task
+        # only if this app defines its workflow. `GRAPH_NAME` does not count, as every app has it.
         if task.queue not in self._queues and (function is None or task.name == GRAPH_NAME):
             raise Unchecked(f"The app does not name its queue, {task.queue}.")
         if function is None:

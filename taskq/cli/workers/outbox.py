@@ -3,6 +3,7 @@
 An outbox is a table in an application's database. The application inserts a row for each submit or
 signal, as part of its own transaction. A relay sends the committed rows to the cluster and then
 deletes them. Rows that the cluster refuses stay in the table until they are retried or dropped.
+A row that cannot be sent yet, for example because its queue is full, is marked as waiting.
 """
 
 from __future__ import annotations
@@ -144,7 +145,7 @@ def list_command(database: str, state: str | None, limit: int, as_json: bool) ->
 
     rows: list[dict[str, Any]] = []
     with _opened(database) as opened, opened.reading():
-        census = opened.table.census()
+        census = opened.table.census()  # The row count and the oldest row's age, by state.
         state_names = [state] if state else list(_STATES)
         for state_name in state_names:
             last_id = 0
@@ -188,7 +189,8 @@ def _change_rows(
     with _opened(url) as database:
         table = database.table
         while True:
-            with database.turn(wait=True):  # A transaction that takes turns with the relays.
+            with database.turn(wait=True):  # Waits for any relay's batch, and opens a transaction.
+                # `stuck` returns those of the ids whose rows are refused or waiting.
                 batch = table.ids(RowState.REFUSED, last_id) if every else table.stuck(ids)
                 missing = sorted(set(ids) - set(batch))
                 if missing:
@@ -204,7 +206,7 @@ def _change_rows(
 
 
 def _check_choice(ids: tuple[int, ...], every: bool) -> None:
-    if bool(ids) == every:
+    if bool(ids) == every:  # Both were given, or neither.
         raise click.UsageError("Specify either the IDS of rows or --all.")
 
 

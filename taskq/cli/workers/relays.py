@@ -77,13 +77,18 @@ def running(relays: Sequence[Relay], metrics: str | None) -> Iterator[None]:
         try:
             yield
         finally:
+            # Ask all relays to stop now, before the stack waits for their threads one by one.
             for relay in relays:
                 relay.stop()
 
 
 @contextmanager
 def _serving_metrics(relays: Sequence[Relay], address: str) -> Iterator[None]:
-    """Serves the relays' metrics until the block ends, or until a reload replaces this worker."""
+    """Serves the relays' metrics during the `with` block.
+
+    When `taskq up` reloads the code, it starts a new worker while the old worker is still running.
+    Both listen on the same port until the old worker retires and closes its server.
+    """
     from taskq.outbox.metrics import served
 
     host, _, port = address.rpartition(":")

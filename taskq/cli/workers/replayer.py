@@ -63,7 +63,7 @@ class Replayer:
         self._is_entered = True
         Channel.guard = self._guard
         try:
-            # The lambda is needed because the loop is replaced after an abandoned replay.
+            # Look up `_shared_loop` at each call, because it is replaced after an abandoned replay.
             self._workload.start(lambda: self._shared_loop.loop())  # noqa: PLW0108
         except WorkerError as error:
             warn(f"The check goes on without the process hooks. {error}")
@@ -87,7 +87,8 @@ class Replayer:
         """
         is_read_only = MESSAGE_OF[type(command)].sort is Sort.READ
         refused = _refused.get()
-        is_guarded = self._is_entered or refused is not None
+        is_in_replay = refused is not None  # An abandoned replay may outlive the `with` block.
+        is_guarded = self._is_entered or is_in_replay
         if is_read_only or not is_guarded:
             return None
         if isinstance(command, CancelTask):
@@ -102,6 +103,8 @@ class Replayer:
 
         Raises Unchecked if the function hangs or tries to change the cluster.
         """
+        # Imitate the task's next attempt. The header tells the workflow that it has stored steps.
+        # The lease token is 0, because the task has not been claimed.
         headers = {**task.headers, RESUMED_HEADER: ""}
         context = TaskContext(
             task.id.bytes, 0, task.queue, task.name, task.attempt + 1, headers, host=replay
@@ -112,6 +115,7 @@ class Replayer:
         variables.run(enter, context)
         variables.run(_refused.set, refused)
         start = self._start_on_loop if function.is_async else _start_in_thread
+        # `CheckedCall` keeps the replay's failures from reaching the app's hooks.
         ended, stop = variables.run(
             start, function._replace(kind=CheckedCall), task.payload or b"", context
         )
@@ -119,7 +123,7 @@ class Replayer:
             _wait_unless_stalled(ended, replay)
         except BaseException:  # This includes Ctrl-C.
             self._has_abandoned_replay = True
-            last_words.has_stuck_threads = True
+            last_words.has_stuck_threads = True  # Lets the process exit without joining threads.
             context.cancel(STOPPING_REASON)
             stop()
             raise
@@ -144,6 +148,7 @@ _Started = tuple[Future[Ended], Callable[[], None]]
 
 def _start_in_thread(function: Runnable, payload: bytes, context: TaskContext) -> _Started:
     ended: Future[Ended] = Future()
+    # The new thread creates the object through which other threads can interrupt it.
     interruption: Future[ThreadInterruption] = Future()
 
     def work() -> None:

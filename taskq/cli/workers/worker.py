@@ -52,7 +52,7 @@ _UNITS |= {f"{letter}ib": 1024**power for power, letter in enumerate("kmgt", 1)}
 class _WorkerCommand(Command):
     """A command that normalizes environment variables such as TASKQ_WORKER__CONCURRENCY.
 
-    Like a node, it accepts lower-case names, and removes the quotes that Docker may leave around
+    It accepts lower-case variable names, and removes the quotes that Docker may leave around
     values. It warns about variables that match no option.
     """
 
@@ -253,10 +253,12 @@ def worker_command(
         raise click.exceptions.Exit(run_reloading(tasks, arguments, as_json=as_json))
     # Ignore TASKQ_URL here, because the app's own URL takes precedence over that variable.
     url = url if on_command_line("url") else None
-    # Remove the relay's API key from the environment, so that tasks do not inherit it.
+    # `taskq up` may pass an API key for the outbox relays. Remove the key from the environment, so
+    # that tasks do not inherit it.
     relay_key = os.environ.pop(RELAY_KEY_VARIABLE, None)
     _prepare(url)
-    # After a reload, the old worker waits for its tasks without a limit, unless a timeout was set.
+    # When `taskq up` reloads the code, the old worker "retires": it finishes its tasks and exits.
+    # Retirement has a time limit only if the user has set --graceful-shutdown-timeout explicitly.
     timeout_source = ctx.get_parameter_source("graceful_shutdown_timeout")
     supervision.limits_retirement = timeout_source is not ParameterSource.DEFAULT
     try:
@@ -267,7 +269,7 @@ def worker_command(
         raise click.BadParameter(str(error), param_hint=f"--url / {URL_VARIABLE}") from None
     supervision.end_rehearsal()  # This exits if `taskq up` only wanted to test the import.
     relays = make_relays(outbox, _with_key(worker.url, relay_key), max_age=outbox_max_age)
-    # Set up logging only now, because the app's modules may have configured it already.
+    # Set up logging only after `Worker` has imported the app, which may configure logging itself.
     has_log_level = ctx.get_parameter_source("log_level") is not ParameterSource.DEFAULT
     start_log(as_json, log_level.upper() if has_log_level else None)
     _warn_of_two_clusters(url, worker.workload.url)
@@ -320,7 +322,7 @@ def _prepare(url: str | None) -> None:
 
 
 def _warn_of_two_clusters(url: str | None, app_url: str | None) -> None:
-    """Warns if `--url` and the app's own URL, to which its tasks submit, share no address."""
+    """Warns if the worker claims tasks from one cluster, while its app may submit to another."""
     try:
         worker_addresses = parse_url(url or "").addresses
         app_addresses = parse_url(app_url or "").addresses

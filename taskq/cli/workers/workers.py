@@ -136,7 +136,10 @@ def worker_rows(workers: Iterable[WorkerStatus]) -> RenderableType:
 
 
 def _running_tasks_text(worker: WorkerStatus) -> str:
-    """Lists the names of the tasks in a worker's status, and counts the worker's other tasks."""
+    """Describes a worker's tasks, for example as "shop.add, shop.mail and 5 more".
+
+    `worker.tasks` holds only the first few tasks, while `worker.leased` counts all of them.
+    """
     names = ", ".join(sorted({task.name or task.queue for task in worker.tasks}))
     more = worker.leased - len(worker.tasks)
     return f"{names} and {more} more" if names and more > 0 else names
