@@ -1,11 +1,14 @@
 """`AsyncClient`, the client for asyncio code.
 
-It has a method for each request of the protocol. The blocking `Client` wraps these methods, so they
-may also run without an event loop. Code that needs asyncio must therefore go through `on_loop`,
-which runs it on the loop that owns the connection (see `taskq/client/core.py`).
+It has a method for each request of the protocol. The blocking `Client` runs these same methods in
+its caller's thread, without an event loop. A method must therefore pass any code that needs asyncio
+to `on_loop`. That function runs the code on the loop that owns the connection (see
+`taskq/client/core.py`).
 
-A cap is a limit on the number of tasks that may wait in a queue. Each submit runs inside `sending`,
-which reports the commands and their answers to telemetry.
+A cap is a limit on the number of tasks that may wait in a queue.
+
+Each submit is wrapped in `with sending(commands, ...) as sent`, which reports it to telemetry.
+`sent.commands` are the commands to send, with any tracing headers added.
 """
 
 from __future__ import annotations
@@ -232,25 +235,29 @@ class AsyncClient(Core):
     ) -> Any:
         """Sends the request for a single submit, and returns the reply.
 
-        A blocking caller first sends the request from its own thread, because that is faster.
-        Inside a running task, some submits need `send_with_wait` on the event loop instead. That
-        function tells the cluster which task is submitting, and tells the worker about any wait.
+        A blocking caller sends the request from its own thread if it can, because that is faster.
+        A submit from inside a running task needs the event loop in two cases:
+
+        - The submit may have a unique key. The cluster must then be told which task is submitting.
+        - The submit may wait for a full queue. The task's worker must be told about that wait.
         """
         is_in_task = current_run.get(None) is not None
         # `Enqueue` is the request for a task with newer options, such as a unique key.
         needs_loop = is_in_task and (retry_full or type(request) is Enqueue)
-        if seconds and blocks(self) and not needs_loop:
+        if seconds and blocks(self) and not needs_loop:  # `blocks` is true for a blocking caller.
             try:
                 return self.channel.request(request, seconds, retry_full=bool(retry_full))
             except QueueFull:
                 if not is_in_task:
                     raise
+                # Inside a task, continue below and wait for capacity in the queue.
         return await self._send_on_loop(request, seconds, retry_full)
 
     async def _send_on_loop(
         self, request: Submit | Enqueue, seconds: float, retry_full: bool
     ) -> Any:
         send = partial(send_with_wait, command=request, seconds=seconds, retry_full=retry_full)
+        # 0 seconds means "do not wait for a full queue". The request then has the default timeout.
         return await on_loop(self, send, seconds or self.channel.timeout)
 
     async def submit_atomic(
@@ -290,8 +297,8 @@ class AsyncClient(Core):
         """Submits many tasks in batches. Each task succeeds or fails independently.
 
         - `tasks`: `TaskSpec` objects, or mappings with their fields.
-        - `timeout`: the time limit for all tasks together. With 0, they are sent once, as in
-          `submit`.
+        - `timeout`: the time limit for all tasks together. With 0, the call never waits for a full
+          queue, as in `submit`.
         - `retry_full`: if a queue is full, send its tasks again until `timeout` has passed.
 
         Returns a list in the order of `tasks`. Each item is a handle, or the error for that task.
@@ -307,6 +314,7 @@ class AsyncClient(Core):
         commands = [as_command(task) for task in tasks]
 
         async def send_all(core: Core) -> list[Any]:
+            """Sends the commands of `sent`, which the `with` statement below defines."""
             if not seconds:
                 send = partial(send_within_caps, core)
                 return await submit_all(sent.commands, send, core.channel.timeout)
@@ -320,6 +328,7 @@ class AsyncClient(Core):
                 retry_seconds=wait_seconds,
                 sleep=pause_for_capacity,
             )
+            # As a last resort, a running task may exceed the caps that still refuse its submits.
             return await exceed_caps(core, sent.commands, answers, deadline)
 
         with sending(commands, self.channel.name) as sent:
@@ -382,6 +391,7 @@ class AsyncClient(Core):
 
         async def fetch_all(core: AsyncClient) -> list[TaskStatus | None]:
             statuses: list[TaskStatus | None] = []
+            # Limit the number of concurrent requests, using the same batch size as `explain`.
             for start in range(0, len(ids), EXPLAIN_COUNT_MAX):
                 batch = ids[start : start + EXPLAIN_COUNT_MAX]
                 requests = [status_or_none(core, task_id) for task_id in batch]
@@ -412,8 +422,8 @@ class AsyncClient(Core):
         - `names`: the names of the queues.
         - `timeout`: the time limit for each batch of 100 queues.
 
-        The reason is None for a queue without waiting tasks. Otherwise its `since` is the time at
-        which the next task was submitted.
+        The reason is None for a queue without waiting tasks. A reason's `since` is the time at
+        which the queue's next task was submitted.
         """
         return await self._explain(ExplainQueues, list(names), timeout)
 
@@ -446,6 +456,7 @@ class AsyncClient(Core):
 
     # --- lists and counts --------------------------------------------------------------------
 
+    # These methods are implemented as functions in `features/search.py`.
     search = search
     count = count
     task_names = task_names

@@ -144,15 +144,17 @@ class Client:
 
     def close(self) -> None:
         """Closes the connection, and fails the calls in progress. It is safe to call this twice."""
-        finish(after_pipeline(thread_core(self)))
-        link = self.core.channel.end()
+        finish(after_pipeline(thread_core(self)))  # First send the submits of any open pipeline.
+        link = self.core.channel.end()  # The link holds the sockets. None if nothing is open.
         if link is None:
             return
         thread = loop_thread()
         if thread.runs(link.loop):
-            with suppress(ConnectionFailed, OutcomeUnknown):  # the loop has stalled
+            # These errors mean that the background thread's event loop is not responding.
+            with suppress(ConnectionFailed, OutcomeUnknown):
                 thread.run(link.close(), StallTimeout(0.0))
         if not link.closed:
+            # The link's loop is unresponsive or belongs to other code. Close without waiting.
             link.loop.call_soon_threadsafe(link.end)
 
     @takes(SubmitArguments)
@@ -190,6 +192,7 @@ class Client:
         refuse_in_workflow("Client.submit")
         seconds = None if timeout is None else seconds_of(timeout, "timeout")
         submit = pipeline.put(command, seconds, bool(retry_full))
+        # `_read_ahead` records the order of the submits, so that their results can be prefetched.
         return TaskHandle(self, self._read_ahead.submitted(InPipeline(pipeline, submit)))
 
     def pipeline(self, *, timeout: Duration | None = None, retry_full: bool = False) -> Pipeline:
@@ -340,12 +343,13 @@ def _blocking_session_method(
     timeout_index = list(inspect.signature(method).parameters).index("timeout") - 1
 
     def wrapper(self: WorkerSession, /, *args: P.args, **kwargs: P.kwargs) -> Value:
-        keywords: dict[str, Any] = kwargs
+        keywords: dict[str, Any] = kwargs  # The same dictionary, with a type that allows lookups.
         timeout: Any = args[timeout_index] if timeout_index < len(args) else keywords.get("timeout")
         if timeout is None:
             timeout = default_timeout
         core: Any = for_caller(self.core._client, Caller.THREAD)
         seconds = timeout_seconds(core, timeout)
+        # `claim` may wait for tasks, in addition to its timeout.
         seconds += seconds_of(keywords.get("wait") or 0, "wait")
         return finish(on_loop(core, lambda _: method(self.core, *args, **kwargs), seconds))
 

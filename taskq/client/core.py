@@ -13,8 +13,8 @@ that depends on the caller:
 In the last case the coroutine never suspends. `finish` can therefore run it to its end without an
 event loop, and `blocking` uses that to build the methods of `Client`.
 
-A `Core` records which kind of caller it serves. The original object serves the first kind.
-`for_caller` makes shallow copies for the other two.
+A `Core` records which kind of caller it serves. The original object serves coroutines on the
+connection's loop. `for_caller` makes shallow copies for the other two kinds of callers.
 
 Client coroutines must follow one rule: await only `call`, `pages`, `on_loop`, and other coroutines
 that follow this rule. Put code that needs asyncio, such as `send` or `asyncio.gather`, into a
@@ -88,7 +88,8 @@ class Core:
 class _Pages(AsyncIterator[list[Any]]):
     """Fetches a listing page by page.
 
-    This is a class because an async generator would be closed when the caller's event loop ends.
+    This is not an async generator, because asyncio closes those when their event loop ends. An
+    iteration may outlive the caller's loop.
     """
 
     def __init__(self, core: Core, command: Any, limit: float) -> None:
@@ -140,7 +141,7 @@ def for_caller(core: Owner, caller: Caller) -> Owner:
     """
     if isinstance(core, ClientPart):
         return _copy(core, _client=for_caller(core._client, caller))
-    source: Any = core
+    source: Any = core  # The same object, with a looser type.
     if source._caller is caller:
         return core
     original: Owner = source._original or core
@@ -148,7 +149,10 @@ def for_caller(core: Owner, caller: Caller) -> Owner:
         return original
 
     async def call(command: object, timeout: Duration | None = None) -> Any:
-        """Runs the original `call` on the loop, because a program's override may need asyncio."""
+        """Replaces `call` in the copy, and runs the original's `call` on the connection's loop.
+
+        A user may have overridden `call` with code that needs asyncio.
+        """
         adapted = for_caller(source, caller)
         seconds = timeout_seconds(adapted, timeout)
         return await on_loop(adapted, lambda loop_core: loop_core.call(command, timeout), seconds)
@@ -158,7 +162,7 @@ def for_caller(core: Owner, caller: Caller) -> Owner:
 
 def _copy(value: Value, **changes: object) -> Value:
     """Returns a shallow copy of an object, with some attributes replaced."""
-    duplicate = object.__new__(type(value))  # `copy` fails while Python shuts down
+    duplicate = object.__new__(type(value))  # `copy.copy` would fail while Python shuts down.
     vars(duplicate).update(vars(value), **changes)
     return duplicate
 
@@ -182,6 +186,7 @@ async def request(
     """Sends a command like `Core.call`, and passes the keyword arguments to `Channel.send`."""
     if core._caller is Caller.OWN_LOOP:
         return await core.send(command, timeout, **options)
+    # The node may hold a long poll for `wait` seconds, in addition to the timeout.
     seconds = timeout_seconds(core, timeout) + options.get("wait", 0.0)
     return await on_loop(
         core, lambda loop_core: loop_core.send(command, timeout, **options), seconds
@@ -193,8 +198,9 @@ async def on_loop(core: C, work: Callable[[C], Awaitable[Value]], seconds: float
 
     If the caller is inside `with client.pipeline():`, its pending submits are sent first.
 
-    `seconds` is the timeout of the requests that `work` sends. The loop enforces that
-    timeout. Here it only decides when to give up on a loop that has stalled.
+    `seconds` is the timeout of the requests that `work` sends. Those requests time out by
+    themselves, unless the loop has stopped responding. This function uses `seconds` only to give
+    up on such a stalled loop.
     """
     if core._caller is Caller.OWN_LOOP:
         return await work(core)
@@ -300,9 +306,9 @@ def iterating(
 
     def wrapper(self: object, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[Value]:
         values = method(core_of(self), *args, **kwargs)
-        # If an event loop runs in this thread, its hooks register an async generator at the first
-        # `anext`, and close it when the loop ends. A blocking iterator may outlive that loop, so
-        # the hooks are turned off for this call.
+        # If an event loop runs in this thread, asyncio's hooks would register `values` at the first
+        # `anext`, and would close `values` when the loop ends. A blocking iterator may outlive that
+        # loop, so the hooks are turned off for the first `anext`.
         hooks = sys.get_asyncgen_hooks()
         try:
             sys.set_asyncgen_hooks(None, None)
@@ -323,9 +329,9 @@ def described_as(method: Any, function: Value, returns: str = "") -> Value:
     returns = returns or method.__annotations__["return"]
     wrapper.__annotations__ = {**method.__annotations__, "return": returns}
     wrapper.__signature__ = inspect.signature(method).replace(return_annotation=returns)
-    # `get_type_hints` and `getsource` follow `__wrapped__`. If that were the coroutine function,
-    # `mock` would treat the blocking method as async. So it is set to a plain function that has
-    # the globals and source location of `method`.
+    # `update_wrapper` has set `__wrapped__` to `method`, which would make `unittest.mock` treat the
+    # blocking method as async. But `get_type_hints` and `getsource` need `__wrapped__`. So replace
+    # it with a plain function that has the globals and source location of `method`.
     source = inspect.unwrap(method).__code__
     code = wrapper.__code__.replace(
         co_filename=source.co_filename, co_firstlineno=source.co_firstlineno

@@ -54,7 +54,7 @@ class Source:
         self._joined = joined
 
     def __hash__(self) -> int:
-        """Returns the handle's hash. A subclass whose id can change must keep the hash constant."""
+        """Returns the handle's hash. It must stay constant, even if a subclass changes the id."""
         task_id, _ = self.identity()
         return hash(task_id)
 
@@ -64,7 +64,10 @@ class Source:
         return self._task_id
 
     def identity(self) -> tuple[bytes, bool]:
-        """Returns the values of the handle's `id` and `joined` properties."""
+        """Returns the task's id, and whether the submit joined an existing task.
+
+        A submit joins an existing task, instead of creating one, if both have the same unique key.
+        """
         return self._task_id, self._joined
 
     def has_identity(self) -> bool:
@@ -87,7 +90,7 @@ class Source:
         return finish(wait_for_result(thread_core(client), self.task_id, timeout))
 
     def ended(self) -> CancelStatus | None:
-        """Returns the result for `cancel` if the task is known to have ended, or else None."""
+        """Returns what `cancel` should report if the task is known to have ended, or else None."""
         return None
 
 
@@ -191,6 +194,7 @@ class TaskHandle(BaseHandle[BlockingClient]):
         """Waits for the result; see `Client.result`."""
         client = self._client
         source = self._source
+        # `_has_own_result` is true if a subclass or a mock has overridden the client's `result`.
         if type(source) is Source or client._has_own_result():
             return client.result(source.task_id, timeout=timeout)
         # The task was submitted in a pipeline, so its source may have prefetched the result.

@@ -11,8 +11,8 @@ retry. An id is a UUIDv7 (RFC 9562, section 5.7) with these fields:
     32 bits   random
 
 In each millisecond the counter starts at a random value, and then increases by one for each id
-(section 6.2, method 1). The ids of one process therefore increase. The random parts make them
-differ from the ids of other processes.
+(section 6.2, method 1). The ids of one process therefore increase. The random bits keep different
+processes from generating the same id.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ _COUNTER_LOW_MASK: Final = 0x3FFF_FFFF
 _TIME_MASK: Final = 0xFFFF_FFFF_FFFF
 _VERSION: Final = 0x7000
 _VARIANT: Final = 0x8000_0000
-# Random bytes are fetched into a buffer of this size. The buffer is discarded every millisecond,
-# because a process can be duplicated without noticing, as when a virtual machine is cloned.
+# Random bytes are fetched into a buffer of this size. The buffer is discarded every millisecond.
+# Otherwise, two clones of a virtual machine would use the same bytes and could generate equal ids.
 _BUFFER_SIZE: Final = 256
 # Packs an id from 8 bytes of time and counter, 4 more bytes of the counter, and 4 random bytes.
 _pack: Final = Struct(">QI4s").pack
@@ -72,7 +72,8 @@ class IdSource:
             self.renew()
         thread = threading.get_ident()
         if self._holder == thread:
-            # A signal handler or finalizer has interrupted `_next`. Taking the lock would deadlock.
+            # A signal handler or finalizer has interrupted `_next` in this thread. Taking the lock
+            # again would deadlock, so use a temporary source.
             return IdSource(self._milliseconds, self._entropy).next()
         with self._lock:
             self._holder = thread

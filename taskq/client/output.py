@@ -2,8 +2,8 @@
 
 A running task can write text to its output. The cluster stores each write as a numbered piece, and
 readers fetch the pieces page by page. A cursor marks a position in the output. It has the form
-"ORIGIN-NUMBER". The number counts the entries of the output. The origin lets the cluster refuse an
-outdated cursor, such as a cursor from an earlier task with the same id.
+"ORIGIN-NUMBER". NUMBER counts the entries of the output. ORIGIN identifies the output itself, so
+that the cluster can refuse an outdated cursor, such as one from an earlier task with the same id.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ from taskq.results import FINAL_STATES, U63, TaskState
 class Piece(str):
     """The text of one write to a task's output. It is a `str` with these attributes:
 
-    - `step`: the workflow step that wrote it, or None outside of a workflow. If a step of the same
-      name wrote output before a `restart`, a number is appended, as in "answer #2".
+    - `step`: the workflow step that wrote it, or None outside of a workflow. A workflow that has
+      restarted may reuse a step's name. A number is then appended, as in "answer #2".
     - `step_name`: the step's name without that number.
     - `number`: the position in the stream, counted from 1.
     - `cursor`: pass this to `stream(after=...)` to continue after this piece.
@@ -113,7 +113,8 @@ After = int | str | Again | Gap | None
 # How long the node holds a request while there is no new output. The stream then sends another
 # request. A client with many open requests waits longer.
 WAIT_SECONDS = 20.0
-# The timeout of the final request, which is sent after the stream's own timeout has passed.
+# When a stream's timeout has passed, it checks once more whether the task has ended. This is the
+# timeout of that last request.
 LATE_SECONDS = 2.0
 # Takes the bytes of a piece or log line, and the task's content type. Returns the text, or None if
 # the text cannot be recovered.
@@ -143,7 +144,7 @@ class AsyncOutputStream:
         arrival: Callable[[Core], Awaitable[bytes]] | None = None,
     ) -> None:
         self._core = core
-        self._follower = follower
+        self._follower = follower  # Tracks the position, builds requests and decodes their replies.
         # For a task that may not have been sent yet: waits for the submit, and returns the id.
         self._arrival = arrival
         self._seconds = math.inf if timeout is None else seconds_of(timeout, "timeout")
@@ -172,6 +173,7 @@ class AsyncOutputStream:
         follower = self._follower
         while not (self._items or follower.is_over):
             seconds_left = self._deadline - time.monotonic()
+            # The stream times out only after it has caught up with the output written so far.
             if seconds_left <= 0 and follower.is_current:
                 # Check once more, because the task may have ended while the reader was busy.
                 with suppress(TaskqError):
@@ -187,6 +189,7 @@ class AsyncOutputStream:
             wait_max = core.channel.wait_seconds(WAIT_SECONDS, follower.task_id)
             wait = min(max(seconds_left, 0.0), wait_max)
             query = follower.request(math.ceil(wait * 1000))
+            # If the reader is itself a running task, tell its worker about the wait.
             with waiting_for(awaited_task(WaitTargetKind.UPDATE, follower.task_id, self._seconds)):
                 page = await request(core, query, wait + core.channel.timeout)
             self._items += follower.take(page)
@@ -252,8 +255,8 @@ class Follower:
         while not follower.is_over:
             items = follower.take(send(follower.request(wait_ms)))
 
-    If `progress` is true, the items include a `Progress` for each change of the task's progress. A
-    reset appears as `Progress(0)`.
+    If `progress` is true, the items include a `Progress` for each change of the task's progress.
+    If the progress is cleared, as happens at a retry, the item is `Progress(0)`.
     """
 
     def __init__(
@@ -262,7 +265,8 @@ class Follower:
         self.task_id = task_id
         self._origin, self._after = place_of(after)
         self._decode = decode
-        # The version of the last progress seen, or None if the reader does not want progress.
+        # The cluster numbers the changes of a task's progress. This is the last number seen. It is
+        # 0 at first, and None if the reader does not want progress.
         self._progress_version = 0 if progress else None
         # Whether the last entry was a gap. Consecutive gaps are merged.
         self._is_in_gap = False
@@ -314,7 +318,8 @@ class Follower:
         wants_progress = self._progress_version is not None
         has_new_progress = wants_progress and self._progress_version != page.progress_version
         if has_new_progress and not page.more:
-            # A reset is reported only to a reader that has seen an earlier version.
+            # `page.progress` is None if the progress was cleared. Report that only to a reader
+            # that has seen earlier progress.
             if page.progress is not None or self._progress_version:
                 items.append(Progress(page.progress or 0, page.progress_of))
             self._progress_version = page.progress_version
@@ -340,13 +345,14 @@ async def read_log(
         raise ValueError(f"attempt: must be None or an integer of at least 1, not {attempt!r}")
     command = ReadLog(task_id, attempt)
     lines: list[LogLine] = []
-    dropped = None
+    dropped = None  # How many of the oldest lines are missing. None before the first page.
     while True:
         page: LogPage = await core.call(command)
         if dropped is None:
             dropped = page.dropped
         elif page.dropped > command.after:
-            # Unread lines were dropped between two pages. Start over, to avoid a hole in the log.
+            # `command.after` is the position read so far, and the cluster has since dropped lines
+            # beyond it. Discard the earlier pages, to avoid a hole in the middle of the log.
             lines = []
             dropped = page.dropped
         for line in page.lines:

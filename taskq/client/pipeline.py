@@ -56,8 +56,8 @@ _OUTAGES = (ConnectionFailed, OutcomeUnknown, Unavailable)
 GRACE_SECONDS = 2.0
 # The message of `PipelineFailed` lists at most this many submits.
 NAMED_COUNT_MAX = 3
-# These exceptions count as a normal end of the block. Python prints no traceback for them, so a
-# note about failed submits would never be seen.
+# If an exception ends the block, failed submits are normally reported by `add_note` on that
+# exception. Python prints no traceback for these two types, so `PipelineFailed` is raised instead.
 _QUIET_ENDS = (SystemExit, GeneratorExit)
 
 # The open pipelines, innermost first. A copied context may also contain pipelines that are closed
@@ -124,7 +124,7 @@ class Pipeline:
             raise RuntimeError("this pipeline is already open; make a new one for each block")
         outer = current_pipeline(self._sender.channel)
         if outer is not None:
-            outer.wait(outer.is_done)
+            outer.wait(outer.is_done)  # Keep this block's submits from overtaking earlier ones.
         self._sender = self._new_sender()
         self._owner = os.getpid(), threading.get_ident()
         _entered.set((weakref.ref(self), *_entered.get()))
@@ -136,7 +136,7 @@ class Pipeline:
         # Remove this pipeline, and any that have been garbage collected.
         _entered.set(tuple(ref for ref in _entered.get() if ref() not in (self, None)))
         if sender.pid != os.getpid():
-            return  # the parent sends what was submitted before the fork
+            return  # This is a forked child. The parent process sends the pending submits.
         if error is None or isinstance(error, (Exception, *_QUIET_ENDS)):
             try:
                 sender.wait(sender.is_done)
@@ -149,7 +149,7 @@ class Pipeline:
         if not sender.failures:
             return
         if error is None or isinstance(error, _QUIET_ENDS):
-            sender.fail()
+            sender.fail()  # Raises PipelineFailed.
         self._add_failure_note(error)
 
     def _add_failure_note(self, error: BaseException) -> None:
@@ -178,8 +178,10 @@ class PipelinedSubmit:
 
     def __init__(self, command: Submit, position: int, seconds: float, retry_full: bool) -> None:
         assert command.id is not None
+        # A `NewTask` has `terms`, which are further options such as a unique key or a webhook URL.
         terms = command.terms if type(command) is NewTask else {}
         # None until the submit is answered. Then either an error, or the pair (task id, joined).
+        # `joined` is true if the id belongs to an existing task with the same unique key.
         self.answer: tuple[bytes, bool] | TaskqError | None = None
         self.command: Any = command  # Set to None once the submit is answered.
         self.id = command.id
@@ -212,13 +214,14 @@ class PipelineSender:
         self._core = core
         self._seconds = seconds
         self._retry_full = retry_full
+        # How long a caller waits if the event loop stops responding.
         self._stall = StallTimeout(core.channel.timeout, is_deadline=False)
         self._context = copy_context()
         self._waiting: deque[PipelinedSubmit] = deque()  # Submits that have not been sent.
         self._batch: list[PipelinedSubmit] = []  # Submits that are being sent.
         self._put_size = 0  # Total bytes that the caller has added to `_waiting`.
         self._taken_size = 0  # Total bytes that the loop has taken from `_waiting`.
-        self._is_awake = False  # Whether the loop will check `_waiting` without being woken.
+        self._is_awake = False  # Whether sending is already scheduled or running on the loop.
         self._task: asyncio.Task[None] | None = None  # Runs `_send_all`.
         self._changed = asyncio.Event()  # Wakes the coroutines that wait in `_until`.
 
@@ -272,9 +275,10 @@ class PipelineSender:
     ) -> tuple[Coroutine[Any, Any, None], StallTimeout] | None:
         """Returns a coroutine that waits until `done()` is true, and its `StallTimeout`.
 
-        The caller must run the coroutine on the loop. It raises TimeoutError when
-        `time.monotonic()` reaches `deadline`. Returns None if `done()` is already true, or in a
-        forked child.
+        The caller must run the coroutine on the loop. The coroutine raises TimeoutError when
+        `time.monotonic()` reaches `deadline`.
+
+        Returns None if `done()` is already true, or if this process is a forked child.
         """
         if done() or self.pid != os.getpid():
             return None
@@ -357,7 +361,7 @@ class PipelineSender:
             if len(batch) == BATCH_COUNT_MAX:
                 break
             batch.append(self._waiting.popleft())
-        # Put back the submits that exceed the size limit of one frame.
+        # A request's size is limited, too. Keep the submits that fit, and put the rest back.
         frames = in_frames([submit.command for submit in batch])
         count = len(frames[0])
         self._waiting.extendleft(reversed(batch[count:]))
@@ -373,38 +377,45 @@ class PipelineSender:
         now = asyncio.get_running_loop().time
         seconds, retry_full, _ = self._batch[0].batch_key
         may_wait = capacity_wait_seconds(seconds, retry_full) > 0
-        # A full queue appears as OutcomeUnknown if the reply to an earlier attempt was lost.
+        # If the reply to an attempt was lost, a full queue is reported as OutcomeUnknown instead.
         retried_errors = (QueueFull, OutcomeUnknown) if may_wait else ()
-        # Maps each submit without a final answer to its last error.
-        pending: dict[PipelinedSubmit, Any] = dict.fromkeys(self._batch)
+        # Maps each submit to its latest answer (None at first). A final answer removes the submit.
+        latest_answers: dict[PipelinedSubmit, Any] = dict.fromkeys(self._batch)
         deadline = now() + capacity_wait_seconds(seconds, retry_full)
         request_seconds = seconds
         while True:
-            commands = [submit.command for submit in pending]
+            commands = [submit.command for submit in latest_answers]
             answers = await self._request(commands, request_seconds)
-            if seconds and not may_wait:  # A running task with no time to wait may exceed caps.
+            may_exceed_caps = bool(seconds)  # A submit with `timeout=0` never exceeds a cap.
+            if may_exceed_caps and not may_wait:
+                # No retry will follow, so try the last resort now. Outside a running task,
+                # `exceed_caps` returns the answers unchanged.
                 answers = await exceed_caps(self._core, commands, answers, time.monotonic())
-            for (submit, earlier), answer in zip(list(pending.items()), answers, strict=True):
+            for (submit, earlier), answer in zip(
+                list(latest_answers.items()), answers, strict=True
+            ):
                 # If an earlier attempt may have succeeded, a new error must not hide that.
                 is_unknown = isinstance(earlier, OutcomeUnknown) and isinstance(answer, TaskqError)
-                pending[submit] = earlier if is_unknown else answer
+                latest_answers[submit] = earlier if is_unknown else answer
                 if not isinstance(answer, retried_errors):
-                    self._settle(submit, pending.pop(submit))
+                    self._settle(submit, latest_answers.pop(submit))
                     deadline = now() + capacity_wait_seconds(seconds, retry_full)
-            if not pending or self.stop_reason:
+            if not latest_answers or self.stop_reason:
                 break
             suggested_pauses = [getattr(answer, "retry_after", 0.0) for answer in answers]
             pause = max(RETRY_SECONDS, *suggested_pauses)
             if now() + pause >= deadline:
-                await self._exceed_caps(pending)
+                await self._exceed_caps(latest_answers)
                 break
             self._changed.set()
             await pause_for_capacity(pause)
             if not retry_full:
-                # `send_submits` recognizes the last attempt by its short timeout.
+                # Without `retry_full`, only a running task retries. Its last attempt may exceed a
+                # cap, and `send_submits` recognizes that attempt by a short timeout. So shorten the
+                # timeout to the remaining wait, plus one second for the reply to arrive.
                 seconds_left = max(deadline - now(), 0)
                 request_seconds = min(seconds_left + 1, seconds)
-        for submit, refusal in pending.items():
+        for submit, refusal in latest_answers.items():
             self._settle(submit, refusal)
             self.stop_reason = self.stop_reason or f"an earlier submit has failed: {refusal}"
 
@@ -424,8 +435,8 @@ class PipelineSender:
             answers = await self._submit(sent.commands, seconds)
             first = answers[0]
             if isinstance(first, InvalidRequest) and all(answer is first for answer in answers):
-                # An old cluster (feature level 1) refuses a whole batch that contains a `NewTask`.
-                # Resend only the plain commands.
+                # The whole batch was refused with one error. An old cluster (feature level 1) does
+                # that if the batch contains a `NewTask`. Resend the other commands on their own.
                 positions = [
                     index for index, command in enumerate(commands) if type(command) is not NewTask
                 ]
@@ -434,7 +445,7 @@ class PipelineSender:
                     new_answers = await self._submit(plain_commands, seconds)
                     for index, answer in zip(positions, new_answers, strict=True):
                         answers[index] = answer
-            return sent(answers)
+            return sent(answers)  # Reports the answers to telemetry, and returns them.
 
     async def _submit(self, commands: list[Any], seconds: float) -> list[Any]:
         try:

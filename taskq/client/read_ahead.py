@@ -2,9 +2,10 @@
 
 A pipeline is a `with` block whose submits are sent in the background, in batches.
 
-Each query for a result costs a round trip to the leader, and another from the leader to a second
-node. Many concurrent queries cost little more than one. So when a program collects results in the
-order of submission, the following results are fetched in advance.
+Each query for a result costs two round trips: one to the cluster's leader, and one in which the
+leader confirms its role with another node. Many concurrent queries take little longer than a single
+query. So when a program collects results in the order of submission, the following results are
+fetched in advance.
 
 A streak is the number of results that the program has just collected in order. A prefetch requests
 at most that many results, so few queries are wasted. Only the results of completed tasks are
@@ -79,14 +80,14 @@ class InPipeline(Source):
         return task_id
 
     def _answer(self) -> tuple[bytes, bool]:
-        """Waits for the submit, and returns (task id, joined). Raises its error if it failed."""
+        """Waits for the submit, and returns a pair like `identity`. Raises if the submit failed."""
         self._sender.wait(self.submit.is_answered)
         answer = self.submit.answer
         if isinstance(answer, tuple):
             return answer
-        if answer is None:
+        if answer is None:  # `wait` returns without an answer only in a forked child.
             raise OutcomeUnknown("the task was submitted in a pipeline of the parent process")
-        raise copy(answer)
+        raise copy(answer)  # Submits may share one error object, so give each its own traceback.
 
     def identity(self) -> tuple[bytes, bool]:
         """Returns the task's id, and whether the submit joined an existing task.
@@ -106,6 +107,7 @@ class InPipeline(Source):
     async def arrive(self, core: Core, timeout: Duration | None) -> Duration | None:
         """Waits until the submit is answered, and returns what is left of `timeout`."""
         seconds = 0.0 if timeout is None else seconds_of(timeout, "timeout")
+        # A timeout of 0 means "check the task once", which also has to wait for the submit.
         deadline = time.monotonic() + seconds if seconds else None
         await after_pipeline(core, deadline)
         wait = self._sender.wait_for(self.submit.is_answered, deadline)
@@ -115,7 +117,7 @@ class InPipeline(Source):
         return timeout if deadline is None else time_left(deadline)
 
     def result(self, client: BlockingClient, timeout: Duration | None) -> bytes | None:
-        """Returns the task's result, and passes the streak on to the next submit."""
+        """Returns the task's result, and records the extended streak on the next submit."""
         began = time.monotonic()
         remaining = timeout
         if not self.submit.is_answered() or current_pipeline(self._sender.channel) is not None:
@@ -130,6 +132,7 @@ class InPipeline(Source):
             result = finish(wait_for_result(thread_core(client), self.task_id, timeout, began))
         following = self.next()
         if following is not None:
+            # Assume that the next results have the same size. Adding 1 avoids a division by zero.
             count_that_fits = SIZE_MAX // (len(result or b"") + 1)
             following.streak = min(self.streak + 1, COUNT_MAX, count_that_fits)
         self.streak = 0
@@ -148,7 +151,7 @@ class InPipeline(Source):
             with suppress(ConnectionFailed, OutcomeUnknown):  # The loop has stalled.
                 loop_thread().run(_fetch(self, self._sender.channel), StallTimeout(FETCH_SECONDS))
             if self.fetched is None:
-                self.streak = 0
+                self.streak = 0  # The prefetch did not get this result, so pause prefetching.
         fetched = self.fetched
         self.fetched = None
         if fetched is None:

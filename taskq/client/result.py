@@ -39,7 +39,8 @@ from taskq.results import FINAL_STATES, TaskState, TaskView
 RESULT_WAIT_SECONDS = 20.0
 # How often a waiting run checks for a deadlock.
 DEADLOCK_CHECK_SECONDS = 1.0
-# A blocking caller first polls from its own thread for this long. Then the event loop takes over.
+# A blocking caller sends its first poll from its own thread, and leaves later polls to the event
+# loop. That thread gives up after `ANSWER_SECONDS`, so the node may hold the poll for half as long.
 _DIRECT_WAIT_MS = int(ANSWER_SECONDS * 1000 / 2)
 
 
@@ -49,13 +50,15 @@ async def wait_for_result(
     """Waits for the task with the id `task`, and returns its result; see `Client.result`.
 
     `timeout` is counted from `began`, which is a value of `time.monotonic()`. The default is now.
+    A `timeout` of 0 checks the task once, without waiting for it to end.
     """
     seconds = math.inf if timeout is None else seconds_of(timeout, "timeout")
     deadline = (began or time.monotonic()) + seconds
     stall = stall_of_wait(core, seconds)
     has_deadline = 0 < seconds < math.inf
+    # Inside `with client.pipeline():`, the task's submit may not have been sent yet.
     await after_pipeline(core, deadline if has_deadline else None)
-    if seconds and blocks(core):
+    if seconds and blocks(core):  # `blocks` is true for a blocking caller.
         view = core.channel.ask_directly(QueryStatus(task, _DIRECT_WAIT_MS), stall.seconds)
         if type(view) is TaskView and view.state in FINAL_STATES:
             return outcome_of(view)
@@ -63,9 +66,11 @@ async def wait_for_result(
     async def wait(loop_core: Core) -> bytes | None:
         run = current_run.get(None) if seconds else None
         deadlock_check = nullcontext() if run is None else RunWait(loop_core, run, task, seconds)
+        # `explaining` adds the reason why the task has not ended to a TimeoutError.
         with deadlock_check as run_wait, explaining(loop_core, task, seconds, deadline):
             return await _poll_until_end(loop_core, task, seconds, deadline, run_wait)
 
+    # Run `wait` on the event loop that owns the connection.
     return await switch(core, wait(for_caller(core, Caller.OWN_LOOP)), stall)
 
 
@@ -86,8 +91,8 @@ async def _poll_until_end(
     loop = asyncio.get_running_loop()
     channel = core.channel
     deadline += loop.time() - time.monotonic()  # Convert to the loop's clock, which may differ.
-    # If the channel has no capacity for another long poll, begin with a query that does not wait.
-    # A result that is already stored then arrives without delay.
+    # If the channel is full of long polls, another long poll would have to queue. So begin with an
+    # ordinary query, which returns an already stored result without that delay.
     may_wait = not channel.is_full
     while True:
         seconds_left = max(0.0, deadline - loop.time())
@@ -96,13 +101,13 @@ async def _poll_until_end(
         if may_wait:
             wait = min(seconds_left, channel.wait_seconds(poll_seconds, task))
         may_wait = True  # Only the first query may skip the wait.
-        seconds = wait + channel.timeout
+        request_timeout = wait + channel.timeout
         if timeout:  # With `timeout=0`, the single query gets the client's usual timeout.
-            seconds = min(seconds_left, seconds)
+            request_timeout = min(seconds_left, request_timeout)
         try:
-            view = await core.send(QueryStatus(task, int(wait * 1000)), seconds)
+            view = await core.send(QueryStatus(task, int(wait * 1000)), request_timeout)
         except ConnectionFailed:
-            if seconds == seconds_left and channel.connected:
+            if request_timeout == seconds_left and channel.connected:
                 # The connection is fine. The request only ran into the caller's timeout.
                 raise _still_running(task, timeout) from None
             raise
@@ -135,8 +140,8 @@ class RunWait:
 
     - Every worker slot is occupied, and the worker cannot add an extra slot.
     - Waiting runs hold something that the task needs, such as a unique key or capacity in a
-      concurrency limit. The cluster detects this once it is told about the waits. That requires
-      feature level 3.
+      concurrency limit. Each run reports its wait to the cluster, which can then detect this case.
+      Older clusters (below feature level 3) do not support these reports.
 
     Use this class as a context manager around the wait, and call `check` periodically. `seconds` is
     the timeout of the wait.
@@ -170,7 +175,8 @@ class RunWait:
     def follow(self, task_id: bytes) -> None:
         """Switches to waiting for another task.
 
-        A run that waits for the answer to a signal needs this if the signal moves to that task.
+        A run may be waiting for a workflow to answer a signal. If the cluster moves the unread
+        signal to another task, the run must wait for that task instead.
         """
         awaited = awaited_task(WaitTargetKind.OUTCOME, task_id, self._seconds)
         if awaited != self._awaited:
@@ -179,7 +185,10 @@ class RunWait:
             self._run.wait_begins(awaited=awaited)
 
     def raise_if_hopeless(self) -> None:
-        """Raises NoRetry if the test broker knows that the wait cannot end. Sends no request."""
+        """Raises NoRetry if the wait is known to be endless, without sending a request.
+
+        Only the in-memory broker of `taskq.testing` can know this.
+        """
         self._run.raise_if_hopeless(self._task_id)
 
     async def check(self, task: TaskView, seconds: float) -> None:
@@ -195,6 +204,7 @@ class RunWait:
 
     async def _check_slots(self, task: TaskView) -> Exception | None:
         """Returns the error to raise if no worker will have a slot for the task."""
+        # `is_stuck` means that all runs of this worker are waiting for other tasks.
         if self._was_warned or not self._run.is_stuck or task.state != TaskState.READY:
             return None
         if self._run.gets_extra_slot and task.queue in self._run.served_queues:
@@ -203,6 +213,7 @@ class RunWait:
         if not all(worker.leased >= worker.concurrency for worker in workers):
             return None
         self._was_warned = True
+        # If there are other workers, `stuck_error` only logs a warning and returns None.
         return self._run.stuck_error(self._task_id, alone=len(workers) < 2)
 
     async def _check_deadlock(self) -> Exception | None:
@@ -210,6 +221,7 @@ class RunWait:
         if self._is_unsupported:
             return None
         if not self._is_noted:
+            # A run may process a batch of tasks. Each of those tasks has its own lease token.
             tokens = [run.token for run in runs_of(self._run)][:BATCH_COUNT_MAX]
             self._note = NoteWait(self._task_id, tokens)
             try:

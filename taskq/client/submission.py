@@ -35,7 +35,7 @@ else:
 
 _SUBMIT_MESSAGE = MESSAGE_OF[SubmitTask]
 # The defaults of all fields after the first four, which are id, queue, name and payload.
-# Validation recognizes these objects by identity, and does not check them again.
+# Validation is faster with these very objects, because it skips a value that `is` the default.
 _DEFAULTS = SubmitTask(None, "")[4:]
 _ALIASES = frozenset(name for name, option in OPTIONS.items() if option.alias_of)
 _POSITIONS = {name: position for position, name in enumerate(SubmitTask._fields)}
@@ -49,7 +49,8 @@ _WIRE = {
 
 @keywords
 class _Content:
-    # These slots are not dataclass fields. `call_of` and `maker_of` read them.
+    # These slots record how an app created a `TaskSpec`; see `call_of` and `maker_of` below. They
+    # are not dataclass fields.
     __slots__ = ("_call_arguments", "_maker")
 
     queue: str
@@ -57,7 +58,7 @@ class _Content:
     name: str = ""
 
 
-# The signature and docstring of `Client.submit`.
+# This class only supplies the signature and docstring of `Client.submit`.
 @keywords
 class SubmitArguments(SubmitOptions, _Content):
     """Submits a task, and returns its handle once the task is on disk on a majority of nodes.
@@ -69,8 +70,8 @@ class SubmitArguments(SubmitOptions, _Content):
     - `retry_full`: if the queue is full, retry until `timeout` has passed before raising QueueFull.
       Inside a task, submits do this by default.
 
-    With `timeout=0`, the submit never waits for a full queue and never exceeds the queue's cap. The
-    request then has the client's usual timeout. The other keywords are the
+    With `timeout=0`, the submit fails at once if the queue is full, even inside a task. The request
+    itself then has the client's usual timeout. The other keywords are the
     [options of a task](reference.md#options-of-a-task).
 
     Raises ValueError or TypeError if an argument is invalid.
@@ -82,6 +83,7 @@ class SubmitArguments(SubmitOptions, _Content):
     retry_full: bool = False
 
 
+# `advises` gives helpful errors to users who treat a spec like a Celery signature.
 @advises(SPEC_HABITS)
 @dataclass(slots=True, kw_only=True)
 class TaskSpec(SubmitOptions, _Content, Generic[Result]):
@@ -111,13 +113,13 @@ class TaskSpec(SubmitOptions, _Content, Generic[Result]):
     def __getstate__(self) -> tuple[dict[str, Any] | None, dict[str, Any]]:
         """Returns the state to pickle, as (instance dictionary, field values).
 
-        The app's task that created the spec is left out, because it belongs to this process.
+        The `_maker` slot is left out, because it refers to an app's task object in this process.
         """
         values = {}
         for spec_field in fields(self):
             name = spec_field.name
             if name == "until_end" and not self.until_end:
-                continue  # Version 0.3.0 lacks this option, and can load the spec only without it.
+                continue  # Omit the unused option, so that taskq 0.3.0 can still load the pickle.
             if hasattr(self, name):
                 values[name] = getattr(self, name)
         attributes = getattr(self, "__dict__", None) or None
@@ -194,12 +196,13 @@ def make_command(queue: str, payload: bytes, name: str, options: Mapping[str, An
     protocol does not allow it. The message names the option.
     """
     if not options:
+        # The fast path. `make` returns None if a value is invalid or needs to be converted.
         plain: SubmitTask | None = _SUBMIT_MESSAGE.make(new_task_id(), queue, name, payload)
         if plain is not None:
             return plain
     if type(payload) is not bytes:
         payload = as_bytes(payload, "payload")
-    values = [None, queue, name, payload, *_DEFAULTS]
+    values = [None, queue, name, payload, *_DEFAULTS]  # A `SubmitTask`'s fields. The id is first.
     terms: dict[str, str] = {}
     if not _ALIASES.isdisjoint(options):
         options = without_aliases(options, OPTIONS)
@@ -256,7 +259,8 @@ def as_spec(task: TaskSpec | Mapping[str, Any]) -> TaskSpec:
 def as_request(command: Submit) -> Submit | Enqueue:
     """Returns the request that submits a single task.
 
-    The `Enqueue` is atomic, so that a refusal of its task fails the request itself.
+    A `NewTask` is wrapped in an atomic `Enqueue`. If the task is refused, the request then raises
+    an error, instead of returning the refusal inside its reply.
     """
     return Enqueue([command], atomic=True) if type(command) is NewTask else command
 

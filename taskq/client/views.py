@@ -5,6 +5,7 @@ convert them to dataclasses with enums, UTC datetimes and UUIDs.
 
 A lane is a tenant of a queue. To redrive a task is to run it again after it has failed permanently.
 An undo is a task that compensates for a step of a workflow.
+A signal is a message to a workflow. A block is an operator's rule that stops tasks from starting.
 """
 
 from __future__ import annotations
@@ -44,8 +45,8 @@ class TaskAttempt:
 
     - `worker`: the id of the worker that ran it.
     - `worker_name`: that worker's name, or empty if it is unknown.
-    - `release`: the `version` of the worker's app, or a hash of its code if it has no version. It
-      is empty if it is unknown.
+    - `release`: the `version` of the worker's app. For an app without a version, this is a hash of
+      the app's code. The field is empty if the release is unknown.
     """
 
     number: int
@@ -72,8 +73,8 @@ class TaskStatus:
     - `suspended`: whether the task is a waiting workflow. Its state is then SCHEDULED.
     - `progress`: the last reported progress, or None. It is reset when a retry starts. A workflow
       keeps its progress until it restarts or is redriven from a step.
-    - `unread_signals`: how many signals were still unread when the task ended. They are listed
-      among its steps.
+    - `unread_signals`: how many signals were still unread when the task ended. `Client.steps`
+      lists those signals.
 
     In listings, the following fields are always None, false or empty:
 
@@ -83,11 +84,11 @@ class TaskStatus:
     - `parent`: the id of the workflow that submitted this task as its child.
     - `has_steps`: whether the task has steps or signals; see `Client.steps`.
     - `has_output`, `has_log`: whether the task has stored output or log lines.
-    - `cancel_note`: a message about shielded work, which continues although the workflow was
-      cancelled. It also says how to force the cancellation.
-    - `undos`: the names of up to 10 undos that are pending or were dropped by force.
-    - `redrive_from`: the step from which to redrive the workflow. It is set if a plain redrive
-      would be refused, or would only raise a stored error again.
+    - `cancel_note`: for a cancelled workflow, a message about work that continues because it is
+      shielded from cancellation. The message also says how to force the cancellation.
+    - `undos`: the names of up to 10 undos that are pending, or that a forced cancellation dropped.
+    - `redrive_from`: the step from which to redrive the workflow. This is set if a redrive without
+      a step would be refused, or would only raise a step's stored error again.
     """
 
     id: UUID
@@ -338,16 +339,17 @@ class WaitReason:
     - `workers`: how many workers serve the queue.
     - `busy`: how many of those workers have no free slot.
     - `unheard`: whether some workers have not yet reported which queues they serve.
-    - `held_by`: the block, lane, limit or task that holds this task back.
+    - `held_by`: the block, lane, limit or task that prevents this task from starting.
     - `allowed`: how many concurrent runs the lane or limit allows. For a rate, it is the number of
       starts per `period_ms`.
     - `used`: how much of `allowed` is in use. For a suspended workflow, it is the number of
       unfinished children.
-    - `note`: the note on the block or closed limit. For a suspended workflow, it says what the
-      workflow is waiting for.
-    - `deadlock`: whether this task is in a deadlock. A running task waits for this task, and the
-      running tasks that hold this task back are themselves waiting.
-    - `tasks_ahead`: the ids of up to three tasks with `until_end` that must end first.
+    - `note`: the reason that was given when the block was created or the limit was closed. For a
+      suspended workflow, it says what the workflow is waiting for.
+    - `deadlock`: whether this task is in a deadlock. That is the case if a running task waits for
+      this task, while this task needs a key or capacity that is held by runs that are waiting.
+    - `tasks_ahead`: the ids of up to three tasks that must end first. They have the option
+      `until_end`, so they count as running even between their runs.
     - `cancel_note`: names the shielded work that delays a workflow's cancellation.
     - `cycle`: the ids of up to eight tasks that wait for each other. It is set only if this task
       is part of that cycle.
@@ -407,10 +409,10 @@ class Failure:
     instead.
 
     - `error`: the type of the exception.
-    - `place`: the file and function that raised it. For `StepFailed`, this has the type and place
-      of the step's exception.
-    - `message`: the error message, with numbers, ids and addresses replaced by `#`. If the messages
-      still differ, it is `* (PLACE)`.
+    - `place`: the file and function that raised the exception. For `StepFailed`, this has the type
+      and place of the step's exception.
+    - `message`: the error message, with numbers, ids and addresses replaced by `#`. If the tasks'
+      messages differ in other ways, this is an asterisk followed by the place: `* (PLACE)`.
     - `dead`: how many of the tasks have failed permanently.
     - `retrying`: how many of the tasks will be retried.
     - `first_at`, `last_at`: the time range of the tasks' last attempts.

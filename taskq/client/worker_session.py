@@ -7,6 +7,9 @@ The session numbers its claims, so that the cluster can answer a retried claim w
 It also reports the lowest number that is still unanswered, so that the cluster can forget earlier
 claims. If the cluster may have declared the worker dead, the session registers it again.
 
+A task is *metered* if starting it counts against a named limit or a lane (a tenant of its queue).
+If the worker claims such a task but never runs it, the `ReturnTasks` request reverses that count.
+
 The session starts no background task or timer. Its caller, usually `taskq/client/leases`, decides
 when to claim and when to send a heartbeat.
 """
@@ -116,13 +119,14 @@ class AsyncWorkerSession:
         self._dead_after_seconds = math.inf
         self._last_reply_at = _now()  # The time of the cluster's last reply.
         self._cluster_id = ""  # The cluster with which the worker has registered.
-        self._renewing: asyncio.Future[Registered] | None = None  # The last request of `_renew`.
+        # The latest request to register the worker again; see `_renew`.
+        self._renewing: asyncio.Future[Registered] | None = None
         self._last_number = 0  # The number of the latest claim.
         self._unanswered: dict[int, None] = {}  # The numbers of unanswered claims, in order.
         # The pending replies to claims that their callers have cancelled, by claim number.
         self._withdrawn: dict[int, asyncio.Future[Claimed]] = {}
         self._returning: set[asyncio.Future[Any]] = set()  # Pending `ReturnTasks` requests.
-        self._has_metered = False  # Whether `is_metered` was true for any claimed task.
+        self._has_metered = False  # Whether the session has ever claimed a metered task.
 
     @property
     def worker_id(self) -> bytes:
@@ -138,8 +142,8 @@ class AsyncWorkerSession:
     def _notice_fork(self) -> None:
         """Turns the session into a new worker if the process has been forked.
 
-        If the child kept its parent's id, the cluster would treat its claims as retries. Both
-        processes would then get the same tasks.
+        If both processes used the same id, the cluster would treat the child's claims as retries of
+        the parent's claims. Both would then get the same tasks.
         """
         if self._pid != os.getpid():
             self._pid = os.getpid()
@@ -148,7 +152,7 @@ class AsyncWorkerSession:
             self._unanswered = {}
             self._withdrawn = {}
             self._returning = set()
-            # An infinite silence makes the next `_renew` register the worker.
+            # Pretend that the last reply is infinitely old, so that `_renew` registers the worker.
             self._last_reply_at = (-math.inf, -math.inf)
 
     @property
@@ -202,7 +206,7 @@ class AsyncWorkerSession:
                 async with asyncio.timeout(_RETURN_SECONDS):
                     while self._withdrawn or self._returning:
                         await asyncio.wait([*self._withdrawn.values(), *self._returning])
-        # A later retry of these requests would register the worker again.
+        # Cancel pending registrations and claims, whose retries would register the worker again.
         for request in (self._renewing, *self._withdrawn.values()):
             if request is not None:
                 request.cancel()
@@ -235,7 +239,8 @@ class AsyncWorkerSession:
         lease_ms = field_ms(lease, "lease", ClaimTask)
         command = ClaimTask(*self._next_claim(), list(queues), max_tasks, wait_ms, lease_ms)
         claimed = await self._send_claim(command, timeout, wait_ms / 1000)
-        # The reply says how many tasks the broker allowed, which reveals its current limit.
+        # `claimed.max_tasks` is the requested number, reduced to the broker's limit. If it was
+        # reduced, it equals that limit. Otherwise the limit is at least that high.
         was_limited = claimed.max_tasks < max_tasks
         if was_limited or claimed.max_tasks > self.claim_size:
             self.claim_size = claimed.max_tasks
@@ -268,6 +273,8 @@ class AsyncWorkerSession:
         """Sends a claim, and returns the reply. Withdraws the claim if the caller is cancelled."""
         self._renew()
         number = command.claim_number
+        # Resolving `withdrawal` tells the client that the claim is no longer wanted. `late` is
+        # called with a reply that arrives after the timeout.
         withdrawal: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         future: asyncio.Future[Claimed] = self._client.send(
             command, timeout, wait=wait_secs, late=self._release_late, withdrawal=withdrawal
@@ -284,8 +291,8 @@ class AsyncWorkerSession:
                 return claimed._replace(tasks=tasks)
             return claimed
         except asyncio.CancelledError:
-            # The cluster may already have granted the claim. It stays in `_unanswered` until the
-            # reply arrives, so that the cluster remembers it and its tasks can be released.
+            # The cluster may already have granted tasks, which must be released when the reply
+            # arrives. The claim stays in `_unanswered` until then, so the cluster keeps that reply.
             withdrawal.set_result(None)
             self._withdrawn[number] = future
             future.add_done_callback(partial(self._withdrawn_ended, number))

@@ -51,7 +51,8 @@ _STATES: Final = {state.value: state for state in TaskState}
 def mark_unknown_outcomes(command: Any, reply: BatchReply) -> BatchReply:
     """Adjusts the reply to a retried batch whose earlier attempt may have been carried out.
 
-    Each refusal is marked as unknown, unless it proves that the earlier attempt failed, too.
+    A member that is refused now may have succeeded in the earlier attempt. Its outcome is therefore
+    marked as unknown, unless the refusal proves that the earlier attempt failed, too.
     """
     # `doubted` does the marking, and needs the command that was refused. In a batch of submits or
     # outcomes, that is the member itself. Otherwise it is the batch command.
@@ -75,6 +76,7 @@ def batch_answers(command: Any, reply: BatchReply) -> list[Any]:
     _check_count(command, reply)
     field_count = len(reply_type._fields)
     answers: list[list[Any]] = reply.answers
+    # `shaped` is a faster way to call `reply_type(*fields)`.
     return [
         shaped(reply_type, field_count, answer[_FIELDS]) if answer[_OK] else _error_in(answer)
         for answer in answers
@@ -111,8 +113,9 @@ async def submit_all(
     pending = [index for index, command in enumerate(commands) if isinstance(command, tuple)]
     while pending:
         frames = in_frames([submits[index] for index in pending])
-        # Concurrent requests may arrive in any order. If the order of the tasks matters, the frames
-        # are therefore sent one at a time.
+        # Concurrent requests may arrive in any order. So the frames are sent one at a time if any
+        # task must run in the order of submission, which `ordered_lane` checks. Only a `NewTask`
+        # can have that option, and the test for its type is a cheap shortcut.
         is_ordered = (
             len(frames) > 1 and NewTask in map(type, submits) and any(map(ordered_lane, submits))
         )
@@ -125,7 +128,7 @@ async def submit_all(
         for position, reply in zip(pending, replies, strict=True):
             answers[position] = reply
             if isinstance(reply, tuple):
-                continue
+                continue  # The submit has succeeded.
             if isinstance(reply, RequestRefused) and reply.code in RETRYABLE:
                 to_retry.append(position)
                 pause = max(pause, reply.retry_after, RETRY_SECONDS)

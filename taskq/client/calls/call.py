@@ -5,8 +5,8 @@
        +-- connection lost, or temporary refusal
 
 A refusal is an error reply from a node. If the answer to an attempt is lost, the cluster may still
-have carried it out, and the call is marked as `unknown`. A later refusal is then raised as
-OutcomeUnknown, unless it proves that no attempt had any effect.
+have carried out the request, and the call is marked as `unknown`. A later refusal is then raised as
+OutcomeUnknown, unless that refusal proves that no attempt had any effect.
 
 `Link` and `Connection` in `taskq/client/network` drive the calls. This module has no sockets and no
 clock, so its callers pass in the time.
@@ -106,8 +106,10 @@ class Call:
     def next_attempt(self, now: float, cluster_id: str = "") -> Any:
         """Records an attempt, and returns the command to send.
 
-        A retried long poll waits only for its remaining time. Raises OutcomeUnknown if a different
-        cluster may already have carried out the command.
+        A retried long poll waits only for its remaining time.
+
+        Raises OutcomeUnknown if an unanswered attempt to change state went to a different cluster.
+        The new cluster would not recognize the retry, so the command could be carried out twice.
         """
         previous = self.cluster_id
         if cluster_id:
@@ -130,6 +132,7 @@ class Call:
         self.unknown = True
         self.connection = None
         if self.first_sent is not None:
+            # Retry only for as long as the cluster would recognize the duplicate.
             self.deadline = min(self.deadline, self.first_sent + REPEAT_WINDOW_SECONDS)
 
     def wants_another_attempt(self, refusal: Refusal) -> bool:
@@ -161,10 +164,11 @@ class Call:
             if type(reply) is BatchReply:
                 reply = mark_unknown_outcomes(self.command, reply)
             elif type(reply) in (Acted, Purged):
-                # The counts in these replies leave out the work of the lost attempt.
+                # These replies count the affected tasks. `repeated` warns the caller that the count
+                # omits any tasks that the unanswered attempt affected.
                 reply = reply._replace(repeated=True)
         self.future.set_result(reply)
-        # `Deadlines` keeps ended calls for a while, so drop all references to large objects.
+        # The heap in `deadlines.py` keeps ended calls for a while, so release all large objects.
         self.future = _ENDED
         self.command = None
         self.late = None
@@ -193,6 +197,7 @@ class Call:
                 )
             )
         elif self.refusal is not None and not in_flight:
+            # The refusal is definite: the first branch handles calls that may have changed state.
             self.fail(as_exception(self.refusal._replace(unknown=False)))
         elif in_flight or self.unknown:
             self.fail(ConnectionFailed(f"{name}: no answer within {timeout_text}{reason}"))

@@ -14,7 +14,7 @@ from typing import Final
 
 from taskq.client.calls.call import Call
 
-# The heap is pruned when it exceeds twice its size after the last pruning, plus this margin.
+# If the last pruning left N calls, the heap is pruned again above 2 * N + ENDED_CALLS_MAX entries.
 ENDED_CALLS_MAX = 1_000
 
 # A heap entry is the tuple (deadline, sequence number, call, timeout). These are indexes into it.

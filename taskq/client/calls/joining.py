@@ -23,8 +23,8 @@ from taskq.messages.flow import Enqueue, NewTask
 from taskq.primitives.shaped import shaped
 from taskq.results import BatchReply
 
-# The smallest batch. Fewer calls are sent separately, because joining them would gain little.
-# A node's metrics then also count the requests as the program made them.
+# The smallest batch. Below this number, calls are sent separately, because joining them would gain
+# little. Separate requests also appear in a node's metrics exactly as the program made them.
 COUNT_MIN = 8
 # The largest batch. It is small enough that a node can send the first answers while it is still
 # applying the next batch.
@@ -97,7 +97,8 @@ def _member(call: Call) -> Sequence[Any] | None:
 def _enqueued_task(call: Call) -> NewTask | None:
     """Returns the task in an `Enqueue` call, or None if the call must be sent alone.
 
-    Only single submits are joined. A single submit is an atomic `Enqueue` of exactly one task.
+    `Enqueue` submits a list of tasks. A call is joined only if it has the form that `Client.submit`
+    produces: exactly one task, with `atomic=True`.
     """
     tasks, atomic = call.command
     if atomic is not True or type(tasks) is not list or len(tasks) != 1:
@@ -125,7 +126,7 @@ def split(calls: list[Call], value: Any) -> list[Any]:
 
     Raises ProtocolError if the answer does not match the request.
     """
-    row = calls[0].row
+    row = calls[0].row  # The registry's description of the command.
     reply_type: Any = row.reply
     if type(value) is Refusal:
         return [value] * len(calls)
@@ -134,6 +135,7 @@ def split(calls: list[Call], value: Any) -> list[Any]:
     if len(calls) > 1 and type(value) is BatchReply and len(value.answers) == len(calls):
         field_count = len(reply_type._fields)
         replies: list[Any] = []
+        # Below, `shaped(cls, field_count, fields)` is a faster way to call `cls(*fields)`.
         for answer in value.answers:
             if not answer[_OK]:
                 replies.append(Refusal(*answer[_FIELDS]))

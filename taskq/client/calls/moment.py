@@ -25,7 +25,7 @@ def seconds_of(value: Duration, name: str) -> float:
     """Converts a duration to seconds. Raises TypeError or ValueError if it is invalid."""
     if isinstance(value, timedelta):
         seconds = value.total_seconds()
-    elif type(exact(value)) in (int, float):
+    elif type(exact(value)) in (int, float):  # Accepts subclasses of both types, except bool.
         seconds = float(value)
     else:
         raise TypeError(f"{name}: must be seconds or a timedelta, not {type(value).__name__}")
@@ -93,7 +93,7 @@ def wall_ms(value: datetime, name: str) -> int:
             f"{name}: {value!r} has no time zone; use an aware datetime,"
             " for example datetime.now(timezone.utc) or .astimezone()"
         )
-    # This is a ceiling division of `value - _EPOCH`.
+    # `//` rounds down, so dividing the negated time since 1970 and negating the result rounds up.
     milliseconds = -((_EPOCH - value) // _MILLISECOND)
     if not 0 <= milliseconds <= WALL_MS_MAX:
         raise ValueError(f"{name}: must be between the years 1970 and 9999, not {value!r}")

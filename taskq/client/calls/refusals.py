@@ -47,7 +47,8 @@ _FULL = frozenset({ErrorCode.QUEUE_FULL.value, ErrorCode.DISK_FULL.value})
 
 # The refusal for a command that the node's version does not support.
 NOT_KNOWN = refuse(ErrorCode.UNKNOWN_MESSAGE, UNKNOWN_TYPE_PREFIX)
-# If an unsupported command contains a long list, the node closes the connection with this text.
+# A node that receives an unsupported command with a long list does not send `NOT_KNOWN`. It closes
+# the connection instead, with a message that contains this text.
 _LONG_LIST = "exceeds max_array_len(64)"
 
 
@@ -71,8 +72,8 @@ def doubted(refusal: Refusal, *, unknown: bool, command: object) -> Refusal:
     inconclusive. For example:
 
     - NOT_FOUND: the earlier attempt may have ended the task, whose record was then removed.
-    - STALE_TOKEN for a failure or release: the earlier attempt may have been accepted, and the task
-      may have been claimed again since.
+    - STALE_TOKEN, when a worker fails or releases a task: the earlier attempt may have ended the
+      worker's lease, and the task may have been claimed again since.
 
     If the node is too old for the command, the message is also replaced by advice to upgrade.
     """
@@ -87,13 +88,15 @@ def doubted(refusal: Refusal, *, unknown: bool, command: object) -> Refusal:
         return refusal._replace(unknown=False)  # A query changes nothing.
     if not unknown or refusal.unknown:
         return refusal
-    # A conflict over a unique key is inconclusive. The earlier attempt may still be on its way,
-    # and the key may be free when it arrives.
+    # For `Enqueue`, ALREADY_EXISTS may mean that another task holds the unique key. That is
+    # inconclusive, because a delayed earlier attempt may still arrive after the key is freed.
     is_key_conflict = type(command) is Enqueue and refusal.code == ErrorCode.ALREADY_EXISTS.value
     if refusal.code in _CONCLUSIVE and not is_key_conflict:
         return refusal
     if refusal.code == ErrorCode.STALE_TOKEN.value and _completes(command):
-        return refusal  # If the earlier completion had been accepted, the retry would succeed.
+        # The cluster accepts a repeated completion. So this refusal proves that the earlier attempt
+        # did not complete the task.
+        return refusal
     text = refused_retry_text(refusal.message, refusal.code)
     return refusal._replace(message=text, unknown=True)
 
@@ -102,8 +105,8 @@ def unsupported_commands(closing_reason: Refusal, commands: Iterable[object]) ->
     """Returns the command types that a node does not support, after it has closed the connection.
 
     `closing_reason` is the node's last message, and `commands` are the unanswered commands. The
-    node does not say which command it failed on. The client assumes that it was the newest type,
-    because a node that lacks any of the types must also lack the newest.
+    node does not say which command it failed on. This function returns only the most recently
+    introduced types, because a node that lacks any of the types must also lack those.
     """
     if _LONG_LIST not in closing_reason.message:
         return set()

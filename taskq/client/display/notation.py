@@ -29,6 +29,7 @@ from taskq.results import ONLY_SUSPENDED, TaskState
 Convert = Callable[[Any], Any]
 
 STATE_WORDS = {int(state): state.name.lower() for state in TaskState}
+# A filter can also select waiting workflows as "suspended", although that is not a `TaskState`.
 FILTER_WORDS = STATE_WORDS | {ONLY_SUSPENDED: "suspended"}
 
 
@@ -115,7 +116,7 @@ def name_in(form: Notation, shape: type, field: str) -> str:
 
     The unit is removed from the names of times and durations.
     """
-    declared = fields.notes_of(shape, fields.JsonName).get(field)
+    declared = fields.notes_of(shape, fields.JsonName).get(field)  # An explicit name, if any.
     if declared:
         return str(declared.name)
     match fields.core_of(fields.kinds_of(shape)[field]):

@@ -120,7 +120,10 @@ async def _act(
     timeout: Duration | None = None,
     **where: Unpack[TaskFilter],
 ) -> ActionResult:
-    """Implements all methods of `AsyncActions`. The class `Actions` documents the arguments."""
+    """Implements all methods of `AsyncActions`. The class `Actions` documents the arguments.
+
+    `action` comes before `self`, so that `_method` can bind it and leave an ordinary method.
+    """
     fields = filter_fields(where)
     has_ids = task_ids is not None
     # `state` is the only condition that may be combined with ids.
@@ -130,7 +133,7 @@ async def _act(
     has_filter = bool(conditions or all_tasks)
     if has_ids == has_filter:  # Exactly one of the two is required.
         raise ValueError("pass either task_ids, or conditions such as tag, or all_tasks=True")
-    # In the protocol, 0 means that no date is set.
+    # In the protocol, 0 means that no date is set, so a real date is sent as at least 1.
     as_of_wall_ms = 0 if as_of is None else max(wall_ms(as_of, "as_of"), 1)
     command = ActOnTasks(action.value, [], as_of_wall_ms=as_of_wall_ms)
     if task_ids is not None:
@@ -150,6 +153,7 @@ async def _act(
         total.add(page)
         if page.after is None:
             return total.result
+        # Keep the first page's cutoff time, so that later pages exclude newly submitted tasks.
         command = next_page(command, page.after)._replace(as_of_wall_ms=page.as_of_wall_ms)
 
 
@@ -211,8 +215,8 @@ class Actions:
         result = client.actions.cancel(queue="emails", tag="campaign:spring")
         print(result.done, "tasks were cancelled or asked to stop")
 
-    If a workflow has run its undos, `redrive` skips its children. To redrive them anyway, pass
-    `task_ids` without `state`.
+    `redrive` skips a task whose parent workflow has run its undos. To redrive such a task anyway,
+    pass `task_ids` without `state`.
     """
 
     def __init__(self, client: BlockingClient) -> None:
@@ -243,8 +247,8 @@ async def cancel(
     - A running task is asked to stop. With `force`, the outcome of its run is ignored.
     - A workflow that has started is asked to stop, even while it is waiting. With `force`, it and
       its children end without running any more code.
-    - A dead workflow runs its pending undos, or drops them with `force`. If it has none, it stops
-      when it is redriven.
+    - A dead workflow runs its pending undos, or drops them with `force`. A dead workflow without
+      pending undos stays dead, and the cancellation takes effect if the workflow is redriven.
 
     Raises NotFound if there is no such task.
     """
@@ -342,6 +346,7 @@ async def stop_worker(
     worker.
     """
     try:
+        # Worker ids have the same format as task ids.
         id_bytes = task_id_bytes(worker_id)
     except (TypeError, ValueError):
         raise ValueError(f"worker_id: must be the id of a worker, not {worker_id!r}") from None

@@ -78,14 +78,16 @@ class AsyncLimits(ClientPart):
         running_max = 0 if concurrency is None else as_count(concurrency, "concurrency")
         if rate is None:
             count = 0
-            period_ms = 1_000
+            period_ms = 1_000  # Has no effect, because the count is unlimited.
         else:
+            # `exact` converts an enum member to its value, where `str` might return its name.
             count, period_ms = parse_rate(str(exact(rate)))
+        # Warn about a rate such as "5/M", in which M means minutes and not months.
         warn_caller(duration_warning(str(rate)))
         await self._client.call(PutLimit(name, count, period_ms, running_max))
 
     async def delete(self, name: str) -> None:
-        """Deletes the limit `name`, so that it no longer holds back its tasks.
+        """Deletes the limit `name`. Existing tasks that use the limit are no longer restricted.
 
         New tasks that use the limit are refused. Raises NotFound if there is no such limit.
         """

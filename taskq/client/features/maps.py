@@ -1,8 +1,8 @@
 """Implements `client.maps`, the cluster's small replicated key-value maps (see `docs/maps.md`).
 
 Keys are strings, and values are bytes. Each key also has a version, which increases when the key is
-written. Every change carries a unique id, so the cluster applies it only once even if the client
-retries the request.
+written. Every change carries a unique id, so the cluster applies the change only once even if the
+client retries the request. These ids have the format of task ids, and come from `new_task_id`.
 """
 
 from __future__ import annotations
@@ -149,7 +149,7 @@ class AsyncMap(ClientPart):
             change_id=new_task_id(),
         )
         reply = await self._client.call(command, timeout)
-        return appended_key(reply.version)
+        return appended_key(reply.version)  # The generated key is derived from the version.
 
     async def add(
         self,
@@ -261,7 +261,9 @@ class AsyncMap(ClientPart):
             wait_ms = min(math.ceil(seconds_left * 1000), WAIT_MS_MAX)
             poll = query._replace(wait_ms=wait_ms)
             reply = await request(self._client, poll, timeout, wait=wait_ms / 1000)
+            # A request below the node's limit has covered all of the remaining wait.
             wait_is_over = wait_ms < WAIT_MS_MAX
+            # An empty page of a listing may still have a cursor, at which the caller must continue.
             next_cursor = getattr(reply, "after", None)
             if reply.pairs or wait_is_over or next_cursor:
                 return reply
