@@ -9,7 +9,8 @@ other characters outside angle brackets are literal:
     9 c <queue> 00 <hash>          a `StoredWaitCount`
     9                              `WaitIndex.built_to`, while the index is being built
 
-Every workflow also has a `9 p` key for the empty wait, so that all workflows can be listed by time.
+Every workflow also has a `9 p` key whose wait is "", so that all workflows can be listed by time.
+Workflows that were suspended before the upgrade to level 4 are added gradually, by `build`.
 """
 
 from __future__ import annotations
@@ -79,7 +80,8 @@ class WaitIndex:
         """Removes a workflow that is no longer suspended."""
         record = self._view.get(_BY_ID + task.id)
         if record is None:
-            return  # it was suspended before the upgrade
+            # The workflow was suspended before the upgrade, and `build` has not added it yet.
+            return
         _, _, position, waits = unpack(record)
         self._view.delete(_BY_ID + task.id)
         for wait in ("", *waits):
@@ -112,6 +114,8 @@ class WaitIndex:
         """Adds workflows that were suspended before the upgrade. Examines up to `limit` tasks."""
         if self.built_to is None:
             return
+        # There is one such key for each scheduled or retrying task, and it ends in the task's id.
+        # Suspended workflows are stored as scheduled tasks.
         found = self._view.scan(keys.WAITING, self.built_to, limit)
         for key, _ in found:
             task = load(key[-ID_SIZE:])

@@ -10,7 +10,7 @@ declared dead. Dead and deregistered workers are forgotten, and their tasks retu
   alive while it holds a lease. At lower levels, it stays known for two hours.
 
 A worker that was declared dead may come back without registering again. The leader then restores
-its registration from `Workers.lapsed`.
+the worker's registration from `Workers.lapsed`.
 """
 
 from __future__ import annotations
@@ -45,7 +45,8 @@ if TYPE_CHECKING:
     from taskq.machine.live.state import State
 
 
-# The maximum size of `Workers.lapsed`, at about 300 bytes each. Most dead workers never come back.
+# The maximum number of entries in `Workers.lapsed`. Each takes about 300 bytes. A limit is needed
+# because most dead workers never come back.
 LAPSED_COUNT_MAX = 10_000
 
 # The maximum number of (worker, queue) pairs in `Serving`, at about 200 bytes each.
@@ -69,6 +70,7 @@ class Workers:
         self._view = view
         self.by_id: dict[bytes, Worker] = {}
         for key, record in view.scan(keys.WORKER, None, WORKER_COUNT_MAX):
+            # The id follows the one-byte key prefix.
             worker_id = key[1:]
             self.by_id[worker_id] = Worker(worker_id, elapsed=0, wall=0).decode(record)
         self._ids = list(self.by_id)  # sorted
@@ -103,6 +105,7 @@ class Workers:
 
     def gateway_ids(self) -> list[bytes]:
         """Returns the ids of the gateways' internal workers, which are hidden from users."""
+        # These ids share a prefix, so they are adjacent in the sorted list.
         last = GATEWAY_WORKER_MARK.ljust(ID_SIZE, b"\xff")
         ids = self._ids
         return ids[bisect_left(ids, GATEWAY_WORKER_MARK) : bisect_right(ids, last)]
@@ -172,6 +175,7 @@ class Workers:
             if len(self.lapsed) >= LAPSED_COUNT_MAX:
                 oldest_id = next(iter(self.lapsed))
                 del self.lapsed[oldest_id]
+            # `register_worker` recognizes a script by this special interval.
             interval_ms = SCRIPT_INTERVAL_MS if worker.is_script else worker.interval_ms
             self.lapsed[worker.id] = [
                 RegisterWorker(worker.id, worker.name, worker.concurrency, interval_ms)
@@ -249,12 +253,14 @@ def register_worker(state: State, command: RegisterWorker) -> Registered | Refus
         _, worker.release = former_workers.recall(state.view, worker.id)
     worker.concurrency = command.concurrency
     worker.interval_ms = command.heartbeat_interval_ms
+    # A script identifies itself by a special heartbeat interval and a name prefix.
     worker.is_script = (
         state.runs(levels.SCRIPT_WORKERS)
         and worker.interval_ms == SCRIPT_INTERVAL_MS
         and worker.name.startswith(SCRIPT_NAME_PREFIX)
     )
     if worker.is_script:
+        # The special interval is one hour, which would keep an idle script listed for too long.
         worker.interval_ms = HEARTBEAT_INTERVAL_MS_DEFAULT
     state.workers.lapsed.pop(worker.id, None)
     state.workers.sooner(worker)
@@ -302,11 +308,13 @@ def heartbeat(state: State, command: Heartbeat) -> HeartbeatReply | Refusal:
 def stop_worker(state: State, command: StopWorker) -> Stopping | Refusal:
     """Marks a worker as stopping, so that it gets no more tasks. May refuse with NOT_FOUND."""
     worker = state.workers.find(command.worker_id)
-    # A gateway's internal worker cannot be stopped. It is hidden, and nothing would restart it.
+    # A gateway's internal worker must not be stopped, because nothing would restart it. Such
+    # workers are hidden from users, so they are reported as not found.
     if worker is None or worker.id.startswith(GATEWAY_WORKER_MARK):
         return _no_worker(command.worker_id)
     worker.stopping = True
     state.workers.changed(worker)
+    # The worker no longer serves any queue.
     state.workers.serving.note(worker.id, [])
     return Stopping(worker.leased)
 
