@@ -8,7 +8,8 @@ A command with a `change_id` leaves a *receipt*, which stores the reply for a li
 that has lost the reply can therefore send the command again. The repeat does not add an amount
 twice, and does not overwrite a later change by another client.
 
-From feature level 3 on, reusing an idempotency key for a different command is refused.
+A `change_id` may be derived from a user's idempotency key. From feature level 3 on, reusing such a
+key for a different command is refused.
 """
 
 from __future__ import annotations
@@ -40,8 +41,8 @@ from taskq.registry import MESSAGE_OF
 from taskq.results import U63
 
 RETRY_AFTER_MS = 1_000
-# A write that adds no bytes still leaves a receipt. Such writes are accepted until maps exceed
-# their size limit by 1/16.
+# Overwriting a value with one of the same size is allowed even if maps are full. Each such write
+# still adds a receipt, so it is allowed only until maps exceed their size limit by 1/16.
 _RECEIPTS_DIVISOR = 16
 # An upper bound on the bytes that a receipt needs for its change id, reply and fingerprint.
 _RECEIPT_SIZE = 37
@@ -68,12 +69,14 @@ def once(change: Callable[[State, Any], Any]) -> Callable[[State, Any], Any]:
         reply = change(state, command)
         if type(reply) is Refusal:
             return reply
-        # A command that changes nothing succeeds even if maps are full. It then gets no receipt,
-        # because such receipts could otherwise grow without a bound.
+        # A command that changes nothing succeeds even if maps are full. While they are full, it
+        # gets no receipt, because such receipts could otherwise pile up without a bound.
         has_changed = state.token != token_before or maps.size != size_before
+        # Small and large pairs have separate size budgets. Receipts count as small pairs.
         has_room = maps.small.size < state.settings.retention_size_max
         if has_changed or has_room:
             state.token += 1
+            # The receipt lasts for the deduplication window, and at least 1 ms.
             deadline = max(state.window_end(state.elapsed), state.elapsed + 1)
             fingerprint = _fingerprint(state, _without_ttl(state, command))
             value = pack(*reply, *fingerprint)
@@ -85,6 +88,7 @@ def once(change: Callable[[State, Any], Any]) -> Callable[[State, Any], Any]:
 
 def _answer_repeat(state: State, command: Any, reply_type: Any, receipt: StoredPair) -> Any:
     """Returns the stored reply, or a refusal if the receipt belongs to a different command."""
+    # A receipt has the fields of the reply, followed by the command's checksum, if any.
     fields = unpack(receipt.value)
     reply_length = len(reply_type._fields)
     stored_fingerprint = list(fields[reply_length:])
@@ -130,6 +134,7 @@ def set_key(state: State, command: SetKey) -> KeyChanged | Refusal:
         return refuse(ErrorCode.PAYLOAD_TOO_LARGE, text)
     if command.evictable and command.ttl_ms is None:
         return refuse(ErrorCode.INVALID_REQUEST, "evictable: requires a TTL")
+    # A generated key is derived from the version that `_write` is about to assign.
     place = place_of(command.map, command.key or appended_key(state.token + 1))
     if command.if_version is not None:
         old = _find_unexpired(state, place)
@@ -233,14 +238,17 @@ def _make_room(state: State, budget: Budget, place: bytes, size: int) -> bool:
     if excess <= 0:
         return True
     # Maps may already exceed the limit, because of receipts or because the limit was lowered. The
-    # write then only has to free as many bytes as it adds, but tries to free the whole excess.
+    # write is therefore only required to free the bytes that it adds itself.
     receipt_size = OVERHEAD_SIZE + len(place) + _RECEIPT_SIZE
     required = min(excess, growth + receipt_size)
     if growth <= 0 and excess <= size_max // _RECEIPTS_DIVISOR:
+        # See `_RECEIPTS_DIVISOR`.
         required = 0
+    # As optional clean-up, also try to free the rest of the excess.
     wanted = excess
     if state.spare_work <= 0:  # This log entry has used up its allowance for optional clean-up.
         wanted = max(required, 1)
+    # Each pair takes at least `OVERHEAD_SIZE` bytes, so this is an upper estimate.
     optional_evictions = (wanted - required) // OVERHEAD_SIZE
     state.spare_work -= min(optional_evictions, ADVANCE_LIMIT)
     if size > size_max:

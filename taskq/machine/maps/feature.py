@@ -61,32 +61,39 @@ class _MapTally(Tally):
 
     def take(self, key: bytes, record: bytes) -> None:
         """Adds one stored record to the balances."""
-        if key.startswith(PAIR) and not record:  # An end marker.
+        # An empty record is the marker that follows the last pair of a map.
+        if key.startswith(PAIR) and not record:
             self._ends -= hash(key)
         elif key.startswith(PAIR):
             self._take_pair(key, StoredPair(*unpack(record)))
         elif key == HEAD:
+            # This record has the totals of all maps. Large pairs are counted separately, and their
+            # fields are missing until a large pair has been stored.
             small_size, _, _, *large_fields = unpack(record)
             self._small_total -= small_size
             if large_fields:
                 large_size = large_fields[0]
                 self._large_total -= large_size
         elif key.startswith(HEAD):
+            # This record has the count and size of one map.
             name = key.removeprefix(HEAD)
             count, size = unpack(record)
             self._ends += hash(PAIR + name + END)
             self._counts -= hash(name) * count
             self._sizes -= hash(name) * size
         else:
+            # All other records are entries in the indexes of deadlines.
             self._deadlines -= hash(key + record)
 
     def _take_pair(self, place: bytes, pair: StoredPair) -> None:
+        """Adds a pair to the balances. `place` is the pair's storage key."""
         size = size_of(place, pair.value)
         if pair.is_large:
             self._large_total += size
         else:
             self._small_total += size
         name = name_in(place)
+        # Stored replies to commands are also pairs. They belong to no map, so the name is empty.
         if name:
             self._counts += hash(name)
             self._sizes += hash(name) * size
@@ -117,6 +124,7 @@ MAPS = Feature(
     memory=Maps,
     awaited={GetKeys: awaited, ListKeys: awaited},
     growing=(SetKey, AddToKey),
+    # The result is (cluster time, wall time). Maps have no deadlines in wall time.
     next_due=lambda state: (state.memory(Maps).next_deadline(), NEVER),
     # Use at most half of the allowed work, so that many expiring keys cannot delay due tasks.
     advance=lambda state, limit: state.memory(Maps).expire(state.elapsed, (limit + 1) // 2),

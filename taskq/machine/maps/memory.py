@@ -7,13 +7,15 @@ the total sizes and the next TTL deadlines are kept in memory.
 These storage keys are used:
 
     M <map> 00 <key>             a `StoredPair`
-    M <map> 01                   an end marker, which keeps scans out of the next map's deleted keys
+    M <map> 01                   an end marker; without it, a scan would have to skip over the next
+                                 map's deleted keys before it could stop
     M 00 <map> 00 <code> <id>    a receipt, which stores the reply to a command (`changes.py`)
-    N                            the fields of the small budget, and of the large budget once used
+    N                            `Budget.fields` for the small pairs, and then for any large pairs
     N <map>                      the number and total size of the map's pairs
     <index> <deadline> <version> the place and size of a pair that has a TTL
 
-There are four indexes of deadlines. Their prefixes are the constants that begin with `DUE`.
+There are four indexes of deadlines: each budget has one for evictable pairs, and one for the other
+pairs. Their prefixes are the constants that begin with `DUE`.
 """
 
 from __future__ import annotations
@@ -91,7 +93,12 @@ def size_of(place: bytes, value: bytes) -> int:
 
 
 class _Search:
-    """Counts the pairs that an eviction would remove. `Maps.make_room` explains the arguments."""
+    """Counts the pairs that an eviction would remove.
+
+    - `replaced`: the place that is about to be overwritten. Its bytes do not count as freed.
+    - `required`: the number of bytes that must be freed.
+    - `wanted`: the number of bytes to free if possible.
+    """
 
     def __init__(self, replaced: bytes, required: int, wanted: int) -> None:
         self._replaced = replaced
@@ -111,6 +118,8 @@ class _Search:
     @property
     def is_over(self) -> bool:
         """Whether the search has found enough bytes, or has reached its maximum number of pairs."""
+        # Once the required bytes are found, further evictions are optional, and a lower cap
+        # applies.
         count_max = EVICTED_COUNT_MAX if self.size < self._required else ADVANCE_LIMIT
         return self.size >= self._wanted or self._count >= count_max
 
@@ -119,6 +128,7 @@ class Budget:
     """The total size and the TTL deadlines of either all small pairs or all large pairs."""
 
     def __init__(self, view: View, families: tuple[bytes, bytes], fields: list[int]) -> None:
+        # Each `low` is a time before which that index has no deadlines.
         size, low, low_evictable = fields or (0, 0, 0)
         self.size: int = size
         lasting_prefix, evictable_prefix = families
@@ -146,6 +156,7 @@ class Maps:
         self._view = view
         record = view.get(HEAD)
         fields: list[int] = [] if record is None else list(unpack(record))
+        # Each budget has three fields.
         self.small = Budget(view, (DUE, DUE_EVICTABLE), fields[:3])
         self.large = Budget(view, (DUE_LARGE, DUE_LARGE_EVICTABLE), fields[3:])
         self._dirty = False  # Whether `save` has to write the budgets.
@@ -249,7 +260,8 @@ class Maps:
     def _take(self, budget: Budget, index: DueIndex, until: int, limit: int) -> int:
         """Removes up to `limit` pairs with deadlines up to `until`, and returns their number."""
         if index.next() > until:
-            # `index.take` would advance `index.low` in memory, and that change would not be saved.
+            # Nothing is due. Do not call `index.take`, which would still advance `index.low`.
+            # `save` would not write that change, because only a changed pair sets `_dirty`.
             return 0
         taken = index.take(until, limit)
         for due in taken:

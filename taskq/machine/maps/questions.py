@@ -30,7 +30,8 @@ ANSWER_SIZE_MAX = ENTRY_SIZE_MAX
 def get_keys(state: State, question: GetKeys, _scope: KeyScope | None = None) -> FoundKeys:
     """Returns the requested pairs whose versions are above `newer_than`.
 
-    If the values are too large for one answer, only the first `looked_at` keys are examined.
+    If the values are too large for one answer, the remaining keys are skipped. The answer's
+    `looked_at` says how many keys were examined.
     """
     pairs = []
     size = 0
@@ -44,6 +45,7 @@ def get_keys(state: State, question: GetKeys, _scope: KeyScope | None = None) ->
             if pair.version > question.newer_than and pair.lives(state.elapsed):
                 pairs.append(Pair(key, pair.value, pair.version))
         looked_at += 1
+    # `state.token` is the counter from which versions are assigned.
     return FoundKeys(pairs, looked_at, state.token, state.memory(Maps).count_of(question.map))
 
 
@@ -54,17 +56,17 @@ def list_keys(state: State, question: ListKeys, _scope: KeyScope | None = None) 
         return KeyPage(pairs, None)  # This avoids a slow scan over deleted records.
     prefix_size = len(place_of(question.map))
     size = 0
-    key = None
+    last_key = None
     after = None if question.after is None else place_of(question.map, question.after)
     stored = state.memory(Maps).scan(place_of(question.map, question.prefix), after)
     for scanned_count, (place, pair) in enumerate(stored):
         size += size_of(place, pair.value)
         is_too_large = size > ANSWER_SIZE_MAX and scanned_count > 0
         if len(pairs) == question.limit or scanned_count == LIST_SCAN_MAX or is_too_large:
-            return KeyPage(pairs, after=key)
-        key = place[prefix_size:].decode()
+            return KeyPage(pairs, after=last_key)
+        last_key = place[prefix_size:].decode()
         if pair.lives(state.elapsed):
-            pairs.append(Pair(key, pair.value, pair.version))
+            pairs.append(Pair(last_key, pair.value, pair.version))
     return KeyPage(pairs, None)
 
 
@@ -75,7 +77,8 @@ def list_maps(state: State, question: ListMaps, scope: KeyScope | None = None) -
     The cursor for the next page would otherwise reveal the name of a hidden map.
     """
     prefix = prefix_of(scope)
-    # If the key may see every map with this prefix, one page is enough. Otherwise, scan further.
+    # If the API key may see every map with this prefix, read one page, plus one map to detect a
+    # further page. Otherwise, read more, because some maps will be filtered out.
     covers_all = scope is None or scope.pattern == prefix + "*"
     count_max = question.limit + 1 if covers_all else LIST_SCAN_MAX
     after = HEAD + (question.after or "").encode()
