@@ -1,8 +1,9 @@
 """Registers task output with the state machine, and updates it when a task changes state.
 
 A task that has written anything has a *head*, which is the main record of its output (`memory.py`).
-Its output and its log are *rings*, which store their older items in *blocks* (`ring.py`). Each
-workflow step that has written output has a *mark* (`marks.py`).
+The task's output and its log are *rings*: bounded sequences of numbered items, whose older items
+are stored in *blocks* (`ring.py`). Each workflow step that has written output has a *mark*, which
+records where that output begins, and a name record, which points to the mark (`marks.py`).
 
 When a task or step runs again, `begin_again` adds a notice that tells readers to discard its
 earlier output. This module also deletes the output of deleted tasks, and checks the stored records
@@ -53,6 +54,7 @@ def _started(state: State, task: Task) -> None:
     progress_changed = False
     if not task.steps & BEGUN:
         progress_changed = set_progress(head, done=None, total=None)
+    # These steps have written output but have no result, so they will run again.
     unfinished_steps = head.unfinished
     head.unfinished = []
     for step in unfinished_steps:
@@ -70,7 +72,10 @@ def _step_ended(state: State, task: Task, step: str) -> None:
     """
     head = state.memory(Outputs).head_of(task)
     if state.runs(levels.INTERRUPTED_OUTPUT):
+        # An interrupted step stores its result under a suffixed name, but has written its output
+        # under the plain name.
         step = step.removesuffix(INTERRUPTED_SUFFIX)
+    # After a workflow has restarted, output may be stored under a label such as "answer #2".
     step = label_of(state.view, head, step)
     if step in head.unfinished:  # The step's output comes from the current run.
         head.unfinished.remove(step)
@@ -127,6 +132,7 @@ def _settle(state: State) -> None:
 
 def _erase(state: State, limit: int) -> int:
     """Deletes output of deleted tasks, for about `limit` units of work. Returns the work done."""
+    # This queue has the heads of deleted tasks whose other records still exist.
     erasures = state.memory(Outputs).erasures
     view = state.view
     work_left = limit
@@ -151,8 +157,8 @@ def _erase(state: State, limit: int) -> int:
 class _OutputTally:
     """Checks that the stored records of output agree with each other, and with their tasks.
 
-    A record adds a checksum to a balance for each record that it refers to. The other record
-    subtracts the same checksum. All balances end at 0 if the state is consistent.
+    When record A refers to record B, A adds a checksum to a balance, and B subtracts the same
+    checksum. All balances end at 0 if the state is consistent.
     """
 
     def __init__(self) -> None:
@@ -178,6 +184,7 @@ class _OutputTally:
     def _expect_parts(self, head: OutputHead) -> None:
         """Adds the checksums of the blocks, marks and values that a head refers to."""
         for ring in (head.output, head.log):
+            # A ring's newest items, its tail, are stored in the head instead of a block.
             self._balances[_BLOCKS] += _block_checksum(
                 ring.prefix,
                 last=ring.last - ring.tail_count,
@@ -206,7 +213,9 @@ class _OutputTally:
             self._balances[_MARKS] -= hash((prefix, step, keys.from_u64(suffix)))
             self._balances[_MARKS] -= _mark_checksum(prefix, size_of(step), count=1)
         else:
+            # This is a block. Its key ends in the number of the item before its first item.
             before = keys.from_u64(suffix)
+            # The last field, the bytes added by encryption, is optional.
             count, size, _, *overhead = fields
             last = before + count
             self._balances[_BLOCKS] -= _block_checksum(prefix + kind, last, before, size, *overhead)
@@ -251,6 +260,7 @@ OUTPUT = Feature(
     scope_rules={},
     memory=Outputs,
     awaited={ReadOutput: questions.awaited, ReadValues: values.awaited},
+    # The result is (cluster time, wall time). Output has no deadlines in wall time.
     next_due=lambda state: (state.memory(Outputs).erasures.next(), NEVER),
     # Use at most half of the allowed work, so that deleting output cannot delay due tasks.
     advance=lambda state, limit: _erase(state, (limit + 1) // 2),

@@ -25,11 +25,12 @@ from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
 from taskq.messages.steps import STEP_COUNT_MAX, STEP_NAME_SIZE_MAX
 
-# The maximum number of marks per task. Only a workflow that restarts itself can have more steps.
-# Its oldest marks are then deleted.
+# The maximum number of marks per task: one for each step, and one for the empty label. Only a
+# workflow that restarts itself can exceed this. Its oldest marks are then deleted.
 COUNT_MAX = STEP_COUNT_MAX + 1
-# Up to this many unfinished steps get their notices as soon as the next run starts. Any others get
-# their notices when they write again or end.
+# A step is unfinished if it has output but no result. The head lists up to this many such steps,
+# which get their notices as soon as the next run starts. A step that is not listed gets its notice
+# when it writes again or ends.
 UNFINISHED_COUNT_MAX: Final = 16
 # The estimated size of a step's two records, without the label.
 _RECORDS_SIZE: Final = 60
@@ -45,11 +46,13 @@ def label_of(view: View, head: OutputHead, step: str) -> str:
     """
     if not (head.restart_count and step):
         return step
+    # The original execution counts as #1, so the first restart is #2.
     suffix = f" #{head.restart_count + 1}"
     label = step[: STEP_NAME_SIZE_MAX - len(suffix)] + suffix
     record = view.get(_name_key(head, step))
     if record is None:
-        # The earlier step's records may have been deleted after this step began to use the label.
+        # `forget_oldest` may have deleted the record of the plain name. If this step already has
+        # output under the numbered label, it must keep that label.
         needs_number = view.get(_name_key(head, label)) is not None
     else:
         needs_number = _predates_restart(head, record)
@@ -73,6 +76,7 @@ def name_of(view: View, head: OutputHead, label: str) -> str:
     name_record = view.get(_name_key(head, name))
     label_record = view.get(_name_key(head, label))
     if name_record is None:
+        # A number is added only if the plain name was already in use.
         return label
     if (
         label_record is not None
@@ -99,6 +103,7 @@ def begin_again(view: View, head: OutputHead, step: str, token: int) -> bool:
     if writer in (0, token):
         return False
     head.output.add(view, step, [None])  # The item None is the notice.
+    # Clear the step that wrote last, so that the next write calls `note_writer` again.
     head.step = None
     view.delete(_mark_key(head, number))
     _create_mark(view, head, head.output.last, step, is_notice=True)
@@ -137,6 +142,7 @@ def marks_after(
     view: View, head: OutputHead, after: int, count: int
 ) -> Iterator[tuple[int, str, bool]]:
     """Yields (number, label, is_notice) for up to `count` marks with numbers above `after`."""
+    # All marks up to `mark_low` have been deleted.
     start = _mark_key(head, max(after, head.mark_low))
     for key, record in view.scan(head.prefix + MARK, start, min(count, head.mark_count)):
         step, is_notice = unpack(record)
@@ -155,6 +161,7 @@ def forget_oldest(view: View, head: OutputHead, count: int) -> None:
 
 def size_of(step: str) -> int:
     """Returns the number of bytes that a step's records count against the size limits."""
+    # Both records contain the label.
     return _RECORDS_SIZE + 2 * len(step.encode())
 
 

@@ -13,8 +13,9 @@ numbered items, whose older items are stored in blocks (`ring.py`). These keys a
     Q <origin> v <name>      a named value (`values.py`)
     R <time> <origin>        the head of a deleted task, until its Q records are deleted too
 
-The *origin* is the lease token of the task's first write. The Q records use it instead of the task
-id, so a new task can reuse the id before they are all deleted.
+The *origin* is the lease token of the task's first write. The Q records are keyed by the origin
+instead of the task id. A new task can therefore reuse the id of a deleted task whose Q records
+still exist.
 """
 
 from __future__ import annotations
@@ -93,7 +94,8 @@ class OutputHead:
 
     @property
     def has_parts(self) -> bool:
-        """Whether the task has any Q records. Output blocks never exist without a mark."""
+        """Whether the task has any Q records."""
+        # Output blocks need no check of their own, because they never exist without a mark.
         return bool(self.mark_count or self.log.has_blocks or self.values)
 
     def encode(self) -> bytes:
@@ -172,6 +174,7 @@ class Outputs:
         self._uncount(state, task, head)
         self._view.delete(HEAD + task.id)
         if head.has_parts:
+            # The tails are the items inside the head. The background deletion does not need them.
             head.output.tail = []
             head.log.tail = []
             self.erasures.add(state.elapsed, keys.u64(head.origin), head.encode())

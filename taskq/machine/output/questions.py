@@ -39,7 +39,7 @@ _AGAIN: Final[str] = EntryKind.AGAIN.value
 _GAP: Final[str] = EntryKind.GAP.value
 # A page ends once it exceeds this many bytes.
 _PAGE_SIZE: Final = 512 * KIB
-# The maximum number of marks that one call of `_missed` reads.
+# A *mark* records where a step's output last began. One call of `_missed` reads at most this many.
 MARK_COUNT = 500
 
 
@@ -57,6 +57,7 @@ def read_output(state: State, question: ReadOutput, scope: KeyScope | None) -> O
     if refusal is not None:
         return refusal
     entries, after = _missed(state, head, question.after)
+    # Add stored entries only if `_missed` has covered all the dropped entries.
     if after >= head.output.dropped:
         bytes_left = _PAGE_SIZE
         # Steps are stored by label, such as "answer #2". This caches the name for each label.
@@ -65,6 +66,7 @@ def read_output(state: State, question: ReadOutput, scope: KeyScope | None) -> O
             if len(entries) >= output.PAGE_COUNT_MAX or bytes_left < 0:
                 break
             label = step
+            # An `AGAIN` is stored as None, and a `GAP` as empty bytes.
             if piece:
                 kind = _PIECE
             elif piece is None:
@@ -86,7 +88,8 @@ def _origin(state: State, head: OutputHead) -> int:
     """Returns the origin for readers' cursors, or 0 if the task has no output.
 
     Restoring a backup must invalidate all cursors, because the numbers of lost entries are reused.
-    A restore makes the lease tokens jump by `SKIPPED_TOKEN_COUNT`, which changes the result.
+    Each restore makes the counter `state.token` jump by `SKIPPED_TOKEN_COUNT`. The origin includes
+    the number of these jumps, and so changes with each restore.
     """
     if not head.origin:
         return 0
@@ -96,6 +99,7 @@ def _origin(state: State, head: OutputHead) -> int:
 
 def _why_invalid_cursor(head: OutputHead, origin: int, question: ReadOutput) -> Refusal | None:
     """Returns a refusal if the reader's cursor does not belong to this output."""
+    # A reader sends the origin 0 if it does not know the origin yet.
     if question.origin not in (0, origin):
         reason = "the cursor is of another task, an earlier one with this id, or predates a restore"
     elif question.after > head.output.last:
@@ -121,7 +125,8 @@ def _missed(state: State, head: OutputHead, after: int) -> tuple[list[Entry], in
         for number, step, is_again in marks:
             if is_again and number <= dropped:
                 name = name_of(state.view, head, step)
-                # Keep the number below the gap's, so a reader that resumes here still gets the gap.
+                # The `GAP` will have the number `dropped`. Use a lower number, so that a reader
+                # that resumes after this entry still gets the `GAP`.
                 entries.append(Entry(min(number, dropped - 1), _AGAIN, step, b"", name))
         if len(marks) == MARK_COUNT:
             last_number, _, _ = marks[-1]
@@ -154,7 +159,7 @@ def continues(state: State, question: ReadOutput) -> bool:
 
     That is safe for a long-polling reader if this node knows its cursor, and the task has not
     ended. Entries never change, so any that this node lacks simply arrive in a later answer. The
-    check uses only cached heads.
+    check uses only cached heads, and the heads of ended tasks are never cached.
     """
     head = state.memory(Outputs).recent.get(question.task_id)
     return (
@@ -179,6 +184,7 @@ def read_log(state: State, question: ReadLog, scope: KeyScope | None) -> LogPage
     items = log.items_after(state.view, question.after)
     for scanned_count, (number, attempt, line) in enumerate(items):
         if scanned_count == output.PAGE_COUNT_MAX:
+            # This line has not been handled, so the next page must begin with it.
             cursor = number - 1
             break
         if question.attempt in (None, attempt):

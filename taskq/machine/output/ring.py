@@ -27,8 +27,9 @@ BLOCK_WEIGHT = 4 * KIB
 _ITEM_WEIGHT: Final = 8
 # The estimated number of bytes that encoding adds to each item.
 _ITEM_SIZE: Final = 2
-# `trim` stops after dropping this much overhead. Without a bound, one large item could make it drop
-# thousands of blocks of tiny encrypted items. No write adds this much, so later calls catch up.
+# One call of `trim` stops after dropping this much overhead. Tiny encrypted items are mostly
+# overhead, so making space for one large item could otherwise drop thousands of blocks. No write
+# adds this much overhead, so later calls of `trim` catch up.
 _TRIMMED_OVERHEAD_MAX: Final = MIB
 
 Label = str | int
@@ -73,6 +74,7 @@ class Ring:
         self.tail: list[list[Any]] = fields[5]  # The groups of the tail.
         self.overhead = 0
         self.tail_overhead = 0
+        # The two overhead fields are stored only if the ring has any overhead.
         if len(fields) > 6:
             self.overhead, self.tail_overhead = fields[6:8]
 
@@ -107,7 +109,8 @@ class Ring:
             else:
                 label_size = len(str(label).encode())
                 if overhead and not self.tail:
-                    # Encrypted items fill more blocks, and each block repeats the label.
+                    # Each new block repeats the label. Encryption causes extra blocks, so the
+                    # repeated label counts as overhead, too.
                     overhead += label_size
                 self.tail.append([label, [item]])
                 size += label_size
@@ -159,7 +162,8 @@ class Ring:
         # `number` is always the number of the item just before the next group to read.
         number = min(after, before_tail)
         if self.dropped < after < before_tail:
-            # Start at the block that contains the first requested item.
+            # Start at the block that contains the first requested item. A block's key is the number
+            # before its first item, so this is the last block with a key up to `after`.
             key, _ = view.scan_back(self.prefix, self._key(after + 1), 1)[0]
             number = keys.from_u64(key[len(self.prefix) :])
         while number < self.last:

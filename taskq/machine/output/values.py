@@ -42,15 +42,17 @@ def set_value(state: State, task_id: bytes, head: OutputHead, new: NewValue) -> 
     if state.view.get(key) != record:
         state.view.put(key, record)
         state.written.add(_change_event(task_id))
+        # The new version is higher than the versions of all the task's values.
         version = _version(head, name="") + 1
     head.values[new.name] = KeptValue(version, len(new.data), head.token, max(old.order, new.order))
-    # Each run stays within the limit, but different runs may use different names.
+    # No single run sets more than `VALUE_COUNT_MAX` names, but several runs together can.
     if len(head.values) > VALUE_COUNT_MAX:
         oldest_name = min(head.values, key=lambda name: _oldest_first(head.values[name]))
         _delete(state.view, head, oldest_name)
 
 
 def _oldest_first(value: KeptValue) -> tuple[int, int]:
+    """Returns a sort key by age. Earlier runs have lower lease tokens."""
     return value.token, value.version
 
 
@@ -95,8 +97,8 @@ def read_values(state: State, question: ReadValues, scope: KeyScope | None) -> V
 def _large_names(head: OutputHead) -> list[str]:
     """Returns the names of the values that are so large that they must be requested by name.
 
-    Together, they might not fit into one reply. Clients of version 0.4.0 also cannot decode a reply
-    that contains such a value.
+    Several such values might not fit into one reply. Clients of version 0.4.0 also cannot decode a
+    reply that contains even one.
     """
     return sorted([name for name, value in head.values.items() if value.size > PIECE_SIZE_MAX])
 

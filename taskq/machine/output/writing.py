@@ -98,11 +98,13 @@ def _write(state: State, write: ValueWrite) -> Done | Refusal:
         task.has_output = True
         state.tasks.save_progress(task)
     if expected == 1:
+        # This is the first write of a new run, which has not written for any step yet.
         head.token = write.token
         head.step = None
     head.sequence = expected
 
     counts = state.output_counts
+    # `OPEN` selects the output of all tasks that have not ended.
     is_full = counts.sizes[OPEN] >= state.settings.output_size_max
     position_before = (head.output.last, head.progress_version)
     output_size_before = head.output.size
@@ -110,8 +112,10 @@ def _write(state: State, write: ValueWrite) -> Done | Refusal:
     for fields in write.parts:
         _add_part(state, head, Part(*fields))
     head.log.add(view, task.attempt, write.lines, _overhead(state))
+    # `LOST` is a placeholder for content that could not be stored.
     counts.lines += len(write.lines) - write.lines.count(LOST)
     if is_full:
+        # Drop old items, so that each ring is no larger than before, or than `RING_SIZE_MIN`.
         head.output.shrink(view, max(output_size_before, RING_SIZE_MIN))
         head.log.shrink(view, max(log_size_before, RING_SIZE_MIN))
     head.output.trim(view, output.OUTPUT_SIZE_MAX)
@@ -129,10 +133,11 @@ def _write(state: State, write: ValueWrite) -> Done | Refusal:
 def _add_part(state: State, head: OutputHead, part: Part) -> None:
     """Appends a step's pieces. If the step is running again, first tells readers about that."""
     view = state.view
+    # After a workflow has restarted, output may be stored under a label such as "answer #2".
     step = label_of(view, head, part.step)
     if part.again:
-        # The step was retried within this run. Token 0 matches no run, so even the output that
-        # this run has written for the step is discarded.
+        # The step was retried within this run. `begin_again` retracts the output of all runs except
+        # `token`. No run has the token 0, so this run's output is retracted, too.
         begin_again(view, head, step, token=0)
     elif step != head.step:
         begin_again(view, head, step, head.token)
