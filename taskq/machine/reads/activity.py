@@ -32,15 +32,19 @@ class Activity(NamedTuple):
 def activity_of(queue: Queue) -> Activity:
     """Returns a sample of a queue's counts."""
     counts = queue.by_state
+    # Suspended workflows are stored as waiting tasks, but wait for one of their steps.
     waiting = counts.waiting - queue.suspended
-    submitted = -counts.new  # each submit decrements `new`
+    # A submit moves a task out of the state `new`, which no task ever enters. That count is
+    # therefore the negative of the number of submits.
+    submitted = -counts.new
     return Activity(waiting, counts.leased, submitted, counts.completed, queue.failed)
 
 
 def oldest_ready_ms(state: State, queue: Queue, now: int) -> int:
     """Returns how long a queue's oldest ready task has been ready, or 0 if there is none."""
     since = queue.times.oldest(now)
-    if queue.times.count + queue.times.stored < queue.ready:
+    tracked_count = queue.times.count + queue.times.stored
+    if tracked_count < queue.ready:
         # `queue.times` lacks the tasks that were ready before the upgrade to feature level 4.
         for task in state.tasks.load_many(list(_first_ids(state, queue))):
             assert task is not None, "a place without a task"
@@ -81,11 +85,13 @@ def _first_ids(state: State, queue: Queue) -> Iterator[bytes]:
         front = min(fronts, key=_sequence_of)
         yield front[keys.PLACE_SIZE :]
     prefix = queue.window.prefix
+    # No ready task has a place below `queue.low`. A scan excludes its starting key.
     place = keys.before(queue.low)
     while found := state.view.scan(prefix, prefix + place, 1):
         key, task_id = found[0]
         yield task_id
-        if queue.ageing_ms:  # with ageing, tasks are not grouped by priority
+        # With ageing, the rank depends on the waiting time, so tasks are not grouped by priority.
+        if queue.ageing_ms:
             return
         rank, _ = keys.from_place(key[len(prefix) :])
         place = keys.place(rank, _SEQUENCE_MAX)  # skip the other tasks of this priority

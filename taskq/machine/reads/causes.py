@@ -40,8 +40,8 @@ from taskq.machine.store.task import (
 from taskq.results import Cause, Explained, WaitCode
 from taskq.text.error_text import summary
 
-# The maximum number of ready tasks that one query counts across all queues, which takes 2 ms.
-# For a task further back, the number of tasks ahead is reported as a lower bound.
+# To report how many tasks are ahead of a task, a query must count them. It counts at most this many
+# across all queues, which takes 2 ms. For a task further back, it reports a lower bound.
 AHEAD_COUNT_MAX = 1_000
 # The minimum share of that number for each queue.
 _AHEAD_COUNT_MIN = 10
@@ -49,8 +49,8 @@ _AHEAD_COUNT_MIN = 10
 _SCAN_COUNT = 100
 # The maximum number of workers that one query examines to count the busy workers.
 WORKERS_SEEN_MAX = 10_000
-# The number of delayed tasks that one query searches for names that workers do not know.
-# Such tasks are due within about a minute, so they are near the front of the deadline index.
+# A worker returns a task whose name it does not know, and the task is then delayed for up to about
+# a minute. To find such tasks, a query examines this many of the delayed tasks that are due next.
 DELAYED_SEEN_MAX = 200
 
 NOTHING = Cause(WaitCode.NONE.value)
@@ -92,6 +92,7 @@ def causes_of(
     existing = [task for task in tasks if task is not None]
     deadlocked_ids = state.flow.deadlocked(state, existing)
     causes = [NOTHING if task is None else _of_task(context, task) for task in tasks]
+    # These are cycles of workflows that wait for each other.
     cycles = state.steps.cycles(state, existing, scope)
     for index, task in enumerate(tasks):
         if task is None:
@@ -140,10 +141,13 @@ class _QueryContext:
     def _first_places(self, queue: Queue, line: int, until: bytes, count_max: int) -> list[bytes]:
         """Returns the first `count_max` places of a queue or line, or stops on reaching `until`."""
         prefix = keys.ready_prefix(queue.name, line)
+        # `low` is the lowest place that a task in this queue or line can have.
         low = queue.low
         if line:
             low = self.state.flow.front(self.state, line)[: keys.PLACE_SIZE]
-        places = [keys.before(low)]  # this first item is only the start of the scan
+        # Each scan continues after `places[-1]`, so begin with a dummy item. The dummy is not
+        # returned, and does not count towards `count_max`.
+        places = [keys.before(low)]
         while len(places) <= count_max and places[-1] < until:
             count = min(_SCAN_COUNT, count_max + 1 - len(places))
             found = self.state.view.scan(prefix, prefix + places[-1], count)
@@ -159,7 +163,7 @@ class _QueryContext:
         return position, position == len(places)
 
     def held_back(self, task: Task) -> Cause | None:
-        """Returns why a feature holds a ready task back, or None.
+        """Returns why a ready task may not start, such as a rate limit, or None.
 
         References to tasks outside the client's scope are removed.
         """
@@ -168,7 +172,8 @@ class _QueryContext:
             return cause._replace(tasks_ahead=list(filter(self._may_see, cause.tasks_ahead)))
         if cause is None or cause.code != WaitCode.LIMIT_CLOSED:
             return cause
-        # The note says why the limit was closed. Hide it if the limit is outside the scope.
+        # The task needs a named limit, `held_by`, that has been closed. `note` has the reason for
+        # closing it, which is hidden if the limit is outside the scope.
         return cause if covers(self.scope, cause.held_by) else cause._replace(note="")
 
     def _may_see(self, shown_id: str) -> bool:
@@ -193,7 +198,9 @@ class _QueryContext:
         serving = workers.serving.workers_of(queue.name)
         # A new leader does not know a worker's queues until that worker's next claim.
         unheard_count = len(workers) - len(workers.serving)
+        # The gateways' internal workers are hidden from users, so they do not count.
         unheard = unheard_count > self._unheard_gateways()
+        # The number of workers without a free slot. It stays None if there are too many to examine.
         busy = None
         if len(serving) <= self._workers_left:
             self._workers_left -= len(serving)
@@ -220,6 +227,7 @@ class _QueryContext:
 def _of_task(context: _QueryContext, task: Task) -> Cause:
     """Returns a task's cause, with a note if the task is being cancelled."""
     cause = _of_state(context, task)
+    # An ended task has an empty code.
     if cause.code and task.steps & CANCEL_STORED:
         return cause._replace(cancel_note=context.state.steps.cancel_note(context.state, task))
     return cause
@@ -236,6 +244,7 @@ def _of_state(context: _QueryContext, task: Task) -> Cause:
             ahead, more = context.ahead(task)
             cause = cause._replace(ahead=ahead, more_ahead=more)
             if task.terms is not None:
+                # Also report the task's lane, which is its tenant within the queue.
                 cause = cause._replace(held_by=task.terms.lane)
         return cause._replace(unknown_releases=task.unknown_releases)
     if task.state == LEASED:
@@ -250,9 +259,11 @@ def _of_state(context: _QueryContext, task: Task) -> Cause:
         )
     if task.state == SCHEDULED:
         if task.due_clock == NO_DUE or task.steps & SUSPENDED:
+            # The task waits for an event, which flow control or the workflow feature can name.
             return state.ask("cause", task) or Cause(WaitCode.SCHEDULED.value, task.queue)
         code = WaitCode.SCHEDULED
         if task.token and task.outcome == DID_RELEASE:
+            # A worker has claimed the task before, and has returned it with a delay.
             code = WaitCode.UNKNOWN_NAME if task.unknown_releases else WaitCode.RELEASED
         return Cause(
             code.value,
@@ -280,12 +291,14 @@ def _of_queue(context: _QueryContext, queue: Queue) -> Cause:
         if queue.by_state.scheduled and queue.name in context.unknown_names:
             return context.unknown_names[queue.name]
         not_due_count = queue.by_state.scheduled + queue.by_state.retrying
+        # Suspended workflows are included in `not_due_count`. Check whether there is nothing else.
         code = WaitCode.SUSPENDED if not_due_count == queue.suspended else WaitCode.SCHEDULED
         return Cause(code.value, queue.name) if not_due_count else NOTHING
     cause = context.of_queue(queue)
     prefix = queue.window.prefix
     found = context.state.view.scan(prefix, prefix + keys.before(queue.low), 1)
-    # Each front is a place followed by a task id, so the smallest front is the next task.
+    # Collect the first task of the queue itself and of its lines. Each of these "fronts" is a place
+    # followed by a task id, so the smallest front is the next task.
     fronts = [key[len(prefix) :] + task_id for key, task_id in found]
     fronts += context.state.flow.fronts(context.state, queue.name)
     if not fronts:

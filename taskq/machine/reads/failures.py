@@ -43,6 +43,7 @@ def last_failure(state: State, task: Task) -> tuple[int, ErrorCause]:
         when, error = attempt_end(state, task, task.attempt)
         return when, cause_of(error)
     error = ""
+    # A dead task's `reason` summarizes its error. Read the full error only if that is not enough.
     if not tells_cause(task.reason):
         _, error = attempt_end(state, task, task.attempt)
     return task.ended_wall, cause_of(error, task.reason)
@@ -85,8 +86,9 @@ def list_failures(
 def _dead_places(state: State, since_wall_ms: int, before: bytes) -> Iterator[bytes]:
     """Yields the places of the tasks that died since `since_wall_ms`, in descending order.
 
-    Tasks that retention must keep have `SPARED` added to their time, so they come first. `before`
-    is the place to continue from, or empty.
+    A place begins with the time of death. Some tasks are *spared*: retention must not delete them.
+    They have the large offset `SPARED` added to their time, so they are yielded first. `before` is
+    the place to continue from, or empty.
     """
     ago_ms = max(state.wall - since_wall_ms, 0)
     since = max(state.age_now() - ago_ms, 0)  # the same moment on the clock that the keys use
@@ -129,6 +131,7 @@ class _Groups:
         attempt_size = task.history_size // max(task.attempt, 1)  # an average
         self.size += task.head_size + attempt_size
         when, cause = last_failure(self._state, task)
+        # Dead tasks need no such check, because `_dead_places` has already filtered them by time.
         if task.state == RETRYING and when < self._since:
             return
         first_failed = self._first_failed(task, cause) or when
@@ -138,6 +141,7 @@ class _Groups:
 
     def _first_failed(self, task: Task, cause: ErrorCause) -> int:
         """Returns when an earlier attempt first failed with the same cause, or 0 if none did."""
+        # Only the last `ATTEMPT_HISTORY_MAX` attempts are stored.
         for number in range(max(1, task.attempt - ATTEMPT_HISTORY_MAX + 1), task.attempt):
             when, error = attempt_end(self._state, task, number)
             self.size += len(error) + _READ_SIZE

@@ -83,16 +83,17 @@ from taskq.results import (
 _PAGE_SIZE = FRAME_SIZE_MAX - 4 * MIB
 # The number of records in one scan. A scan blocks the node, and a record can have 256 KiB.
 _SCAN_COUNT = 500
-# The work of reading one task. Skipping an id without reading its task costs 1.
+# The work that a listing is charged for reading one task. Skipping an id without a read costs 1.
 _PASSED_COUNT = 8
 # A listing returns a cursor after reading this many bytes.
 _SCAN_SIZE_MAX = 8 * MIB
 # The maximum numbers of tasks that `find_tasks` examines and returns.
 _FIND_SCAN_COUNT = 100
 _FOUND_COUNT_MAX = 10
-# Extra bytes charged for each listed task, to cover fields such as its reason.
+# The bytes added to the size of each listed task, for fields such as the reason why it ended.
 _VIEW_SIZE = 5_000
-# `describe_task` counts at most this many tasks ahead in the queue, because programs poll it.
+# `describe_task` reports how many tasks are ahead in the queue. Programs poll that query, so it
+# stops counting at this number.
 _AHEAD_COUNT_MAX = 100
 # The size of the time at the start of a dead task's sort key.
 _TIME_SIZE = 8
@@ -125,11 +126,13 @@ def describe_task(
     if payload:
         payload = payload[: command.payload_size_max]
     causes = causes_of(state, [task], scope, _AHEAD_COUNT_MAX)
+    # The terms are the task's optional settings, such as its unique key.
     terms = task.terms or NO_TERMS
     if hidden and terms.unique:  # the unique key may be derived from the hidden arguments
         terms = terms._replace(unique="(hidden)")
     view = _whole_view(state, task, None, scope)
     output = state.output.status(state, task) if task.has_output else _NO_OUTPUT
+    # `task.steps` is a set of workflow flags, and is 0 for an ordinary task.
     has_steps = task.steps > 0
     return TaskDetails(
         [view],
@@ -200,6 +203,7 @@ def _view(state: State, task: Task, result: bytes | None, scope: KeyScope | None
 
 def is_stopping(task: Task) -> bool:
     """Returns whether an unfinished task has been asked to stop."""
+    # A workflow stores a cancellation request with its steps, and need not be running.
     if task.steps & CANCEL_STORED:
         return task.state < COMPLETED
     return task.cancel_requested and task.state == LEASED
@@ -256,6 +260,7 @@ def list_tasks(state: State, command: ListTasks, scope: KeyScope | None = None) 
         return _list_by_scan(state, command, wanted, scope)
     page = _Page(state, command.limit, scope)
     bytes_left = _SCAN_SIZE_MAX
+    # This is enough work to read `LIST_SCAN_MAX` tasks.
     work_left = LIST_SCAN_MAX * _PASSED_COUNT
     for task_id, may_match in _candidates(state, command, wanted):
         if not may_match:
@@ -276,6 +281,7 @@ def _candidates(state: State, command: ListTasks, wanted: Wanted) -> Iterator[tu
     """Iterates over (id, may match) pairs from an index. Only a possible match has to be read."""
     after = command.after or b""
     tasks = state.tasks
+    # `knows_waits` means that the index of suspended workflows is complete.
     if command.state == ONLY_SUSPENDED and state.knows_waits:
         waiting = state.waits.by_id(after, newest=command.newest)
         return ((task_id, wanted.queue in (None, queue)) for task_id, queue in waiting)
@@ -291,6 +297,7 @@ def _candidates(state: State, command: ListTasks, wanted: Wanted) -> Iterator[tu
 def list_waits(state: State, command: ListWaits, scope: KeyScope | None = None) -> WaitPage:
     """Returns a page of counts of suspended workflows by what they wait for, sorted by queue."""
     queue = asked_queue(command.queue, scope)
+    # In the index, a zero byte ends the queue's name. Including it selects exactly one queue.
     prefix = prefix_of(scope) if queue is None else f"{queue}\0"
     found = state.waits.counts(prefix, command.after or b"", command.limit)
     counts = [WaitCount(*fields) for _, fields in found]
@@ -416,11 +423,14 @@ def has_dead(state: State, name: str) -> bool:
 def _dead_after(state: State, after: bytes, count: int) -> Iterator[bytes]:
     """Iterates over the sort keys ("places") of dead tasks: the time of death, and then the id.
 
-    Tasks that retention must keep are stored with `SPARED` added to their time. They are merged in
-    under their real time, because event streams rely on that order.
+    Tasks that retention must keep are stored with the large offset `SPARED` added to their time.
+    This function removes the offset and merges them with the other tasks, because event streams
+    rely on chronological order.
     """
+    # The time in the cursor, or 0 for an empty cursor.
     died = int.from_bytes(after[:_TIME_SIZE].ljust(_TIME_SIZE, b"\0"))
     if died >= SPARED:
+        # The cursor is later than any real time of death.
         return iter(())
     first_spared = keys.u64(SPARED)
     ordinary = takewhile(lambda place: place < first_spared, _dead_keys_after(state, after, count))
@@ -449,6 +459,7 @@ def list_queues(state: State, command: ListQueues, scope: KeyScope | None = None
     """Returns a page of queues sorted by name."""
     # Queue names are ASCII, so they sort the same as text and as bytes.
     after = "" if command.after is None else command.after.decode("utf-8", "replace")
+    # Take one extra name to detect a further page.
     names = list(islice(covered_names(state.queues.names(), after, scope), command.limit + 1))
     views = []
     for name in names[: command.limit]:
@@ -498,6 +509,7 @@ def list_workers(state: State, command: ListWorkers, scope: KeyScope | None = No
 def _workers_of(state: State, scope: KeyScope | None) -> tuple[int, int]:
     """Returns the (start, stop) indexes of a scope's workers in the sorted list of worker ids."""
     all_ids = state.workers.ids()
+    # The ids of an API key's workers all begin with the same bytes.
     id_prefix = b"" if scope is None else scope.mark
     return bisect_left(all_ids, id_prefix), bisect_right(all_ids, id_prefix.ljust(ID_SIZE, b"\xff"))
 
@@ -526,6 +538,7 @@ def get_stats(state: State, _: GetStats, scope: KeyScope | None = None) -> Stats
         totals=totals,
         durations=list(counters.durations),
         duration_sum_ms=counters.duration_sum_ms,
+        # Workflows that have begun do not count against the size limit for waiting tasks.
         waiting_size=counters.waiting_size - steps.begun_size,
         finished_size=finished_size(state),
         dead_size=dead_size(state),

@@ -1,8 +1,9 @@
 """Answers `ListTaskNames`, which reports task counts and run times for each task name.
 
 The state has one `Row` of statistics for each name in each queue (`live/names.py`). This module
-adds up a name's rows over the queues that the client may see. Tasks beyond the limit on rows are in
-overflow rows (`rests`), and are reported as `unlisted`.
+adds up a name's rows over the queues that the client may see. The number of rows is limited. Tasks
+whose name has no row are counted in overflow rows (`rests`), and are reported as `unlisted`. An
+overflow row belongs to one queue, or to the whole cluster if its queue is `NO_QUEUE`.
 """
 
 from __future__ import annotations
@@ -53,7 +54,8 @@ def list_task_names(
     shown = nsmallest(min(question.limit, _NAME_COUNT_MAX), rows)
     unlisted = sum(row.task_count for queue, row in names.rests.items() if is_wanted(queue))
     if NO_QUEUE in names.rests:
-        # The cluster-wide overflow row may contain tasks of the requested queues.
+        # The cluster-wide overflow row may contain tasks of the requested queues. Their number is
+        # unknown, so report at least 1 to show that the list may be incomplete.
         unlisted = max(unlisted, 1)
     return TaskNamePage(
         names=[view_of(name, rows[name]) for name in shown],

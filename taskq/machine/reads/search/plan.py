@@ -38,7 +38,8 @@ from taskq.text.tag import ANY_LABEL, split_tag
 _MERGED_COUNT_MAX = 200
 # The index of a common tag is skipped if the other criteria match fewer than 1 in this many tasks.
 _NARROW_SHARE = 8
-# The leases are sorted only if their number is at most this multiple of `LIST_SCAN_MAX`.
+# A search for running tasks sorts all leases in memory, but only if there are at most
+# `_SORTED_SHARE * LIST_SCAN_MAX` leases.
 _SORTED_SHARE = 4
 
 # A task's position or id, and its queue. The queue is None if the index does not store it.
@@ -69,6 +70,7 @@ class Plan:
         if self.only_suspended and self.known_count != 0:
             self.known_count = self._suspended_count()
             if state.knows_waits:
+                # The index of suspended workflows is complete, so no other task is examined.
                 self.total = self.known_count
         self._queues = self._queues_to_read()
         self._sets_have_positions = state.tasks.knows_order
@@ -79,7 +81,8 @@ class Plan:
     def _suspended_count(self) -> int | None:
         """Returns the number of matching suspended workflows, or None if it is not stored.
 
-        The state has a count for each queue, and for each combination of queue, name and wait.
+        Two kinds of counts are stored: one per queue, and one per combination of queue, task name
+        and `waits_for`.
         """
         state = self._state
         queue = self._queue
@@ -125,6 +128,7 @@ class Plan:
         if self._scope is not None and self._queues == [None]:
             self.total = None  # a count would include tasks outside the scope
             return True
+        # A tag counts as common if at least this many tasks have it.
         count_max = LIST_SCAN_MAX // 2
         tagged_count = sum(1 for _ in islice(self._tagged(before=b""), count_max))
         is_common = tagged_count == count_max
@@ -157,8 +161,9 @@ class Plan:
         if needs_id_order and not self.by_tag:
             return zip(self._by_id(after), repeat(None))
 
-        # The order is descending, so the cursor is an upper bound. The filter's time range is
-        # widened, because the time in a position may differ slightly from the submission time.
+        # The order is descending, so the cursor is an upper bound.
+        # The time in a position may be up to `EARLY_MS` before the submission, or `LATE_MS` after
+        # it. The filter's time range is widened by these amounts.
         before = after
         if wanted.until_wall_ms:
             end = start_of(wanted.until_wall_ms + LATE_MS)
@@ -216,6 +221,7 @@ class Plan:
         sets = set()
         for task_state in self.states:
             if counts is None or counts[task_state]:
+                # The index lists running tasks under READY.
                 indexed_state = READY if task_state == LEASED else task_state
                 sets.add(Wanted(indexed_state, queue, self._wanted.name))
         return sets
@@ -249,6 +255,8 @@ def _stored_counts(
     """
     if queue is None and name is None and scope is None:
         return {None: state.counters.states}
+    # `names.rows[queue][name]` counts the tasks of one name in one queue. The number of rows is
+    # limited, so further names share the overflow rows in `names.rests`.
     names = state.names
     if names is None or not names.is_complete:
         return None
@@ -297,10 +305,12 @@ def _queue_counts(names: TaskNames, queue: str, name: str | None) -> Counts | No
         return _sum([row.states for row in (*rows.values(), overflow_row) if row is not None])
     if name in rows:
         return rows[name].states
+    # If there is an overflow row, it may include tasks with this name.
     return _zero_counts() if overflow_row is None else None
 
 
 def _zero_counts() -> Counts:
+    # The list is indexed by state, and EXPIRED is the highest state.
     return [0] * (EXPIRED + 1)
 
 

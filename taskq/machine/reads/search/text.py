@@ -103,8 +103,10 @@ class Needle:
 def _required_words(needle: str) -> list[str]:
     """Returns a few words that a JSON payload must contain to match a case-folded needle.
 
-    Formatting a payload preserves its words, with two exceptions. Escapes may be spelled
-    differently, and `null` becomes `None`. No part of "none" is therefore required.
+    The needle is matched against the formatted payload, whose words also occur in the raw JSON.
+    There are two exceptions. Escapes may be spelled differently, so a needle with a backslash
+    requires no words. JSON's `null` is formatted as `None`, so substrings of "none" are not
+    required.
     """
     if "\\" in needle:
         return []
@@ -123,6 +125,7 @@ def _unescaped(text: str) -> str:
     # Turn the text into one valid JSON string, by escaping its literal backslashes and its quotes.
     text = text.replace("\\\\", _BACKSLASH)
     text = _STRAY.sub(r"\\u005c", text)
+    # Unescape the quotes first, so that no quote is escaped twice.
     quoted = text.replace('\\"', '"').replace('"', '\\"')
     return str(_read_json(f'"{quoted}"'))
 

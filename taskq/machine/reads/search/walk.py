@@ -75,7 +75,8 @@ def search_tasks(
         return len(rows) == command.limit or size > _PAGE_SIZE_MAX
 
     walk.run(command.after or b"", take)
-    # Ids carry the times of the clients' clocks, so they only approximate the submission order.
+    # The index is sorted by the times in the ids. Those come from the clients' clocks, so sort the
+    # page by the real submission times.
     rows.sort(key=attrgetter("submitted_wall_ms"), reverse=True)
     total = walk.plan.total
     return SearchPage(rows, walk.after, walk.seen, total, walk.partly_searched, state.wall)
@@ -88,6 +89,7 @@ def count_tasks(
 
     The client adds up the counts of all pages.
     """
+    # An empty text must become None, or the comparisons of filters below would fail.
     wanted = filter_of(command)._replace(text=command.text or None)
     walk = _Walk(state, wanted, scope)
     plan = walk.plan
@@ -97,6 +99,7 @@ def count_tasks(
 
     # Some filters can be answered from stored counts or the tag index, without reading any task.
     count = plan.known_count
+    # Stored counts cover only these criteria. The filter equals this part if it has no others.
     countable_part = Filter(wanted.queue, wanted.state, wanted.name, waits_for=wanted.waits_for)
     if count is not None and not after and wanted == countable_part:
         return CountPage(
@@ -204,6 +207,8 @@ class _Walk:
         tasks = self._state.tasks
         task_id = place[-ID_SIZE:]
         is_position = len(place) > ID_SIZE
+        # Most ids begin with their creation time. Only the positions of other ids, which are called
+        # random here, contain the submission time. Otherwise, `submitted_at` returns None.
         submitted_wall = submitted_at(place) if is_position else None
         if queue is not None and not self.plan.allows_queue(queue):
             return None
@@ -214,11 +219,11 @@ class _Walk:
         task = tasks.load(task_id)
         assert task is not None, "an index with a task that is not there"
         position = position_of(task_id, task.submitted_wall)
-        # A position stores the submission time only if the id does not begin with that time.
         has_random_id = submitted_at(position) is not None
         self._read_steps = _RANDOM_READ_STEPS if has_random_id else _READ_STEPS
         self._charge(task.head_size)
-        # The index may list a random id twice, if the id happens to begin with a plausible time.
+        # If a random id happens to begin with a plausible time, the index may also list the task
+        # under that time. Only the entry at the task's real position counts.
         is_duplicate = is_position and place != position
         if is_duplicate or not covers(self._scope, task.queue):
             return None
@@ -251,13 +256,15 @@ class _Walk:
             if not cause.matches(wanted.error, wanted.message):
                 return False
         if wanted.waits_for is not None:
-            self._charge(size=0)  # for the small record that `note_of` reads
+            # `note_of` reads one small record, which describes what the workflow waits for.
+            self._charge(size=0)
             if wanted.waits_for not in waits_in(self._state.note_of(task)):
                 return False
         return self._needle is None or self._contains(task, self._needle)
 
     def _contains(self, task: Task, needle: Needle) -> bool:
         """Returns whether the text is in the task's reason, tags, Celery id, payload or errors."""
+        # Tags are stored in `task.terms`. The zero bytes below prevent matches across two texts.
         if task.reason or task.terms:
             reason_and_tags = "\0".join([task.reason, *_tags_of(task)])
             if needle.is_in(reason_and_tags):
