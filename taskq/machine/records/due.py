@@ -15,7 +15,8 @@ from taskq.machine.records.view import View
 
 # A time later than all real times. It means that there is no deadline.
 NEVER: Final = (1 << 63) - 1
-# Adding this offset to the time of a dead letter keeps retention from deleting it.
+# Dead tasks are indexed by their time of death, and deleted when that time is old enough. Adding
+# this offset to the time keeps a task from being deleted.
 SPARED: Final = 1 << 60
 # The number of deadlines that one scan reads into the cache (about 0.2 MiB).
 REFILL_COUNT = 1_024
@@ -56,15 +57,18 @@ class DueIndex:
     def add(self, when: int, rest: bytes, value: bytes = b"") -> None:
         """Adds a new deadline, which must be earlier than `NEVER`.
 
-        A deadline that is removed and added again must keep its value.
+        If a deadline is removed and added again, `value` must be the same, because the cached entry
+        may be reused.
         """
         assert when < NEVER, when
         self._view.create(self._family + keys.u64(when) + rest, value)
         if when < self.low:
             self.low = when
         if self._edge is not None and (when, rest) > self._edge:
+            # The deadline is beyond the cached range. A later `_refill` will read it.
             return
         if (when, rest) in self._gone:
+            # The removed entry is still in the heap, so it only has to become valid again.
             self._gone.remove((when, rest))
             return
         heappush(self._heap, Due(when, rest, value))
@@ -100,6 +104,7 @@ class DueIndex:
             heappop(self._heap)
             self._view.delete(self._family + keys.u64(first.when) + first.rest)
             taken.append(first)
+        # If the limit was reached, more deadlines may remain between the last one and `until`.
         emptied_until = taken[-1].when if len(taken) == limit else until
         self.low = max(self.low, emptied_until)
         return taken
@@ -197,6 +202,7 @@ class DeadlineHeap(Generic[Key, Item]):
             if item is not None and item.deadline == when:
                 return when
             heappop(heap)
+            # Reinsert a postponed deadline. An earlier deadline already has an entry, from `push`.
             if item is not None and item.deadline > when:
                 heappush(heap, (item.deadline, key))
         return NEVER

@@ -45,6 +45,7 @@ def by_moment(ids: list[bytes]) -> dict[bytes, list[bytes]]:
     moment = b""
     group: list[bytes] = []
     for task_id in ids:
+        # Consecutive ids often share their millisecond, so look up the group only when it changes.
         if not group or not task_id.startswith(moment):
             moment = task_id[:MOMENT_SIZE]
             group = groups.setdefault(moment, [])

@@ -12,8 +12,9 @@ such a span. An id is stored in the first of these records that has capacity:
 - The record for a sixteenth of a millisecond.
 - An empty record whose place is the whole id. Ids other than UUIDv7 always use this form.
 
-Sparse records exist from feature level 5 on, and let the tasks of slow queues share records too. A
-sparse record uses the key of its first quarter of a second, so older sets need no conversion.
+Sparse records exist from feature level 5 on. They let ids share a record even if tasks are
+submitted rarely. A sparse record has the same key as the record for the first quarter of a second
+in its span. Sets that were written before level 5 therefore need no conversion.
 
 Callers must never add an id that the set already contains. The same functions also store
 *positions*, which are ids with a timestamp in front (see `position.py`).
@@ -32,8 +33,8 @@ from taskq.machine.records.position import POSITION_SIZE
 from taskq.machine.records.view import View
 
 SET_SIZE = 9  # bytes of a set's name
-# A batch with more ids than this goes straight to the 16 ms records. Otherwise, the record for the
-# quarter of a second would be rewritten too often.
+# If more ids than this are added to one quarter of a second at once, they go straight to the 16 ms
+# records. Otherwise, the record for the quarter of a second would be rewritten too often.
 _FEW = 256
 # A sparse record is rewritten by each change, so it takes ids only up to this count.
 SPARSE_COUNT_MAX = 128
@@ -63,7 +64,11 @@ POSITIONS: Final = Layout(keys.LISTED_BY_TIME, POSITION_SIZE)
 
 
 def _four_seconds(task_id: bytes) -> bytes:
-    """Returns the first 36 bits of an id, padded with zeros. A shorter cursor is unchanged."""
+    """Returns the first 36 bits of an id, padded with zeros.
+
+    A listing may pass a cursor instead of an id. A cursor of fewer than 5 bytes is returned
+    unchanged.
+    """
     if len(task_id) < 5:
         return task_id
     return task_id[:4] + _HIGH_BITS[task_id[4]]
@@ -76,6 +81,7 @@ def _quarter(task_id: bytes) -> bytes:
 
 def _sixteen_ms(task_id: bytes) -> bytes:
     """Returns the first 44 bits of an id, padded with zeros."""
+    # The slice has one byte, or none for a short cursor.
     return task_id[:5] + bytes([byte & 0xF0 for byte in task_id[5:6]])
 
 
@@ -130,6 +136,7 @@ def _cut(
     while start < len(ids):
         place = place_of(ids[start])
         end = len(ids)
+        # No search is needed if all remaining ids have the same place.
         if place_of(ids[-1]) != place:
             end = bisect_right(ids, place, start, key=place_of)
         yield place, ids[start:end]
@@ -151,6 +158,7 @@ def add(view: View, name: bytes, places: Places, layout: Layout = IDS) -> None:
                     for subplace, group in _cut(sorted(split_ids(remaining, size)), place_of):
                         overflow.append(append(view, prefix + subplace, b"".join(group), size))
                     remaining = b"".join(overflow)
+        # Each id that is still left gets an empty record of its own.
         for task_id in split_ids(remaining, size):
             view.create(prefix + task_id, b"")
 
@@ -160,6 +168,7 @@ def remove(view: View, name: bytes, places: Places, layout: Layout = IDS) -> Non
     prefix = layout.family + name
     size = layout.size
     for place, ids in places.items():
+        # The fast path applies if the ids are exactly the first ids of their record.
         if place != _NO_TIME and take_first(view, prefix + place, ids):
             continue
         remaining: Sequence[bytes] = split_ids(ids, size)
@@ -228,7 +237,8 @@ def ids_after(view: View, name: bytes, after: bytes) -> Iterator[bytes]:
     # A heap of ids that were read. An id is yielded once no unread record can have a smaller id.
     pending: list[bytes] = []
     if after:
-        # The scan starts after these records, but they may contain ids greater than `after`.
+        # The records whose spans include `after` sort before it, so the scan below misses them.
+        # They may still contain ids greater than `after`.
         for place in {place_of(after) for place_of in _SPARSE_OR_SHARED}:
             stored_ids = split_ids(view.get(prefix + place) or b"")
             pending += [stored_id for stored_id in stored_ids if stored_id > after]
@@ -242,6 +252,7 @@ def ids_after(view: View, name: bytes, after: bytes) -> Iterator[bytes]:
             place = key[len(prefix) :]
             while pending and pending[0] < place:
                 yield heappop(pending)
+            # An empty record stands for one id, which is its place.
             ids: Sequence[bytes] = split_ids(record) if record else (place,)
             for task_id in ids:
                 if task_id > after:
@@ -274,13 +285,15 @@ def ids_before(view: View, name: bytes, before: bytes, layout: Layout = IDS) -> 
             cursor = found[-1][0]
             scan_number += 1
             last = cursor[len(prefix) :]
-            # The scan has not reached these records, but they may contain ids greater than `last`.
+            # The records whose spans include `last` sort before it, so the scan has not reached
+            # them. They may still contain ids greater than `last`.
             for place in {place_of(last) for place_of in _SPARSE_OR_SHARED} - places_read:
                 record = view.get(prefix + place)
                 if record:
                     records[place] = record
         for place, record in records.items():
             if not record:
+                # An empty record stands for one id, which is its place.
                 pending.append(place)
             elif place not in places_read:
                 places_read.add(place)
@@ -288,6 +301,7 @@ def ids_before(view: View, name: bytes, before: bytes, layout: Layout = IDS) -> 
         pending.sort()
         if before:
             del pending[bisect_left(pending, before) :]
+        # All ids from `last` upwards have now been read, so their order is final.
         while pending and pending[-1] >= last:
             yield pending.pop()
         if not last:

@@ -31,7 +31,7 @@ families in `Feature.families`. Integers are big-endian, so that they sort corre
     u <queue> 00 <id>              a scheduled or retrying task, for purging its queue
     x <deadline 8> <id>            the end of a task's TTL
 
-    Retention (see `State.age_time`)
+    Retention (an "age time" is a time on the clock of retention, see `State.age_time`)
     f <age time 8> <number 8>      the ids of tasks that ended at that time
     d <age time 8> <id>            a task that died at that time
     * ...                          large ended or dead tasks (`large_tasks.py`)

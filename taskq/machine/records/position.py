@@ -8,8 +8,9 @@ Timely ids already sort by time, so they need no separate index.
     stamp of a timely id:   2 * (milliseconds in the id) + 1
     stamp of any other id:  2 * (milliseconds of the submission)
 
-An id is created before its task is submitted. If the milliseconds are equal, the task with the
-timely id is therefore the newer task, and the added 1 sorts it last.
+The added 1 marks a timely id, and also breaks ties. An id is created before its task is submitted.
+A task whose id was created in some millisecond therefore counts as newer than a task that was
+already submitted in that millisecond.
 """
 
 from __future__ import annotations

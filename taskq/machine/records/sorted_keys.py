@@ -25,12 +25,12 @@ class SortedKeys:
     __slots__ = ("_new", "_order", "is_kept")
 
     def __init__(self) -> None:
-        self.is_kept = False
+        self.is_kept = False  # whether a sorted copy currently exists
         self._order: list[bytes] = []
         self._new: list[bytes] = []  # the keys added since the last `update`
 
     def add(self, key: bytes) -> None:
-        """Records a key that may be new. Discards the copy if too many keys arrive unread."""
+        """Records a key that may be new. Discards the copy if too many keys await an `update`."""
         self._new.append(key)
         if len(self._new) > len(self._order) + _SPARE_COUNT:
             self.drop()
