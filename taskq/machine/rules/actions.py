@@ -41,7 +41,8 @@ from taskq.results import TaskState
 def act_on_ids(state: State, command: ActOnIds) -> Acted | Refusal:
     """Carries out an action on each task that has not changed since it was selected."""
     act = _ACTIONS.get(command.action)
-    # A command has either no versions, or one version for each task.
+    # A version records a task's state when it was selected (`version_of`). A command has either no
+    # versions, or one version for each task.
     if act is None or len(command.versions) not in (0, len(command.task_ids)):
         return refuse(ErrorCode.INVALID_REQUEST, "the action or the versions are invalid")
     skipped: list[SkippedTask] = []
@@ -83,14 +84,15 @@ def _is_bulk_redrive(state: State, command: ActOnIds) -> bool:
 
 def version_of(task_state: int, attempt: int) -> int:
     """Combines a task's state and attempt number into one number, for detecting changes."""
+    # States are numbered from 1 to `len(TaskState)`, so each combination gives a distinct number.
     return attempt * (len(TaskState) + 1) + task_state
 
 
 def is_later(wall_ms: int, as_of_wall_ms: int, now_wall_ms: int) -> bool:
     """Returns whether `wall_ms` is after the cutoff `as_of_wall_ms`. 0 disables the cutoff.
 
-    A time in the future does not count as later, because it was recorded before the clocks were set
-    back.
+    A `wall_ms` after `now_wall_ms` gives False. Such a time must have been recorded before the
+    clocks were set back.
     """
     return 0 < as_of_wall_ms < wall_ms <= now_wall_ms
 
@@ -103,11 +105,12 @@ def not_found(task_id: bytes) -> SkippedTask:
 def _has_changed(state: State, task: Task, command: ActOnIds, position: int) -> bool:
     """Returns whether the task at `position` in the command has changed since its selection."""
     if command.action == Action.PURGE and task.steps & BEGUN:
-        # Ignore the state of a workflow, because the purge itself may have resumed it.
+        # Ignore the state of a workflow, because the purge itself may have resumed the workflow.
         return is_later(task.submitted_wall, command.as_of_wall_ms, state.wall)
     if command.versions and command.versions[position] != version_of(task.state, task.attempt):
         return True
-    # A debounced submit replaces the arguments of a waiting task, which also counts as a change.
+    # With `by_state`, entering a new state after the cutoff counts as a change. The same check is
+    # used for a debounced task, because a later submit may have replaced its arguments.
     by_state = command.by_state or (task.terms is not None and task.terms.debounce_ms > 0)
     since_wall = _entered_wall(task) if by_state else task.submitted_wall
     return is_later(since_wall, command.as_of_wall_ms, state.wall)
@@ -132,10 +135,12 @@ def _wrong_state(task: Task) -> SkippedTask:
 
 
 def _cancel(state: State, task: Task) -> SkippedTask | None:
+    # States from COMPLETED on are final, but a dead workflow with pending undos can be cancelled.
     if task.state >= COMPLETED and not task.is_dead_with_undos:
         return _wrong_state(task)
     cancel(state, task, force=False)
     if task.state == DEAD:
+        # The workflow is still dead, so the cancellation has not taken effect.
         return _skip(task, SkipReason.WRONG_STATE, "has died in a commit or an undo: redrive it")
     return None
 
@@ -167,10 +172,12 @@ def _delete(state: State, task: Task) -> SkippedTask | None:
     if task.state == LEASED:
         return _skip(task, SkipReason.RUNNING, "is running: cancel it first")
     if task.state < COMPLETED:
+        # Only ended tasks can be removed, so end a waiting task first.
         cancel_waiting(state, task, "deleted")
     if task.state == DEAD:
         remove_dead(state, task)
     else:
+        # Notify flow control if it tracks this task.
         if state.watch(task):
             state.flow.erased(state, task)
         remove_ended(state, task)

@@ -69,13 +69,15 @@ def _expire_workers(state: State, limit: int) -> int:
         if worker is None:
             break
         if worker.is_script and worker.leased and not worker.leaving:
-            # A REST script sends no heartbeats. It stays alive until its leases have ended.
+            # A script that claims through REST sends no heartbeats. It counts as alive while it
+            # holds a lease, so postpone its deadline.
             state.workers.touch(state, worker.id)
             done += 1
             continue
         # If the worker has more leases than the limit allows, the next `Advance` continues.
         for lease in state.leases.oldest(worker, limit - done):
             if worker.leaving:
+                # The worker has deregistered, so its tasks return without counting as lost.
                 release_run(state, state.leases.task_of(lease), lease, delay_ms=0)
             else:
                 _lose(state, lease, "worker_dead")
@@ -107,6 +109,7 @@ def _revoke(state: State, lease: Lease) -> Task:
     """Revokes a lease, and returns its task. The caller must move the task and save it."""
     task = state.leases.task_of(lease)
     if task.cancel_requested:
+        # A workflow that is marked as begun gets another run, in which it can compensate.
         begin_if_workflow(state, task)
     end_lease(state, task, lease, WAS_TAKEN)
     return task
@@ -165,6 +168,7 @@ def deregister_worker(state: State, command: DeregisterWorker) -> Deregistered:
     if count <= ADVANCE_LIMIT:
         state.workers.remove(state, worker)
     else:
+        # A leaving worker is due at once, so the next `Advance` continues with its tasks.
         worker.leaving = True
         state.workers.sooner(worker)
         state.workers.changed(worker)

@@ -56,6 +56,7 @@ def cancel_task(state: State, command: CancelTask) -> CancelReply | Refusal:
 def cancel(state: State, task: Task, *, force: bool) -> None:
     """Cancels a loaded task or requests its cancellation, and saves the task."""
     if force and task.is_dead_with_undos:
+        # Make the dead task ready again, so that it is cancelled below like any waiting task.
         revive(state, task)
     had_unsuccessful_run = task.expiries > 0 or task.outcome in (WAS_TAKEN, DID_FAIL)
     if not force and task.state < COMPLETED and had_unsuccessful_run:
@@ -92,10 +93,12 @@ def purge_queue(state: State, command: PurgeQueue) -> Purged | Refusal:
     limit = min(command.limit, LIST_SCAN_MAX)
     ids, last_place = _waiting_ids(state, queue, limit)
     tasks = (_load(state, task_id) for task_id in ids)
+    # `step_counts.is_used` is false in a cluster that has never had a workflow.
     may_have_undos = state.step_counts.is_used and state.runs(levels.DECLARED_UNDOS)
     if may_have_undos and any(_outlasts_purge(state, task) for task in tasks):
         return _purge_around_undos(state, queue, limit)
     if last_place:
+        # All ready tasks up to this sort key are about to go, so later scans can start there.
         queue.took(last_place)
     for task_id in ids:
         cancel_waiting(state, _load(state, task_id), "purged")
@@ -112,6 +115,7 @@ def purge_task(state: State, task: Task) -> bool:
     if not _outlasts_purge(state, task):
         cancel_waiting(state, task, "purged")
         return True
+    # Skip undo tasks, and workflows that already have a cancellation request.
     if UNDO_HEADER in task.headers or task.steps & CANCEL_STORED:
         return False
     cancel(state, task, force=False)
@@ -134,14 +138,17 @@ def _purge_around_undos(state: State, queue: Queue, limit: int) -> Purged:
     for task_id in ids:
         if count < limit and purge_task(state, _load(state, task_id)):
             count += 1
+    # Kept tasks never leave the queue, so the purge is over once a call changes nothing.
     may_have_more = count > 0
     return Purged(count, may_have_more)
 
 
 def _waiting_ids(state: State, queue: Queue, limit: int) -> tuple[list[bytes], bytes]:
-    """Returns the ids of a queue's first `limit` waiting tasks, and a place for `Queue.took`.
+    """Returns the ids of a queue's first `limit` waiting tasks, and a sort key for `Queue.took`.
 
-    The place is the sort key of the last ready task read from the queue itself, or empty.
+    The ids come from three sources, in this order: the queue's own ready tasks, the ready tasks in
+    the sub-queues of flow control, and the scheduled or retrying tasks. The sort key belongs to the
+    last task from the first source, and is empty if there was none.
     """
     prefix = queue.window.prefix
     ready = state.view.scan(prefix, prefix + keys.before(queue.low), limit)

@@ -43,7 +43,7 @@ from taskq.results import Claimed, ClaimedTask, Done
 # These limits bound the incidental work of one claim.
 _EXPIRED_MAX: Final = 100  # tasks that it expires because their TTL has run out
 _SET_ASIDE_MAX: Final = 1_000  # blocked tasks that it moves into lines
-_OPENED_MAX = 100  # flow control limits that it updates because they are due
+_OPENED_MAX = 100  # flow control limits, such as rates, whose waiting time it ends
 # Moving a task into a line takes about this many times as long as other work on a task.
 _SET_ASIDE_WORK: Final = 8
 # How long a worker should wait after a TOO_MANY_CLAIMS refusal.
@@ -83,8 +83,9 @@ class Granted:
 def why_no_claim(command: ClaimTask) -> Refusal | None:
     """Validates a claim before it enters the log. Returns a refusal or None.
 
-    `lowest_unanswered` confirms the replies to all claims with a lower number. If it exceeded the
-    claim's own number, the cluster would ignore claims that have not been served yet.
+    By sending `lowest_unanswered`, a worker confirms the replies to all claims with lower numbers.
+    The cluster ignores those claims from then on. A value above the claim's own number would
+    therefore discard claims that have not been served yet.
     """
     if command.lowest_unanswered <= command.claim_number:
         return None
@@ -148,6 +149,7 @@ def lease_ms_in(state: State, queue: Queue, asked_ms: int | None) -> int:
 def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> None:
     """Adds up to `count_max` tasks to a claim, as long as the reply fits in one frame."""
     free_size = FRAME_SIZE_MAX - FRAME_MARGIN
+    # All commands of a log entry share `spare_work`. Allow at least 1, to guarantee progress.
     work_budget = max(state.spare_work, 1)
     expiries_left = min(_EXPIRED_MAX, work_budget)
     set_asides_left = min(_SET_ASIDE_MAX, max(work_budget // _SET_ASIDE_WORK, 1))
@@ -159,14 +161,17 @@ def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> Non
         if queue is None or queue.paused:
             continue
         lease_ms = lease_ms_in(state, queue, command.lease_ms)
+        # The window caches the queue's first ready tasks. `upcoming` lists them for prefetching.
         upcoming = queue.window.upcoming
         has_lines = state.watches_all and state.flow.concerns(state, name)
         if claim.leases:
-            claim.plain = False  # this queue may have a different lease duration
+            # `plain` promises that all leases are alike, but this queue may use another duration.
+            claim.plain = False
         while len(claim.leases) < count_max and expiries_left and set_asides_left:
             task = _next(state, queue, upcoming, count_max - len(claim.leases))
             if has_lines:
-                # `flow.wants` is true for a task that must be moved aside instead of started.
+                # `flow.wants` is true if flow control blocks the task, which must then move to a
+                # line. Check the queue's first task, and then the task whose turn it is.
                 is_blocked = task is not None and state.flow.wants(state, task)
                 if not is_blocked:
                     first_in_queue = task
@@ -189,7 +194,8 @@ def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> Non
             # `head_size` includes enough overhead for the other fields of the task in the reply.
             free_size -= task.payload_size + task.head_size
             if free_size < 0 and claim.leases:
-                # The task does not fit, so leave it for the next claim.
+                # The task does not fit, so leave it for the next claim. `_next` has popped it from
+                # the window, unless it came from a line.
                 if not task.line:
                     queue.window.push(task.place, task.id)
                 return
@@ -224,7 +230,7 @@ def _next(state: State, queue: Queue, upcoming: Upcoming, count: int) -> Task | 
 
 
 def _set_aside(state: State, task: Task) -> None:
-    """Moves a ready task that has since been blocked into a line that claims skip."""
+    """Moves a ready task that flow control now blocks into a line that claims skip."""
     leave_ready(state, task)
     state.flow.enter(state, task)
     state.tasks.save(task)
@@ -260,6 +266,7 @@ def grant(state: State, claim: Claim, task: Task, lease_ms: int) -> None:
     if task.timeout_ms:
         run_deadline = state.elapsed + task.timeout_ms
         deadline = min(deadline, run_deadline)
+        # The claim's leases are no longer all alike.
         claim.plain = False
     state.leases.begin(Lease(claim, state.token, task.id, lease_ms, deadline, run_deadline), task)
     if state.watch(task):
@@ -281,7 +288,8 @@ def with_payloads(state: State, granted: Granted) -> Claimed:
             continue  # a later command of the same log entry has revoked the lease
         payload = state.tasks.payload_of(task)
         headers = task.headers if task.terms is None else _with_terms(task.headers, task.terms)
-        # A suffix makes the name unknown to workers that are too old to run the task correctly.
+        # Old workers cannot run resumed workflows or encrypted tasks correctly. A suffix makes the
+        # name unknown to those workers, so that they return the task.
         name = task.name
         if task.steps & BEGUN:
             name += NEW_STEPS_SUFFIX if task.steps & NEEDS_NEW_WORKER else STEPS_SUFFIX

@@ -62,6 +62,7 @@ def _make_ready_again(state: State, task: Task) -> Refusal | None:
     queue = ensure_queue(state, task.queue)
     if isinstance(queue, Refusal):
         return queue
+    # Each feature, such as flow control, may refuse the redrive.
     refusal: Refusal | None = state.ask("redrive", task)
     if refusal is not None:
         return refusal
@@ -79,6 +80,7 @@ def _make_ready_again(state: State, task: Task) -> Refusal | None:
     task.ended_wall = 0
     task.ended_ms = 0
     task.reason = ""
+    # The task does not return to its former position in the queue.
     task.give_up_place()
     make_ready(state, task)
     start_ttl(state, task)
@@ -104,6 +106,7 @@ def remove_dead(state: State, task: Task) -> None:
         return
     leave_dead(state, task)
     remove_task(state, task)
+    # `remove_task` has remembered the id for deduplication, but has not saved it.
     state.tasks.forgotten_ids.save()
 
 

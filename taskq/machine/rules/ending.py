@@ -1,8 +1,8 @@
 """Moves tasks to their final states, and records their unsuccessful attempts.
 
 The command handlers share these functions. An ended task keeps its record, result and attempts
-until retention deletes them. Its payload is deleted immediately, unless the task has `keep_args` or
-is dead and may run again.
+until retention deletes them. Its payload is deleted immediately, with two exceptions: tasks with
+`keep_args`, and dead tasks, which an operator may run again.
 
 An *undo* is a compensation task that a workflow has declared.
 """
@@ -20,8 +20,8 @@ from taskq.machine.records.record import pack
 from taskq.machine.rules.schedule import leave_schedule
 from taskq.machine.store.task import BEGUN, CANCELLED, DEAD, EXPIRED, OWES_UNDOS, READY, Task, shown
 
-# Begins the stored `reason` of a task that was cancelled in favour of a later submit with the same
-# unique key. It must not change, because `was_displaced` recognises such tasks by it.
+# The prefix of a task's `reason` if a later submit with the same unique key has cancelled the task.
+# Do not change this text, because `was_displaced` looks for it in stored tasks.
 REPLACED_BY = "replaced by "
 
 
@@ -35,7 +35,8 @@ def finish(state: State, task: Task, to: int, reason: str, result: bytes | None 
     task.ended_ms = state.elapsed
     task.reason = reason
     if to == DEAD:
-        # Retention must not delete a task whose undos are still pending.
+        # Retention must not delete a task whose undos are still pending. Adding `SPARED` moves the
+        # task's time so far into the future that it never becomes too old.
         time_offset = SPARED if task.steps & OWES_UNDOS else 0
         state.indices[keys.DEAD].add(state.age_now() + time_offset, task.id)
         state.counters.dead += 1
@@ -101,7 +102,9 @@ def cancel_if_replaced(state: State, task: Task) -> bool:
 
     Returns whether the task was cancelled. The caller must save the task.
     """
-    if task.terms is None or task.steps & BEGUN:  # a workflow is never left half done
+    # A task without `terms` has no unique key. A workflow that has begun is never replaced, because
+    # it would be left half done.
+    if task.terms is None or task.steps & BEGUN:
         return False
     successor: bytes = state.flow.replaced_by(state, task)
     if successor:
@@ -141,8 +144,8 @@ def return_to_place(state: State, task: Task) -> None:
 def record_attempt(state: State, task: Task, outcome: str, error: str) -> None:
     """Stores an unsuccessful attempt, and drops the oldest attempt if the history is full.
 
-    Call this while the task is still LEASED. The attempt changes the task's size, and only leased
-    tasks are excluded from the cluster's size totals.
+    Call this while the task is still LEASED. The attempt increases the task's size. In any other
+    state, the old size would already be part of the cluster's totals, which would become wrong.
     """
     error = cut(error, ERROR_SIZE_MAX)
     run = pack(task.worker, task.started_wall, state.wall, outcome, error)

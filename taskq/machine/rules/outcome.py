@@ -57,6 +57,7 @@ _OK: Final[int] = TaskResult._fields.index("ok")
 _RESULT: Final[int] = TaskResult._fields.index("result")
 # Nearly every task gets this reply, so it is allocated only once.
 _COMPLETED: Final = OutcomeReply(COMPLETED)
+# The same reply as an item of a batch: [whether the report was accepted, the reply].
 _COMPLETED_MEMBER: Final[list[object]] = [True, _COMPLETED]
 
 
@@ -76,6 +77,7 @@ def task_results(state: State, command: TaskResults) -> BatchReply:
     fields: list[Any]
     for fields in members:
         if fields[_OK]:
+            # The list may omit trailing fields that have their defaults.
             result = fields[_RESULT] if len(fields) > _RESULT else None
             answer = _complete(state, fields[_TASK_ID], fields[_TOKEN], result)
         else:
@@ -103,7 +105,8 @@ def _fail(
         return repeated(state, task_id, token, DID_FAIL)
     task = state.leases.task_of(lease)
     if task.cancel_requested and retry and task.retries < task.max_retries:
-        # The cancellation prevents a retry. A workflow must still be able to compensate.
+        # The cancellation would prevent the retry, but a workflow needs another run to compensate.
+        # Marking the workflow as begun gives it that run.
         begin_if_workflow(state, task)
     end_lease(state, task, lease, DID_FAIL)
     fail_run(state, task, "failed", error, retry=retry, delay_ms=delay_ms)
@@ -131,6 +134,7 @@ def fail_run(
         finish(state, task, DEAD, reason or outcome)
     elif not cancel_if_replaced(state, task):
         task.retries += 1
+        # The retry does not return to the task's former position in the queue.
         task.give_up_place()
         state.counters.retried += 1
         if delay_ms is None:
@@ -145,6 +149,7 @@ def record_failure(state: State, task: Task, outcome: str, error: str) -> None:
     """Counts and stores a failed attempt. The task must still be LEASED."""
     state.counters.failed += 1
     state.queues.by_name[task.queue].failed += 1
+    # `names` has the statistics per task name, and is None below feature level 3.
     if state.names is not None:
         state.names.failed(task)
     record_attempt(state, task, outcome, error)
@@ -211,6 +216,7 @@ def _complete(
     task.outcome_state = COMPLETED
     state.tasks.save(task)
     if task.steps & ENDED_WITH_SIGNALS:
+        # The shared reply cannot be used, because this reply must count the unread signals.
         return reply_for(state, task)
     return _COMPLETED
 

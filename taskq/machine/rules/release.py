@@ -4,8 +4,8 @@ A release uses up no attempt and no retry. The task returns to its former positi
 either immediately or after a delay.
 
 A worker also releases a task whose name it does not know. These releases are counted per task,
-across all workers. Each delays the task, and the tenth makes it a dead letter. Only a redrive
-resets the count.
+across all workers. Each delays the task, and the tenth makes it a dead letter. The count is reset
+only when the task is redriven, that is, run again after it has ended.
 """
 
 from __future__ import annotations
@@ -53,11 +53,13 @@ def release_run(state: State, task: Task, lease: Lease, delay_ms: int) -> None:
     """Ends a run without counting it as an attempt, and saves the task."""
     end_lease(state, task, lease, DID_RELEASE)
     state.counters.released += 1
+    # The claim has already counted this run as an attempt.
     task.attempt -= 1
     if task.cancel_requested:
         cancel_now(state, task, "cancelled while running")
     elif not cancel_if_replaced(state, task):
         _wait_again(state, task, delay_ms)
+    # A duplicate of this release will be answered with this state.
     task.outcome_state = task.state
     state.tasks.save(task)
 
@@ -80,6 +82,7 @@ def _release_unknown(state: State, task: Task, lease: Lease, delay_ms: int) -> N
     state.counters.released += 1
     # This text is replicated. Avoid `repr`, whose output depends on the Python version.
     text = f'{task.unknown_releases} times given back by workers that know no task "{task.name}"'
+    # A worker also reports a task as unknown if it lacks the key to decrypt the task.
     key_id = task_key_id(task.headers)
     if key_id and state.runs(levels.KEY_IN_REASON):
         text += f", or lack an encryption key (it was submitted with {key_id})"

@@ -46,7 +46,8 @@ def remove_ended(state: State, task: Task) -> None:
 
 def leave_finished(state: State, task: Task) -> None:
     """Removes a finished task from its retention index."""
-    # A task that ended at feature level 1 is indexed by wall time, so try both times.
+    # The index uses retention's own clock, `age_time`. A task that ended at feature level 1 is
+    # indexed by wall time instead, so try both times.
     times = (state.age_time(task.ended_ms, task.ended_wall), task.ended_wall)
     is_found = any(state.finished.remove(task.id, ended, state.age_now()) for ended in times)
     assert is_found, "an ended task that retention does not know"
@@ -71,8 +72,8 @@ def _died_at(state: State, task: Task) -> int:
 def _known_until(state: State, task: Task) -> int:
     """Returns the time until which the task store must remember a deleted task's id.
 
-    Returns 0 if that time has passed. Also returns 0 for a workflow, whose id the steps feature
-    remembers.
+    Returns 0 if that time has passed. Also returns 0 for a workflow, because `steps/` remembers the
+    ids of workflows itself.
     """
     until = state.window_end(task.ended_ms)
     if until <= state.elapsed or task.steps:
@@ -86,7 +87,8 @@ def _count_out(state: State, task: Task) -> None:
     counters.by_state.add(task.state, -1)
     if task.state == DEAD:
         counters.dead_size -= task.size
-        # Queues do not report cancelled tasks, so this move only lowers the dead count.
+        # A queue's counts change only by moves between states. Queues do not report their count of
+        # cancelled tasks, so moving the task to CANCELLED just lowers the dead count.
         state.queues.by_name[task.queue].moved(task.priority, DEAD, CANCELLED)
     else:
         assert task.state >= COMPLETED
@@ -96,7 +98,8 @@ def _count_out(state: State, task: Task) -> None:
     state.removed_ended_wall = max(state.removed_ended_wall, task.ended_wall)
     if state.names is not None:
         state.names.removed(task)
-    # The result is unused, but the call may set `state.watches_all`, and all nodes must do that.
+    # This call is made for its side effect: it may turn on flow control's tracking of all tasks
+    # (`state.watches_all`). That flag must be the same on all nodes.
     state.watch(task)
     if task.steps:
         state.steps.removed(state, task, state.window_end(task.ended_ms))
@@ -138,6 +141,7 @@ def retain(state: State, command: Retain) -> Done:
     _drop_finished(state, limit)
     _drop_dead(state, limit)
     tasks.forgotten_ids.save()
+    # Drop the remembered ids that have expired, unless a feature still needs them.
     tasks.forgotten_ids.forget_due(state.elapsed, limit, partial(state.ask, "keeps_id"))
     tasks.index_older(limit)
     state.waits.build(limit, tasks.load, state.note_of)
@@ -183,6 +187,7 @@ def _drop_finished(state: State, limit: int) -> None:
         ids = finished.take(now, until=now, limit=1)
         if not ids:
             return
+        # Each task frees at least `RECORD_SIZE` bytes, so no more than this many will be deleted.
         prefetch_count = min(limit, 1 + excess // RECORD_SIZE)
         remove_task(state, state.tasks.load_oldest(ids[0], upcoming, prefetch_count))
         limit -= 1
@@ -196,14 +201,17 @@ def _drop_dead(state: State, limit: int) -> None:
     now = state.age_now()
     while limit > 0:
         if small_dead_size(state) > settings.dead_size_max:
+            # Delete the oldest task regardless of its age, and then check the size again.
             until = now
             count = 1
         else:
             until = now - settings.dead_retention_ms
             count = limit
         if until < 0:
+            # No task can be older than the retention period yet.
             return
         due = state.indices[keys.DEAD].take(until, count)
+        # `rest`, the part of an index key after the time, is the task id.
         _remove(state, [deadline.rest for deadline in due])
         limit -= len(due)
         if not due:
@@ -230,6 +238,7 @@ def next_retention(state: State) -> tuple[int, bool]:
     settings = state.settings
     finished = state.finished.next() + settings.retention_ms
     dead = state.indices[keys.DEAD].next() + settings.dead_retention_ms
+    # Times from `SPARED` on belong to dead tasks that retention must keep.
     can_drop_dead = state.indices[keys.DEAD].next() < SPARED
     due_now = (
         small_finished_size(state) > settings.retention_size_max

@@ -50,6 +50,7 @@ def wait_until(state: State, task: Task, to: int, clock: int, due_ms: int) -> No
 def set_due(state: State, task: Task, clock: int, due_ms: int) -> None:
     """Sets or changes the due time of a scheduled or retrying task. The caller must save it."""
     _remove_due(state, task)
+    # The sequence number keeps tasks with the same due time in order.
     state.sequence += 1
     task.due_clock = clock
     task.due_ms = due_ms

@@ -65,6 +65,7 @@ def submit(state: State, draft: Draft) -> Refusal | None:
         or refuse_at_cap(state, task.queue, count=1)
         or why_full(state, count=1, size=task.size, delayed=is_delayed(state, draft))
     )
+    # The limits on workflows need a check only if the cluster has ever had a workflow.
     if refusal is None and state.step_counts.is_used:
         refusal = why_held_back(state, task)
     if refusal is not None:
@@ -96,6 +97,7 @@ def count_submitted(state: State, task: Task) -> None:
     """Records a task's submission. The caller must move it to its first state and store it."""
     task.submitted_wall = state.wall
     state.counters.submitted += 1
+    # Notify flow control if it tracks this task.
     if state.watch(task):
         state.flow.admitted(state, task)
 
@@ -108,7 +110,8 @@ def why_invalid(state: State, draft: Draft) -> Refusal | None:
     if draft.delay_ms and draft.run_at_wall_ms is not None:
         text = "delay_ms and run_at_wall_ms: cannot be combined"
         return refuse(ErrorCode.INVALID_REQUEST, text)
-    # Webhook deliveries get signed, so clients must not be able to submit them.
+    # The gateway signs and sends every task in this queue as a webhook. A client that could submit
+    # to the queue could therefore forge webhooks.
     if task.queue == WEBHOOK_QUEUE and state.runs(levels.WEBHOOK_QUEUE_RESERVED):
         return refuse(ErrorCode.INVALID_REQUEST, f"queue: {WEBHOOK_QUEUE} is reserved")
     return why_too_large(state, task.payload_size, task.head_size)
@@ -147,6 +150,7 @@ def is_delayed(state: State, draft: Draft) -> bool:
     terms = draft.task.terms
     delay_ms = draft.delay_ms
     if not delay_ms and terms is not None:
+        # A debounced task first waits for its debounce period, which acts as a delay.
         delay_ms = terms.debounce_ms
     return is_far(state, delay_ms, draft.run_at_wall_ms)
 
@@ -156,7 +160,9 @@ def why_capped(state: State, name: str, count: int) -> Refusal | None:
     queue = state.queues.find(name)
     if queue is None or not queue.max_waiting:
         return None
-    held_count, _ = state.flow.held(state, name)  # held-back workflows are exempt from the cap
+    # New workflows are held back while the workflows in progress take too much space. The held
+    # workflows do not count against the cap.
+    held_count, _ = state.flow.held(state, name)
     if queue.waiting - held_count + count <= queue.max_waiting:
         return None
     text = queue_cap_text(name, queue.max_waiting)
@@ -174,8 +180,8 @@ def refuse_at_cap(state: State, name: str, count: int) -> Refusal | None:
 def why_full(state: State, count: int, size: int, delayed: bool = False) -> Refusal | None:
     """Refuses `count` more tasks, of `size` bytes in total, if the cluster is full.
 
-    Delayed tasks are not counted here, because they have separate limits. The same applies to
-    workflows that have begun. Workflows whose start is held back are also exempt.
+    Three kinds of waiting tasks are not counted. Delayed tasks, and workflows that have begun, have
+    separate limits. New workflows that are held back for lack of space are exempt.
     """
     if delayed:
         return _why_no_delayed(state, count, size)
@@ -188,6 +194,8 @@ def why_full(state: State, count: int, size: int, delayed: bool = False) -> Refu
         held, held_size = state.flow.held(state, "")  # "" selects all queues
     waiting = counters.by_state.waiting - steps.begun - counters.delayed - held
     excess = waiting + count - settings.queue_depth_threshold
+    # `waiting` still includes webhook deliveries, which are exempt too. They are looked up only if
+    # there is an excess.
     if excess > 0 and excess > _waiting_deliveries(state):
         text = f"{settings.queue_depth_threshold} tasks are waiting (queue_depth_threshold)"
         return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
