@@ -7,7 +7,8 @@ The replicated state machine cannot make these two kinds of checks:
   returns a refusal, or None if the request is allowed.
 
 A schedule belongs to the queue of its task. An API key cannot see schedules outside its scope, and
-cannot reuse their names. A *declaration* is a command with all schedules of an app's code.
+cannot reuse their names. A *declaration* is a command that lists all schedules defined in an app's
+code. A *put* is the definition of one schedule, a `PutSchedule`.
 """
 
 from __future__ import annotations
@@ -87,11 +88,13 @@ def _check(
 ) -> None:
     """Raises `ValueError` if a schedule is invalid, or if its new timing is never due."""
     check_schedule(put)
+    # The next two calls parse the time zone and the expression only to raise their errors.
     zone_of(put.timezone)
     if put.cron:
         expression_of(put.cron)
     timing = timing_of(put, wall)
     existing = state.memory(Schedules).by_name.get(put.name)
+    # Ignore the anchor, from which an interval is counted, because it may depend on `wall`.
     if existing is not None and existing.timing._replace(anchor=timing.anchor) == timing:
         return  # The timing is unchanged.
     if effort.steps >= STEPS_MAX:
@@ -101,6 +104,7 @@ def _check(
     reason = timing.why_never(wall, effort)
     if reason:
         raise ValueError(reason)
+    # The only remaining explanation is that the schedule ends before its next due time.
     if not may_have_ended:
         raise ValueError("end: the schedule is never due between now and its end. Give a later end")
 

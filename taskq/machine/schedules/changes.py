@@ -91,6 +91,7 @@ def store(state: State, command: PutSchedule, app: str) -> bool:
     state.memory(Schedules).size += len(template) - schedule.size
     schedule.size = len(template)
     schedule.rests_until = 0  # Retry a postponed run at once.
+    # The delay that was chosen for the next run must not exceed the new maximum.
     schedule.jitter_ms = min(schedule.jitter_ms, schedule.jitter_max_ms)
     state.memory(Schedules).revise(schedule)
     return True

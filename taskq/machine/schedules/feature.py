@@ -42,7 +42,9 @@ class _ScheduleTally(Tally):
     def take(self, key: bytes, record: bytes) -> None:
         """Counts one stored record."""
         if key.startswith(ROSTER):
-            return  # Rosters need no check, because running workers recreate a missing roster.
+            # A roster lists an app's workers. It needs no check, because they recreate it if
+            # needed.
+            return
         name = key[1:]  # The first byte identifies the kind of record.
         if key == COUNTS:
             self._stored_counts = unpack(record)[:2]

@@ -6,6 +6,9 @@ time. Every node applies the command here.
 
 A task's id is derived from the schedule's name and the due time, so a repeated submit does not
 create a second task. All times are wall-clock milliseconds.
+
+A schedule that cannot submit its task *rests*: it stays at the same due time until `rests_until`.
+The text in `Schedule.waits` tells users why a due time has no task.
 """
 
 from __future__ import annotations
@@ -44,8 +47,8 @@ from taskq.results import BatchReply, Done
 
 # The delay before retrying a due time that could not be submitted or computed.
 RETRY_MS = 2_000
-# A submit is retried after these refusals, which mean a lack of capacity or a missing limit. After
-# any other refusal, the due time is skipped.
+# A submit is retried after these refusals. `NOT_FOUND` means that the task names a rate or
+# concurrency limit that does not exist yet. After any other refusal, the due time is skipped.
 _TEMPORARY_ERRORS = (ErrorCode.QUEUE_FULL, ErrorCode.TOO_MANY_QUEUES, ErrorCode.NOT_FOUND)
 _FIELD_COUNT = len(Firing._fields)
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -74,6 +77,7 @@ def _apply_firing(state: State, schedule: Schedule, firing: Firing) -> None:
     schedule.rests_until = 0
     schedule.waits = firing.problem
     if firing.problem:
+        # The leader could not compute the due times.
         schedule.rests_until = state.wall + RETRY_MS
     elif firing.run_wall_ms > state.wall:
         return  # The clock was set back after the leader planned this firing.
@@ -91,8 +95,10 @@ def _apply_firing(state: State, schedule: Schedule, firing: Firing) -> None:
 def _run(state: State, schedule: Schedule, due: int) -> None:
     """Submits the task for a due time, skips it, or sets `rests_until` to try again later."""
     previous = schedule.previous
+    # `overlap` says what to do while the previous task has not ended. "all" submits regardless.
     overlaps = schedule.overlap != "all" and _is_in_progress(state, previous)
     if overlaps and schedule.overlap == "queue":
+        # `wake_waiting` ends this rest when the previous task has ended.
         schedule.rests_until = NEVER
         schedule.waits = f"waits for the run before, task {shown(previous)}"
         state.memory(Schedules).awaited[previous] = schedule.name
@@ -146,12 +152,15 @@ def trigger_schedule(state: State, command: TriggerSchedule) -> Triggered | Refu
     schedule = state.memory(Schedules).by_name.get(command.name)
     if schedule is None:
         return not_found(command.name)
-    # Schedule names contain no spaces, so this id cannot collide with the id of a due time.
+    # The id of a due time is derived from the schedule's name alone. Names contain no spaces, so
+    # adding a space and a number gives an id that no due time has.
     task_id = command.id or run_id(f"{schedule.name} {state.sequence}", state.wall)
     task_id = _available_id(state, schedule, task_id)
     answer = _submit(state, schedule, task_id, state.wall)
     if isinstance(answer, Triggered) and answer.made:
         schedule.previous = task_id
+        # The schedule may have been waiting for the former `previous`, so let the leader check
+        # again.
         schedule.rests_until = 0
         state.memory(Schedules).save(schedule)
     return answer
@@ -183,6 +192,7 @@ def _available_id(state: State, schedule: Schedule, task_id: bytes) -> bytes:
         return task_id
     fallback_id = keyed_id(f"/schedules/{schedule.name}", task_id)
     if state.tasks.knows(fallback_id):
+        # This is a repeat of a submit that has used the fallback id.
         return fallback_id
     other = task_of_submit(state, task_id) if state.tasks.knows(task_id) else None
     is_taken = other is not None and other.queue != schedule.queue
@@ -208,9 +218,12 @@ def _submit(state: State, schedule: Schedule, task_id: bytes, due: int) -> Trigg
     answer = enqueue_one(state, draft, terms) if terms else submit(state, draft)
     if isinstance(answer, Refusal):
         return answer
+    # A duplicate submit also succeeds, so only the counter shows whether a task was created.
     is_created = state.counters.submitted > submitted_before
     if is_created:
         schedule.runs += 1
+        # `recent` is a concatenation of (task id, due time), newest first. Leave space for one
+        # more.
         earlier_runs = schedule.recent[: RUN_SIZE * (RECENT_COUNT - 1)]
         schedule.recent = task_id + keys.u64(due) + earlier_runs
     if answer is not None:

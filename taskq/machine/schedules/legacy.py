@@ -41,7 +41,8 @@ def declare_schedules(state: State, command: DeclareSchedules) -> Declared | Ref
     is_foreign = (
         existing is not None and not command.force and is_another_program(existing, command)
     )
-    # The newer commands also store a record for an app without schedules. It has no queues.
+    # Only the newer commands fill in `programs`. They also store a record for an app without
+    # schedules, and leave that record's `queues` empty.
     had_no_schedules = existing is None or bool(existing.programs and not existing.queues)
     if not command.schedules and (had_no_schedules or is_foreign):
         return no_changes(command.version)
@@ -53,6 +54,7 @@ def declare_schedules(state: State, command: DeclareSchedules) -> Declared | Ref
         return refusal
 
     declared = {put.name: put for put in puts_of(command)}
+    # Skip the names that belong to another app, or to a schedule that a client created directly.
     taken = [name for name in declared if is_taken(state, name, command)]
     puts = [put for put in declared.values() if put.name not in taken]
     dropped = [old.name for old in schedules_of(state, app) if old.name not in declared]
@@ -103,5 +105,6 @@ def _is_older(state: State, record: AppRecord, existing: AppRecord) -> bool:
         return not record.version  # Code without a version is older than code with a version.
     if file_time != existing_time:
         return file_time < existing_time
-    # In a tie, the existing schedules win if they came from a newer version of taskq.
+    # In a tie, the existing schedules win if a newer command has declared them. Only then does the
+    # record have both `programs` and `queues`.
     return bool(existing.programs and existing.queues)

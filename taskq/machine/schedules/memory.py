@@ -69,7 +69,8 @@ class Schedule:
     planned: bool = False  # Whether a leader has computed `due`.
     due: int = 0  # The first due time after `since`, or 0 if there is none.
     jitter_ms: int = 0  # The task is submitted this long after `due`.
-    rests_until: int = 0  # The time of the next retry. `NEVER` means when `previous` has ended.
+    # The time of the next retry, or 0. With `NEVER`, the schedule rests until `previous` has ended.
+    rests_until: int = 0
     waits: str = ""  # Explains to users why the last due time has no task.
     previous: bytes = b""  # The id of the previous task, to which `overlap` applies.
 
@@ -84,6 +85,7 @@ class Schedule:
         """The time at which the leader must next act on this schedule, or `NEVER`."""
         if self.paused or (self.planned and not self.due):
             return NEVER
+        # An unplanned schedule has a `due` of 0, so it needs attention at once.
         return max(self.due + self.jitter_ms, self.rests_until)
 
     def late_ms(self, wall: int) -> int:
@@ -139,6 +141,7 @@ class Schedules:
         schedules: list[Schedule] = []
         if record is not None:
             _, self.app_count, self.revision, self._deleted_totals = unpack(record)[:4]
+            # Scan the keys after `COUNTS`, which has the same prefix as the schedules.
             pairs = pairs_of(view, SCHEDULE, COUNTS, _SCAN_COUNT)
             schedules = [Schedule.decode(value) for _, value in pairs]
         self.by_name = {schedule.name: schedule for schedule in schedules}
@@ -154,7 +157,9 @@ class Schedules:
         }
         # The number of firings applied since this node started. It is not replicated.
         self.fired = 0
-        # `_wakes` has the time under which each schedule is currently listed in `_order`.
+        # `_order` has the sorted pairs of (`Schedule.wake`, name). `_wakes` has the time under
+        # which each name is listed there, so that the pair can be found after the schedule has
+        # changed.
         self._wakes = {schedule.name: schedule.wake for schedule in schedules}
         self._order = deque(sorted([(schedule.wake, schedule.name) for schedule in schedules]))
         self._templates: dict[str, bytes] = {}  # The cached templates, by schedule name.
@@ -217,7 +222,10 @@ class Schedules:
         return [runs, skipped, missed]
 
     def revise(self, schedule: Schedule) -> None:
-        """Saves a schedule under a new revision, which invalidates pending firings."""
+        """Saves a schedule under a new revision.
+
+        Any `Fire` command that was planned for the old revision no longer affects the schedule.
+        """
         existing = self.by_name.get(schedule.name)
         if existing is None:
             insort(self.names, schedule.name)
@@ -248,6 +256,7 @@ class Schedules:
         schedule = self.by_name.pop(name)
         self._templates.pop(name, None)
         self.size -= schedule.size
+        # `_totals` adds this schedule's counts to the existing `_deleted_totals`.
         self._deleted_totals = self._totals([schedule])
         del self.names[bisect_left(self.names, name)]
         del self.by_queue[bisect_left(self.by_queue, (schedule.queue, name))]

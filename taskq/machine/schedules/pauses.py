@@ -30,7 +30,8 @@ class Pauses:
 
     def __init__(self, schedules: Schedules, roster: Roster) -> None:
         self._schedules = schedules
-        self._notes = roster.pauses  # The operator's note for each remembered pause, oldest first.
+        # Schedule name -> the operator's reason for the pause. The oldest pause comes first.
+        self._notes = roster.pauses
         # The names of the paused schedules that this declaration deletes.
         self._deleted: dict[_Work, str] = {}
 
@@ -38,6 +39,7 @@ class Pauses:
         """Remembers the pauses of schedules that are about to be deleted."""
         for name in names:
             schedule = self._schedules.by_name[name]
+            # Forget any earlier pause of this name. A new pause is then added as the newest.
             self._notes.pop(name, None)
             if schedule.paused:
                 self._notes[name] = schedule.note
@@ -52,7 +54,7 @@ class Pauses:
         for name in names:
             note = self._notes.pop(name, None)
             if self._deleted and self._work_of(name) in self._deleted:
-                # The schedule was renamed.
+                # A deleted schedule submitted the same task, so this is that schedule renamed.
                 former_name = self._deleted.pop(self._work_of(name))
                 note = self._notes.pop(former_name, "")
             if note is not None:

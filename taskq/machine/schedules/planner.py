@@ -31,7 +31,7 @@ JUMP_MS = 60_000
 LOOK_MS = 1_000
 # A longer gap between two polls is taken to mean that the clock was set forward.
 POLL_GAP_MS = 5 * LOOK_MS
-# The missed due times of a cron expression must be counted one by one. Counting stops here.
+# The maximum count of missed due times for a cron expression. They must be counted one by one.
 MISSED_COUNT_MAX = 1_000
 # The maximum number of schedules that one call of `plan` reviews.
 REVIEW_COUNT = 200
@@ -46,7 +46,8 @@ class Planner:
     def __init__(self) -> None:
         # The name of the last reviewed schedule. "" starts a review, and None means it is finished.
         self._reviewed: str | None = ""
-        # The latest revision of any schedule when this node became the leader.
+        # The highest revision of any schedule when this node became the leader. A schedule with a
+        # higher revision was created or edited under this leader.
         self._inherited_revision = 0
         # The time of the last poll.
         self._wall = 0
@@ -65,6 +66,7 @@ class Planner:
         if wall < self._wall or state.wall_moved != self._wall_moved:
             self._reviewed = ""
         if wall - self._wall > POLL_GAP_MS:
+            # Up to `LOOK_MS` of the gap may be the normal time between two polls.
             self._jump_ms = wall - self._wall - LOOK_MS
         self._wall = wall
         self._wall_moved = state.wall_moved
@@ -93,6 +95,7 @@ class Planner:
         names = state.memory(Schedules).names[first : first + REVIEW_COUNT]
         for name in names:
             schedule = state.memory(Schedules).by_name[name]
+            # Skip the schedules that are due now, because `plan` adds those itself.
             if not schedule.paused and schedule.wake > batch.wall:
                 batch.add(schedule)
             if 2 * batch.effort.steps >= STEPS_MAX:  # Leave half for the schedules that are due.
@@ -141,14 +144,15 @@ class _Batch:
     def _created_at(self, schedule: Schedule) -> int:
         """Returns when a schedule was created or resumed, corrected for jumps of the clock.
 
-        A leader plans a new schedule at once. If a schedule from its own term seems old, the
-        cluster's clock must have jumped forward since, as it can after a restart. The due times
-        within that jump must not count as overdue.
+        A leader plans a new schedule at once. If a schedule was created under this leader and still
+        seems old, the cluster's clock must have jumped forward, as it can after a restart. The due
+        times within that jump must not count as overdue.
         """
         age_ms = self.wall - schedule.since
         jumped_forward = age_ms > JUMP_MS and schedule.revision > self._inherited_revision
         jumped_back = age_ms < -JUMP_MS
         if jumped_forward and 0 <= age_ms - self._jump_ms <= JUMP_MS:
+            # The jump that the planner has observed explains the age, so correct by that amount.
             return schedule.since + self._jump_ms
         if jumped_forward or jumped_back:
             return self.wall
@@ -163,8 +167,10 @@ class _Batch:
             return _firing(schedule, effort, since=due, run=due)
         if schedule.catch_up == "last":
             last, count = self._overdue_times(schedule.timing, due, wall)
+            # Only the last overdue time runs. The others count as missed.
             return _firing(schedule, effort, since=last, run=last, missed=count - 1)
-        # Otherwise, drop all due times whose grace period is over.
+        # Otherwise, drop all due times that are late by more than `grace_ms`, so by at least 1 ms
+        # more.
         last, count = self._overdue_times(schedule.timing, due, wall - schedule.grace_ms - 1)
         return _firing(schedule, effort, since=last, missed=count)
 
@@ -180,6 +186,7 @@ class _Batch:
             times = list(islice(passed, MISSED_COUNT_MAX))
             last = times[-1]
             if len(times) == MISSED_COUNT_MAX:
+                # Counting has stopped early, so the real last due time needs a separate search.
                 last = timing.latest(last, until, self.effort)
             self._overdue_cache[key] = last, len(times)
         return self._overdue_cache[key]
@@ -191,16 +198,21 @@ def _correction(schedule: Schedule, effort: Effort, wall: int) -> Firing | None:
         return _firing(schedule, effort, since=wall)
     timing = schedule.timing
     since = schedule.since
-    # If the zone's rules have changed, shift `since` to the same local time. Otherwise, a 02:30
-    # that has run under the old rules would run again under the new rules.
+    # All due times up to `since` have been handled. If the zone's UTC offset for that moment has
+    # changed, shift `since` so that it keeps its local time. Otherwise, a task that has run at
+    # 02:30 under the old offset would run again at 02:30 under the new offset.
     shifted_since = since + schedule.offset_ms - timing.offset_ms(since)
     following = timing.following(shifted_since, effort)
     if 0 < following <= since:
-        following = since + 1  # Each run needs a distinct due time.
-    # The time of a retry can be this far ahead only if the clock was set back.
+        # The shift has moved the next due time into the period that is already handled. Use the
+        # first moment after that period, because each run needs a distinct due time.
+        following = since + 1
+    # `rests_until` is the time of a retry, and is normally at most `RETRY_MS` ahead. If it is much
+    # further ahead, the clock was set back.
     rests_too_long = wall + RETRY_MS + JUMP_MS < schedule.rests_until < NEVER
-    # A retry is pending before the due time only if a leader failed to compute that time.
-    is_due = schedule.late_ms(wall + 1) > 0
+    is_due = schedule.late_ms(wall + 1) > 0  # The 1 includes a run that is due exactly now.
+    # If a schedule awaits a retry without being due, a leader has failed to compute its due times.
+    # The computation above has now succeeded, so the retry can be cleared.
     computable_again = schedule.rests_until != 0 and not is_due
     if following == schedule.due and not rests_too_long and not computable_again:
         return None
@@ -238,5 +250,6 @@ def _jitter_ms(schedule: Schedule, due: int, effort: Effort) -> int:
         return 0
     following = schedule.timing.following(due, effort) or NEVER
     span = min(schedule.jitter_max_ms, following - due)
+    # The last 7 bytes of the run's task id come from a hash of the name and the due time.
     hash_bytes = run_id(schedule.name, due)[-7:]
     return int.from_bytes(hash_bytes) % span

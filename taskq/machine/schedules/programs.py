@@ -12,8 +12,8 @@ side by side, so the cluster must choose between their declarations. It uses the
 
 A declaration whose worker id is all zeros comes from the command line, not from a worker.
 
-Programs exist from feature level 3 on. The catalogue uses the same classes to track published
-functions instead of schedules.
+Programs exist from feature level 3 on. The catalogue, which lists the functions that workers
+publish, also uses these classes to decide which release's functions apply.
 """
 
 from __future__ import annotations
@@ -94,8 +94,8 @@ def why_no_app(state: State, known: AppRecord | None, command: Declaration) -> R
 def remembers_empty_apps(state: State) -> bool:
     """Returns whether a new app without schedules gets a record.
 
-    The record is useful because the app's next release may have schedules. Half of the capacity is
-    reserved for apps that do have schedules.
+    The record is useful because the app's next release may have schedules. Such records are created
+    only up to half of `APP_COUNT_MAX`, to leave space for apps that do have schedules.
     """
     return 2 * state.memory(Schedules).app_count < APP_COUNT_MAX
 
@@ -174,20 +174,23 @@ class Owner(NamedTuple):
 
 
 class Standing(Enum):
-    """How the release of a declaration relates to the current release."""
+    """How the declared release relates to the current release."""
 
-    # It was deployed later.
+    # The declared release was deployed later.
     NEW = auto()
-    # It was deployed earlier, but applies because the current release has no workers left.
+    # The declared release was deployed earlier, but applies again because the current release has
+    # no workers left.
     RETURNED = auto()
-    # It was probably deployed later, so it applies but deletes nothing. Only below feature level 5.
+    # The declared release was probably deployed later. Its schedules are stored, but none are
+    # deleted. This occurs only below feature level 5.
     UNCERTAIN = auto()
-    # It is the current release.
+    # The declared release is the current release.
     CURRENT = auto()
-    # It was deployed earlier, and will apply only if the workers of the current release stop.
+    # The declared release was deployed earlier, and will apply only if the workers of the current
+    # release stop.
     EARLIER = auto()
-    # It has a lower version. Below feature level 5, this also covers a worker that was started
-    # before the current release.
+    # The declared release has a lower version. Below feature level 5, this also covers a worker
+    # that was started before the current release.
     OLD = auto()
 
 
@@ -228,11 +231,12 @@ class Program:
     def resembles(self, marks: list[int]) -> bool:
         """Returns whether a declaration's tasks and schedules look like those of this program.
 
-        The two must share at least half of the smaller set of marks.
+        At least half of the marks in the shorter list must also be in the other list.
         """
         shared_count = len(set(marks).intersection(self.marks))
         if shared_count and not self.current:
-            # The program came from `DeclareSchedules`, which lists no tasks. One match is enough.
+            # A program without a current release came from the older command `DeclareSchedules`.
+            # That command does not list the app's tasks, so one shared mark is enough.
             return True
         return 2 * shared_count >= min(len(marks), len(self.marks))
 
@@ -279,19 +283,23 @@ class Program:
             return Standing.NEW
         is_later = known is not None and self.releases.index(known) > self.releases.index(current)
         if is_later and state.wall < self.started + ROLLBACK_MS:
+            # An earlier release took over only recently, while this release's workers restarted.
             return Standing.NEW
         if not self.workers:
-            # `taskq schedules sync` has declared the release, whose workers are yet to start.
+            # The current release was declared by `taskq schedules sync`, and its workers have not
+            # started yet. Only a new local worker, one of `taskq up` or `taskq dev`, replaces it.
             is_deploy = has_just_started and roster.is_local(command.worker_id)
             return Standing.NEW if is_deploy else Standing.EARLIER
         is_running = any(roster.is_declaring(state, worker_id) for worker_id in self.workers)
         if is_running or not is_from_worker(command):
             return Standing.EARLIER
+        # The current release has lost all its workers, so the declared release takes over.
         return Standing.NEW if is_later else Standing.RETURNED
 
     def _was_running_before(self, state: State, command: Deploy) -> bool:
         """Returns whether the declaring process started before the current release was deployed."""
         if isinstance(command, PublishFunctions) and command.again:
+            # `again` marks a repeated command, so the process has not just started.
             return True
         process_started = state.wall - command.age_ms
         # If `self.started` is in the future, it came from a wrong clock and is ignored.
@@ -307,6 +315,7 @@ class Program:
         known = self.release(release_id(command))
         current = self.release(self.current)
         if current is None:
+            # `age_ms` is the uptime of the process if its declaration was delayed, and otherwise 0.
             return Standing.UNCERTAIN if command.age_ms else Standing.NEW
         if known is current:
             return Standing.CURRENT
@@ -326,9 +335,11 @@ class Program:
         """Records a declaration's release and worker. The release may become the current one."""
         declared_id = release_id(command)
         known = self.release(declared_id) or Release(declared_id, command.version)
-        # Unless it is NEW, a known release keeps its position, and an unknown release goes first.
+        # A NEW release moves to the end of the list. With any other standing, a known release keeps
+        # its position, and an unknown release is inserted as the oldest.
         position = self.releases.index(known) if known in self.releases else 0
         other_releases = [other for other in self.releases if other.id != declared_id]
+        # Keep the latest releases, and leave space for the declared release.
         self.releases = other_releases[-(RELEASE_COUNT_MAX - 1) :]
         release = known._replace(
             written_wall_ms=max(known.written_wall_ms, command.written_wall_ms),
@@ -344,6 +355,7 @@ class Program:
                 self.workers = []
                 self.started = state.wall
                 if standing is not Standing.RETURNED:
+                    # The release was deployed when the declaring process started.
                     self.started -= command.age_ms
             self.current = declared_id
             self.version = command.version
@@ -358,6 +370,7 @@ def _is_new_code(state: State, command: Deploy, known: Release | None, current: 
     """Returns whether the code is unknown, or is known code in newer files, as after a revert."""
     if known is None:
         return True
+    # A file time in the future must not keep all later code from counting as new.
     current_file_time = min(current.written_wall_ms, state.wall)
     return command.written_wall_ms > max(known.written_wall_ms, current_file_time)
 
@@ -397,10 +410,11 @@ class Process:
     def is_part(
         self, module: str, queue: str, release: Release | None, known_queues: Iterable[str] = ()
     ) -> bool:
-        """Returns whether `module` may be missing only because the process is another service.
+        """Returns whether the process may lack `module` only because it is a different service.
 
-        An app may be split into one image per service. `release` has declared a schedule for
-        `queue` in `module`. The process counts as another service in two cases:
+        An app may be split into one container image per service. The caller asks about a schedule
+        that `release` has declared in `module`, and whose tasks go to `queue`. The process counts
+        as a different service in two cases:
 
         - It has that release's version, but has schedules in a module that the release lacks.
         - It does not use `queue`, but uses a queue that the release lacks.

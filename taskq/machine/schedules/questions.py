@@ -27,7 +27,8 @@ from taskq.messages.schedules import (
     ScheduleView,
 )
 
-# The maximum page size. Ten tasks are read for each schedule, so a full page takes about 15 ms.
+# The maximum page size. Each schedule's ten latest tasks are read, so a full page takes 15 ms or
+# so.
 PAGE_COUNT_MAX = 100
 # The number of upcoming due times that a listing shows for each schedule.
 LISTED_TIME_COUNT = 3
@@ -40,6 +41,7 @@ def list_schedules(state: State, command: ListSchedules, scope: KeyScope | None)
     """Returns a page of schedules, sorted by name."""
     after = (command.after or b"").decode("utf-8", "replace")
     count = min(command.limit, PAGE_COUNT_MAX)
+    # Take one extra name to detect a further page.
     names = _names_after(state.memory(Schedules), command.queue, after, scope, count + 1)
     effort = Effort()
     views = []
@@ -62,6 +64,7 @@ def _names_after(
         return names[start : start + count]
     queue = asked_queue(queue, scope)
     if queue is None:
+        # The scope may cover several queues, whose names all begin with this prefix.
         first_queue = prefix_of(scope)
         last_queue = first_queue + BEHIND  # `BEHIND` sorts after every character of a name.
     else:
@@ -94,6 +97,7 @@ def get_schedule(state: State, command: GetSchedule, _: KeyScope | None) -> Sche
     if command.since_wall_ms is None:
         return _view(state, schedule, _next_times(schedule, command.time_count, Effort()))
     try:
+        # `following` excludes its argument, so subtract 1 to include `since_wall_ms` itself.
         first = schedule.timing.following(command.since_wall_ms - 1)
         times = schedule.timing.times(first)
         return _view(state, schedule, list(islice(times, command.time_count)))
@@ -108,6 +112,7 @@ def _next_times(schedule: Schedule, count: int, effort: Effort) -> list[int]:
     if schedule.paused or effort.steps >= STEPS_MAX:
         return stored
     try:
+        # Until the leader has planned a new or resumed schedule, no due time is stored.
         first = schedule.due if schedule.planned else timing.following(schedule.since, effort)
         return list(islice(timing.times(first, effort), count))
     except ValueError:  # This node does not know the time zone.

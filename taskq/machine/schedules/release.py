@@ -4,13 +4,14 @@ A *program* is one app across all its releases. Its schedules are those of the l
 has running workers (`programs.py`). The *roster* lists the running workers, in *groups* with
 identical declarations (`roster.py`). Both store names as *marks*, which are short hashes.
 
-When a worker of that release declares, its schedules are stored. A schedule that the worker lacks
-is deleted, unless another worker of the release declares it, or this worker may simply not have
-loaded its module. Workers declare again whenever a group appears or disappears. The final result
-therefore does not depend on the order in which workers start and stop.
+When a worker of that latest release declares, the worker's schedules are stored. A stored schedule
+that is missing from the declaration is deleted. It is kept, however, if another worker of the
+release declares it, or if this worker has not imported the schedule's module. Workers declare again
+whenever a group appears or disappears. The final result therefore does not depend on the order in
+which workers start and stop.
 
-Declarations are not repeated below feature level 5, or by `taskq schedules sync`, which sends a
-worker id of all zeros. In these cases, a schedule is kept whenever there is doubt.
+Two kinds of senders do not declare again when groups change: workers below feature level 5, and the
+command `taskq schedules sync`. For these senders, a schedule is kept whenever there is doubt.
 """
 
 from __future__ import annotations
@@ -123,6 +124,7 @@ def declare_worker(state: State, command: DeclareWorker) -> Declared | Refusal:
     """
     unchanged = no_changes(command.version)
     if command.probe:
+        # A probe only tests whether the cluster accepts this command.
         return unchanged
     known = load_app(state, command.app)
     rosters = state.memory(Schedules).rosters
@@ -134,6 +136,7 @@ def declare_worker(state: State, command: DeclareWorker) -> Declared | Refusal:
             roster.withdraw(state, command.worker_id)
             rosters.save(command.app, roster)
         return unchanged
+    # Listings of workers show the app's version, or else a short hash of its code.
     note_release(state, command.worker_id, command.version or command.fingerprint[:4].hex())
     if len(command.modules) != len(command.schedules):
         return refuse(ErrorCode.INVALID_REQUEST, "modules: give one for each schedule")
@@ -160,6 +163,7 @@ class _Declaration:
         # Schedule name -> the module that defines the schedule.
         self._modules = dict(zip((put.name for put in self._puts), command.modules, strict=True))
         self._process = Process(command)
+        # These marks of tasks and schedules are used to recognize the sender's program.
         self._marks = sorted({*map(mark, command.tasks), *_marks_of(self._puts)})
         self._roster = roster
         # The worker's group. It is None below feature level 5, and if the sender is not a worker.
@@ -170,8 +174,10 @@ class _Declaration:
         self._overruled: set[int] = set()
         if state.runs(levels.RUNNING_CODE) and is_from_worker(command):
             self._join()
-        # The releases that `taskq up` has run, if it started this worker.
+        # If the development command `taskq up` started this worker, these are the releases that it
+        # has run so far. They all belong to the sender's program.
         self._replaced_releases = self._roster.replaced_releases(command.worker_id)
+        # `_others` are unrelated programs that happen to have the same app name.
         self._program, self._others = self._choose(_programs(state, command, known))
         # Whether the declared release is newer or older than the current release.
         self._standing = self._program.standing(state, command, self._roster)
@@ -210,6 +216,7 @@ class _Declaration:
         """Returns whether the declaration comes from this program."""
         return (
             self._command.force
+            # The program knows the declared release, or a release that it replaces.
             or any(map(program.release, [self._release, *self._replaced_releases]))
             or program.resembles(self._marks)
             or program.is_continued_by(self._command.version, self._modules.keys())
@@ -220,6 +227,7 @@ class _Declaration:
         program = self._program
         taken = [put.name for put in self._puts if self._is_taken(put)]
         puts = [put for put in self._puts if put.name not in taken]
+        # `owners` has the program's stored schedules, and `_modules` has the declared schedules.
         missing = sorted(program.owners.keys() - self._modules.keys())
         fates = {name: self._fate(name) for name in missing}
         if self._standing in (Standing.OLD, Standing.EARLIER):
@@ -233,7 +241,9 @@ class _Declaration:
         if refusal:
             return refusal
         if self._group is not None and self._has_unlisted_workers:
-            # The roster will not notice when these workers stop, so the group must keep declaring.
+            # Some workers of this release are not in the roster, so nobody is notified when they
+            # stop. While a schedule is kept for them, the group stays unsettled, which makes it
+            # declare again.
             self._group.is_settled = Fate.STILL_DECLARED not in kept.values()
         applied = [put for put in puts if not self._is_overruled(put)]
         stored, pause_warnings = self._apply(applied, dropped)
@@ -275,6 +285,7 @@ class _Declaration:
         paused = pauses.restore(created)
         warnings = self._warning(_STILL_PAUSED, paused)
         if len(paused) < len(created):
+            # A new, unpaused schedule may be meant to replace a deleted, paused schedule.
             warnings += self._warning(_PAUSE_NOT_MOVED, pauses.left_behind())
         return stored, warnings
 
@@ -285,6 +296,8 @@ class _Declaration:
             if self._standing is Standing.RETURNED and (stored or dropped):
                 return rolled_back
             return []
+        # Without a roster, a rollback shows as an UNCERTAIN release that replaces a current
+        # release.
         if self._standing is Standing.UNCERTAIN and self._program.current and stored:
             return rolled_back
         if self._standing is Standing.CURRENT and is_from_worker(self._command):
@@ -321,6 +334,7 @@ class _Declaration:
         differs = would_change or might_delete
         self._save(has_schedules=False)
         answer = no_changes(self._program.version, outdated=differs)
+        # An EARLIER release applies once the current workers stop, so the sender should try again.
         return answer._replace(repeat=differs and self._standing is Standing.EARLIER)
 
     def _is_taken(self, put: PutSchedule) -> bool:
@@ -330,7 +344,9 @@ class _Declaration:
         owner = self._program.owners.get(put.name)
         if owner is None:
             return is_taken(self._state, put.name, self._command)
-        # Two modules of one release can use the same name, if no process imports both of them.
+        # Two modules of one release can each define a schedule with this name, if no process
+        # imports both. That is a conflict if the stored schedule comes from a module that this
+        # process has not imported, and submits a different task.
         if owner.release != self._release or not self._process.is_unloaded(owner.module):
             return False
         stored = self._schedules.by_name[put.name]
@@ -354,10 +370,12 @@ class _Declaration:
         """Decides more cautiously, because the declarations of other workers are unknown."""
         is_current = self._standing is Standing.CURRENT
         if is_current and self._is_of_this_release(name):
-            # The same code has declared the schedule before, so it must depend on settings. These
-            # may differ between workers, so only `taskq schedules sync` may delete the schedule.
+            # The same code has declared the schedule before, so the schedule must depend on
+            # settings. Settings may differ between workers, so only `taskq schedules sync` may
+            # delete it.
             has_task = mark(_task_of(self._schedules.by_name[name])) in self._marks
             is_sync = not is_from_worker(self._command)
+            # `certain` means that the current release is known to be the latest.
             if has_task and is_sync and self._program.certain:
                 return Fate.DELETED
             return Fate.UNCERTAIN
@@ -370,6 +388,7 @@ class _Declaration:
         """Returns whether a schedule may belong to a separately deployed part of the app."""
         owner = self._program.owners[name]
         if owner.release in self._replaced_releases:
+            # `taskq up` has replaced that release with this one, so it is not a separate part.
             return False
         queue = self._schedules.by_name[name].queue
         known_queues = self._known.queues if self._known else []
@@ -388,7 +407,11 @@ class _Declaration:
         return why_not(self._state, puts)
 
     def _save(self, *, has_schedules: bool) -> None:
-        """Writes the app's record and roster."""
+        """Writes the app's record and roster.
+
+        `has_schedules` says whether the declaration was applied to a program that has or had
+        schedules. Only then are the record's version, file time and queues updated.
+        """
         state = self._state
         command = self._command
         self._program.note(state, command, self._standing)
@@ -404,6 +427,7 @@ class _Declaration:
             queues = command.queues
             if not command.force:
                 file_time = max(file_time, record.written_wall_ms)
+                # Keep no more queues than one worker can claim from.
                 queues = list(dict.fromkeys([*queues, *record.queues]))[:CLAIM_QUEUE_COUNT_MAX]
             record = record._replace(
                 version=command.version, written_wall_ms=min(file_time, state.wall), queues=queues
@@ -444,7 +468,11 @@ def _group_of(command: DeclareWorker, puts: list[PutSchedule]) -> Group:
 
 
 def _programs(state: State, command: DeclareWorker, known: AppRecord | None) -> list[Program]:
-    """Returns the stored programs of an app name, without the schedules that they have lost."""
+    """Returns the stored programs of an app name.
+
+    Schedules that were deleted, or now belong to another app, are removed from each program's
+    `owners`.
+    """
     if known is None:
         return []
     schedules = {schedule.name: schedule for schedule in schedules_of(state, command.app)}
@@ -455,8 +483,9 @@ def _programs(state: State, command: DeclareWorker, known: AppRecord | None) -> 
         }
     if programs or (not schedules and is_another_program(known, command)):
         return programs
-    # The record came from `DeclareSchedules`, which names no modules. Assume that each schedule is
-    # defined in the module of its task.
+    # A record without programs came from the older command `DeclareSchedules`, so build a program
+    # from it. That command names no modules. Assume that each schedule is defined in the module of
+    # its task.
     owners = {}
     for name, schedule in schedules.items():
         module, _, _ = schedule.task.rpartition(".")

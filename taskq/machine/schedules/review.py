@@ -53,7 +53,9 @@ def _rivals(
         other_roster = state.memory(Schedules).rosters.load(neighbour.app)
         for other_group in other_roster.live_groups(state):
             if is_local and all(map(other_roster.is_local, other_group.workers)):
-                continue  # This is the same app under a former name, which `taskq up` has replaced.
+                # Local workers are those of `taskq up`, which runs one app at a time. The other app
+                # is therefore this app under a former name.
+                continue
             if neighbour.queue in other_group.queues and not tasks.isdisjoint(other_group.tasks):
                 yield neighbour
                 break

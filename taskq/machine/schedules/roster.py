@@ -32,8 +32,8 @@ GROUP_COUNT_MAX = 32
 WORKER_COUNT_MAX = 100
 # The number of stopping workers that a roster remembers. It is enough for two full groups.
 WITHDRAWN_COUNT_MAX = 2 * WORKER_COUNT_MAX
-# The number of local workers that a roster remembers. `taskq up` cannot start more workers than
-# this in the time that it takes to presume a killed worker dead.
+# The number of local workers that a roster remembers. A killed local worker must stay listed until
+# the cluster presumes it dead. `taskq up` cannot start this many workers in that time.
 LOCAL_COUNT_MAX = 32
 # The number of records that are read at a time during startup.
 _SCAN_COUNT = 100
@@ -43,8 +43,9 @@ _SCAN_COUNT = 100
 class Group:
     """Workers that run the same code with the same settings.
 
-    A group whose workers have all gone stays in the roster with only its id and release. If a
-    worker returns, the group is then not mistaken for the newest.
+    A group whose workers have all gone stays in the roster with only its id and release. That
+    preserves the order of the groups, so a group does not count as the newest when a worker
+    returns.
     """
 
     id: bytes  # A hash of the declaration.
@@ -87,7 +88,7 @@ class Roster:
     # The workers that have announced that they are stopping, and are only finishing their tasks.
     withdrawn: list[bytes] = field(default_factory=list)
     # The schedules that were paused when a deploy deleted them, oldest first. Each name maps to
-    # the operator's note.
+    # the reason that the operator gave for the pause.
     pauses: dict[str, str] = field(default_factory=dict)
 
     def encode(self) -> bytes:
@@ -133,7 +134,8 @@ class Roster:
     def replaced_releases(self, worker_id: bytes) -> list[bytes]:
         """Returns the releases of all local workers, or an empty list if this worker is not local.
 
-        These releases are known to belong to the worker's own app, even if all their tasks differ.
+        `taskq up` reloads one app, so these releases belong to the worker's own app, even if all
+        their tasks differ.
         """
         if not self.is_local(worker_id):
             return []
@@ -160,7 +162,8 @@ class Roster:
             return False
         group = self.group_of(worker_id)
         if group is None:
-            return not self._is_full()  # In a full roster, it would only push out another worker.
+            # An unlisted worker should join, unless that would only push out another worker.
+            return not self._is_full()
         return not group.is_settled or self._has_lost_a_group(state)
 
     def join(self, state: State, group: Group, worker_id: bytes) -> None:
@@ -179,6 +182,7 @@ class Roster:
         else:
             self._make_space()
             self.groups.append(group)
+        # A group that has no workers yet is appearing now.
         if has_changed or not group.workers:
             for stored in self.groups:
                 stored.is_settled = False
@@ -240,6 +244,7 @@ class Rosters:
 
     def save(self, app: str, roster: Roster) -> None:
         """Writes an app's roster."""
+        # First remove the previously stored roster from the index.
         for queue in _queues_of(self.load(app)):
             del self._apps_by_queue[queue][app]
             if not self._apps_by_queue[queue]:

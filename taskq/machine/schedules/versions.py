@@ -16,8 +16,9 @@ from typing import Any, NamedTuple
 _DIRTY = re.compile(r"[-+._](dirty|broken)$")
 # The output of `git describe`. Captures the tag, and the number of commits since the tag.
 _DESCRIBED = re.compile(r"(.+)-([0-9]+)-g[0-9a-f]{4,}")
-# A commit hash and anything after it, which says nothing about order. Exactly seven digits also
-# count as a hash, because one short hash in 27 has no letters. A date has eight digits.
+# A commit hash and anything after it. This part is ignored, because hashes have no order. Exactly
+# seven digits also count as a hash, because one short hash in 27 has no letters. Eight digits do
+# not, because they may be a date.
 _HASH = re.compile(r"(^|[-+._])(g[0-9a-f]{7,}|(?=[0-9]*[a-f])[0-9a-f]{7,}|[0-9]{7})([-+._].*)?$")
 # Trailing zero components, such as the ".0.0" in "2.0.0-final".
 _LAST_ZEROS = re.compile(r"(\.0+)+(?![.]?[0-9])")
@@ -113,6 +114,7 @@ def _pep_440_rank(version: str) -> tuple[object, ...] | None:
     if match["stage"]:
         stage = _STAGES[match["stage"]]
     elif dev != _ABSENT and post == _ABSENT:
+        # A plain development version, such as "1.0.dev5", is older than all pre-releases of "1.0".
         stage = _DEVELOPMENT
     else:
         stage = _FINAL
