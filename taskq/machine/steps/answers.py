@@ -1,8 +1,8 @@
 """Stores the answers to signals, and delivers them to the senders.
 
 A signal is a message to a workflow, identified as `name/key`. An *ask* is a signal whose sender
-waits for an answer. The receiver stores the answer as the step `name/(answer N)`, where N is the
-signal's position among its steps.
+waits for an answer. A workflow stores its signals and results as numbered *steps*. The receiver
+stores the answer as the step `name/(answer N)`, where N is the position of the signal's own step.
 
 The receiver may restart and drop that step immediately, so the answer is also copied to a
 *receipt*. A receipt is a small record that lasts for the *repeat window*, the period in which a
@@ -12,11 +12,15 @@ An ordinary program waits for an answer with the query `ReadAnswer`. A workflow 
 which is listed in the signal's `askers`. The timer's result is the answer, or the reason why there
 is none.
 
-An asking workflow keeps waiting while the receiver is dead. If it gave up and ran its compensation,
-a redrive of the receiver could still perform the request afterwards.
+A *dead* task has failed permanently, and a *redrive* runs it again. An asking workflow keeps
+waiting while the receiver is dead. If the asker gave up and ran its compensation, a redrive of the
+receiver could still perform the request afterwards.
 
-A *head* is the summary record of a workflow's steps. A *dead* task has failed permanently, and a
-*redrive* runs it again.
+A signal may carry `start`, a task to submit if the signal has no receiver. If a workflow ends
+without reading such a signal, it *hands on* the signal to the next task with the same unique key.
+
+A *head* is the summary record of a workflow's steps. An `Answer` without an outcome means that the
+sender must keep waiting.
 """
 
 from __future__ import annotations
@@ -40,11 +44,13 @@ from taskq.messages.mailbox import RECEIVER_DEAD, Answer, ReadAnswer
 from taskq.messages.steps import SEPARATOR, StepOutcome, answer_name
 from taskq.results import TaskState
 
-# A workflow that waits for an answer, stored as [task id, `StepsHead.origin`, timer position].
+# A workflow that waits for an answer, stored as [task id, origin, position of the timer]. The
+# origin distinguishes the workflow from earlier tasks with the same id.
 Asker = list[Any]
 
 FAILED: Final[str] = StepOutcome.FAILED.value
-# A reserved receipt name. This receipt records which workflow died while holding a unique key.
+# The name of a special receipt, which records which workflow died while holding a unique key. No
+# signal can have the bare separator as its name.
 DIED: Final = SEPARATOR
 
 # Signals can move between tasks (`mailbox.py`). One query follows at most this many moves, and the
@@ -60,8 +66,10 @@ _SIGNAL_POSITION: Final = re.compile(r"([0-9]{1,18})\)\Z")
 def keep_receipt(state: State, owner: bytes, name: str, *fields: object) -> None:
     """Creates or updates the receipt for the signal `name`. `owner` is a task id or a unique key.
 
-    Receipts are stored among the ids of deleted tasks, which also expire after the repeat window.
-    Each such id can carry some bytes, its *note*. Only a receipt's note begins with its own id.
+    Receipts are stored in the table of deleted tasks' ids, whose entries also expire after the
+    repeat window. Each entry has an id and some bytes, called its *note*. A receipt's id is a hash
+    of `owner` and `name`. The note repeats that id, which distinguishes a receipt from other
+    entries.
     """
     digest = _digest(owner, name)
     ids = state.tasks.forgotten_ids
@@ -151,6 +159,7 @@ def _own_answer(
             if answer_step is not None:
                 return _answer_in(task_id, answer_step)
             return _without_answer(state, task, head, name, position)
+    # The task does not store the signal, but a receipt may still have the outcome.
     receipt = find_receipt(state, task_id, name)
     if receipt:
         queue, *answer_fields = receipt
@@ -190,8 +199,9 @@ def awaited_receiver(state: State, timer: StoredStep) -> bytes:
 def is_final(state: State, answer: Answer, asker_id: bytes) -> bool:
     """Returns whether an asking workflow should stop waiting.
 
-    A dead receiver may still answer after a redrive. The exception is an ordinary child of the
-    asker, which cannot be redriven while its parent waits.
+    A dead receiver may still answer after a redrive, so the asker normally keeps waiting. It stops
+    if the receiver is its own child, which cannot be redriven while the parent waits.
+    `awaits_redrive` identifies the children for which a parent does wait.
     """
     if answer.outcome != RECEIVER_DEAD:
         return bool(answer.outcome)
@@ -220,28 +230,28 @@ def _without_answer(state: State, task: Task, head: StepsHead, name: str, number
 
 
 def answered(state: State, task: Task, result: StoredStep) -> None:
-    """Writes the receipt for a new answer, and notifies the askers.
-
-    A workflow can reject a signal without reading it. Clearing `start` keeps such a signal from
-    starting another workflow later.
-    """
+    """Writes the receipt for a new answer, and notifies the askers."""
     memory = state.memory(Workflows)
     match = _SIGNAL_POSITION.search(result.name)
     if match is None:
         return
     signal = memory.step_at(task.id, int(match[1]))
+    # Check that the step really answers this signal. `made` is the signal's position.
     if signal and signal.kind == SIGNAL and result.name == answer_name(signal.name, signal.made):
         keep_receipt(state, task.id, signal.name, task.queue, *_answer_in(task.id, result))
         note_outcome(state, task.id, signal)
         if signal.start:
+            # The workflow has rejected the signal without reading it. Clear `start`, so that the
+            # signal does not start another workflow later.
             memory.change(state, memory.head_of(state, task), signal, start=b"")
 
 
 def note_outcome(state: State, task_id: bytes, signal: StoredStep) -> None:
     """Schedules a notification for everyone who waits for a signal's outcome.
 
-    Workflows are notified at the end of the log entry. Changing their tasks now would be unsafe,
-    because a caller may hold a copy of one of those tasks.
+    Asking workflows are notified at the end of the log entry, by `notify_askers`. Changing their
+    tasks now would be unsafe, because the calling code may have loaded one of those tasks, and
+    could overwrite the change.
     """
     state.written.add(name_key(task_id, signal.name, SIGNAL))
     state.memory(Workflows).asks += [(task_id, signal.name, asker) for asker in signal.askers]
@@ -276,6 +286,7 @@ def notify_askers(state: State) -> None:
         if head is not None:
             memory.timers[timer.due_clock].remove(timer.due_ms, timer_key_suffix(head.id, timer))
             memory.resolve(state, head, timer, _with_answer(state, head, timer, answer))
+            # `told` counts the events that a workflow has received, including finished timers.
             head.told += 1
             wake_if_reached(state, head)
 
@@ -283,7 +294,8 @@ def notify_askers(state: State) -> None:
 def _with_answer(state: State, head: StepsHead, timer: StoredStep, answer: Answer) -> StoredStep:
     """Returns a copy of the timer with the answer as its result.
 
-    The fields for a child are reused to identify the receiver and its answer step.
+    A step has no fields for the source of an answer. `child_id` is therefore reused for the
+    receiver, and `child_name` for the "(answer N)" part of the answer's step name.
     """
     if answer.value and head.size + len(answer.value) > steps.STEPS_SIZE_MAX:
         text = f"its answer does not fit: the steps of a task may have {steps.STEPS_SIZE_MAX} bytes"
