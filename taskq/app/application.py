@@ -95,6 +95,7 @@ R = TypeVar("R")
 H = TypeVar("H", Handle, AsyncHandle)
 Hook = TypeVar("Hook", bound=Callable[..., Any])
 
+# Stands in for the signature of a task whose function is not defined in this app.
 _UNKNOWN_TYPES = Types(None)
 
 
@@ -130,7 +131,7 @@ class App:
     - `include`: the names of further modules that define tasks. A worker imports them.
     - `timeout`: the time limit of each request to the cluster, including its retries.
     - `carry`: context variables whose values are copied from the submitting code to the task's run.
-      Their values are part of unique keys.
+      Their values also become part of computed unique keys, which detect duplicate submits.
     - `unique_ignores`: the carried variables to leave out of unique keys, such as a request id.
     - `strict_types`: also check arguments against plain annotations such as `int`.
     - `name`: the name under which the cluster stores this app's schedules.
@@ -164,7 +165,8 @@ class App:
         self._include = [include] if isinstance(include, str) else list(include)
         self._timeout = timeout
         self._tasks: dict[str, Task[..., Any]] = {}
-        # Where each hook was defined. The key is the `id()` of its list, and its index in the list.
+        # Where each hook was defined. `self.hooks` has one list for each kind of hook. The key here
+        # is `(id(hook_list), index)`.
         self._defined_hooks: dict[tuple[int, int], Registration] = {}
         # The queues of tasks that were replaced by a later definition. Workers serve these queues,
         # too, because the program may still submit through the old task object.
@@ -176,7 +178,7 @@ class App:
         # there. The caller is in frame 2, because frame 1 belongs to `hides_variables`.
         self.home: str | None = sys._getframe(2).f_globals.get("__name__")
         self._periodic = Periodic(name, version, self.home)
-        APPS[self] = None
+        APPS[self] = None  # Adds this app to the ordered set of all apps.
 
     def __repr__(self) -> str:
         return f"<App of {len(self._tasks)} tasks>"
@@ -256,7 +258,8 @@ class App:
 
         This is meant for tests and deployment scripts.
 
-        - `force`: replace all schedules and published functions that the cluster has for this app.
+        - `force`: replace all schedules that the cluster has for this app. Also replace the
+          descriptions of the app's tasks that workers have published.
 
         Returns the cluster's reply.
         """
@@ -338,6 +341,7 @@ class App:
         """Registers `function`. If it is None, returns a decorator that registers a function."""
 
         def register(function: Callable[..., Any]) -> Task[..., Any]:
+            # `exact` converts a subclass of str, such as an enum member, to a plain string.
             name = exact(options.get("name")) or _name_of(function)
             try:
                 if not isinstance(name, str):
@@ -361,6 +365,7 @@ class App:
                 if has_warned:  # The definitions differ, so the old task may still be in use.
                     self._replaced_queues.append(previous.queue)
             self._tasks[name] = task
+            # Error reports must treat the function's package as user code, and not as a library.
             note_own_code(innermost(function))
             return task
 
@@ -511,8 +516,8 @@ class App:
         client = self.client
         client_handle = client.submit_spec(spec)
         if any(map(is_coroutine, self.hooks.around_submit)):
-            # Reading the id may block, so read it now. An async hook runs on the client's event
-            # loop, where it could not wait for the id.
+            # An async hook may read the handle's id. The first read can block, which must not
+            # happen on the client's event loop, where the hook runs. So do the first read here.
             _ = client_handle.id
         return self._handle(Handle, client, client_handle, arguments.result)
 
@@ -579,6 +584,7 @@ class App:
         decode: Decode | None = None,
     ) -> H:
         """Converts a handle of the client to a handle of the app, which decodes the result."""
+        # The source holds the task's id, and knows whether the task has reached the cluster yet.
         source = source_of(client_handle) or client_handle.id.bytes
         return handle_class(client, source, decode, self)
 
@@ -637,6 +643,7 @@ class App:
                 reason = describe_import(error)
                 raise WorkerError(f"Cannot include {module}:\n{reason}") from error
         if in_main:
+            # If the main script was already executed twice, some tasks are on a second app.
             self._tasks = {**self._tasks_of_twin(), **self._tasks}
         return {name: task.function for name, task in self._tasks.items()}
 
@@ -647,7 +654,7 @@ class App:
         That creates a second app, the twin, on which the other module registers its tasks.
         """
         main_module = sys.modules["__main__"]
-        twin_module = share_main()
+        twin_module = share_main()  # The second copy of the main script, or None.
         for name, value in list(vars(main_module).items()):
             twin = getattr(twin_module, name, None)
             if value is self and isinstance(twin, App):

@@ -34,7 +34,7 @@ def find_task(app: App | None, name: str) -> Task[..., Any] | None:
     if app is not None and name in app._tasks:
         return app._tasks[name]
     if app is not None and name == GRAPH_NAME:
-        return app.worker_graph()
+        return app.worker_graph()  # Every app has this built-in task, which runs graphs of tasks.
     for other_app in reversed(list(APPS)):
         if name in other_app._tasks:
             return other_app._tasks[name]
@@ -52,8 +52,8 @@ def task_of(app: App | None, spec: TaskSpec[Any]) -> Submission[..., Any] | None
 def app_for(explicit_app: App | None) -> App:
     """Returns the app through which to send a request.
 
-    The first choice is `explicit_app`, and the second is the app of the running workflow. Otherwise
-    the newest app is used, provided that all apps use the same cluster. If not, raises TypeError.
+    The first choice is `explicit_app`, and the second is the app of the running workflow. The last
+    choice is the newest app. In that case, raises TypeError unless all apps use the same cluster.
     """
     app = explicit_app or _running_app()
     if app is not None:

@@ -85,7 +85,7 @@ class Arguments:
             return bytes(payload)
         if not (args or kwargs):
             return b""
-        if self._types.doubt:
+        if self._types.doubt:  # A decorator might insert arguments.
             self._warn_of_shifted_arguments(args)
         args, kwargs = self.data(args, kwargs)
         body: dict[str, Any] = {}
@@ -118,7 +118,8 @@ class Arguments:
 
         if current_workflow.get(None) is None:
             return call_shape.each(write, args, kwargs)
-        # A workflow's code is replayed later, so validation must not depend on the current time.
+        # Inside a workflow, this call is repeated whenever the workflow resumes. Turn off checks
+        # such as "the date must be in the future", which could pass now and fail then.
         reading = Reading(checks_time=False)
         return reading(call_shape.each, write, args, kwargs)
 
@@ -136,6 +137,7 @@ class Arguments:
                     self.data((), {name: parameter.default})
                     kwargs[name] = parameter.default
                 elif position == len(args):
+                    # A positional-only default can be added only if no earlier one was skipped.
                     self.data([*args, parameter.default], {})
                     args.append(parameter.default)
         return args, kwargs
@@ -176,10 +178,12 @@ class Arguments:
         parameters = self._positional_parameters()
         call_shape = self._types.shape(self.codec.key_types)
         if len(args) >= len(parameters):
-            return
+            return  # The caller has filled every position, so the decorator cannot insert one.
         for index, value in enumerate(args):
             if parameters[index].annotation is not Parameter.empty:
                 continue
+            # The codec cannot encode this value as it is, and a later parameter has an annotation
+            # that converts values. So the value may be meant for that later parameter.
             if call_shape.converts_later(index) and self.codec.flaw(value, ""):
                 name = parameters[index].name
                 self.warn_once(
@@ -203,6 +207,8 @@ class Arguments:
         """
         parameters = self._positional_parameters()
         may_be_shifted = self._types.doubt and 0 < len(args) < len(parameters)
+        # If the option names the first parameter, assume that the caller supplies that parameter.
+        # Then no decorator inserts it, and nothing is shifted.
         if not may_be_shifted or parameters[0].name in names:
             return True
         # After a shift, this parameter would receive the last positional argument.
@@ -328,8 +334,9 @@ class OpenSpec(TaskSpec[Any]):
 
     # The payload before encoding, including the placeholders.
     body: Any
-    # Set if the unique key, lane or tags can only be computed once the placeholders are filled in.
-    # It then holds the options for that computation which override the task's decorator.
+    # None, unless the task's unique key, lane or tags are computed from its arguments. A worker
+    # then computes them once the placeholders are filled in. The worker knows the options in the
+    # task's decorator, so this dict holds only the options that the caller has overridden.
     keys: dict[str, Any] | None
 
     @staticmethod

@@ -56,6 +56,7 @@ async def submit_child_async(pending: PendingSubmit) -> AsyncHandle:
     submission = pending._submission
     pauses = conductor_of("submit_async").pauses
     name = _reserve_step_name(submission, run, pending.args, pending.kwargs)
+    # The conductor may delay the submit, if other coroutines of the workflow are still working.
     return await pauses.submit(name, lambda: _submit_through_hooks(submission, run, name, pending))
 
 
@@ -66,8 +67,9 @@ async def _submit_through_hooks(
     handle: AsyncHandle
     child = _ChildSubmit(run, name, submission, AsyncHandle)
     hooks = submission._app.hooks.around_submit
-    # Other coroutines of the workflow can run while a hook awaits. Later runs skip the hooks. They
-    # must still pause wherever the hooks did, to keep the coroutines in the same order.
+    # Other coroutines of the workflow can run while a hook awaits. Later runs skip the hooks, which
+    # would change the order of the coroutines. So `detour.call` records where the hooks paused, and
+    # `repeat_waits` makes later runs pause in the same places.
     detour = HookDetour(conductor_of("submit_async"), name)
     await detour.repeat_waits()
     if child.handle is not None:
@@ -89,12 +91,16 @@ async def _submit_through_hooks(
 def _reserve_step_name(
     submission: Submission[..., Any], run: Run, args: Sequence[object], kwargs: Mapping[str, object]
 ) -> str:
-    """Reserves and returns the step name for a child with these arguments."""
+    """Reserves and returns the step name for a child.
+
+    Children that share a name are told apart by a description of their arguments.
+    """
     name = submission._step
     if name is None:
         name = step_of(run, submission._name)
     if submission._name == GRAPH_NAME:
-        # A graph's arguments cannot identify it: their headers and ciphertexts differ in each run.
+        # This child is a graph of tasks. Its arguments include headers and encrypted data that
+        # differ in each run, so use an empty description.
         return run.names.take(name, b"")
     args, kwargs = submission._arguments.normalized(args, kwargs)
     return run.names.take(name, describe_call(None, args, kwargs))
@@ -116,6 +122,7 @@ class _ChildSubmit:
         submission: Submission[..., Any],
         handle_class: type[Handle | AsyncHandle],
     ) -> None:
+        # The step that an earlier run has stored, or None. The name has been validated already.
         stored = run.steps.use(name, CHILD, is_checked=True)
         name_and_delay = (submission._name, submission._settings.is_delayed)
         # Whether the child continues if the workflow is cancelled.
@@ -128,9 +135,11 @@ class _ChildSubmit:
         if stored is not None:
             self._make_handle(id_of(stored))
             return
+        # A child must be in its parent's cluster. A direct run (a plain function call) uses none.
         if submission._app.worker_url() != app_of(run).worker_url() and not run.is_direct:
             text = f"{submission._name} is a task of another cluster; submit it inside a step"
             raise run.final(RuntimeError(text))
+        # If the workflow was cancelled, raise the cancellation instead of starting the child.
         run.cancel.check(name, is_shielded=self._is_shielded)
 
     def send(self, spec: TaskSpec[Any]) -> Any:

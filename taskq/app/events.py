@@ -13,8 +13,8 @@ id, because every connection begins with their latest state. The cluster's HTTP 
 same format, but sends no values.
 
 A web server waits for its open responses before it stops. A response therefore ends early when the
-server gets a stop signal, and the browser resumes with a new request. Apart from errors, nothing
-else ends a response early, because some clients cannot resume.
+server gets a stop signal, and the browser resumes with a new request. Otherwise a response stays
+open until the task ends or an error occurs, because not every client is able to resume.
 """
 
 from __future__ import annotations
@@ -68,14 +68,13 @@ QUIET_SECONDS = 15.0
 _KEEP_ALIVE_COMMENT = b":\n\n"
 # Appended to the cursor in the id of the `end` event.
 END_SUFFIX = "-end"
-# Separates the two parts of an event id "CURSOR@TASK_ID". A task that was found by its unique key
-# may end and release that key before the browser reconnects. So if such a response ends early, its
-# last event id includes the task's id.
+# Separates the two parts of an event id "CURSOR@TASK_ID". A stream can select its task by a unique
+# key, which the task holds only until it ends. The key may thus be gone when the browser
+# reconnects. So if such a response ends early, its last event id includes the task's id.
 _TASK_MARK = "@"
 
-# A browser reconnects whenever a stream closes, and `retry` sets the delay in milliseconds. Only an
-# HTTP status could prevent reconnecting, but the status is sent before the first event. So a
-# finished stream sets a very long delay.
+# A browser reconnects whenever a stream closes, and `retry` sets the delay in milliseconds. No
+# event can tell the browser not to reconnect, so a finished stream sets a very long delay instead.
 _RETRY_SOON = b"retry: 1000\n"
 _RETRY_TOMORROW = b"retry: 86400000\n"
 _JSON = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
@@ -128,7 +127,8 @@ class _EventStream:
     def __init__(self, addressee: Addressee, names: list[str]) -> None:
         self._addressee = addressee
         self._client = addressee.async_core()
-        # Tracks the position in the output. Its task id is empty until the task has been found.
+        # Tracks the position in the output. Its `task_id` is empty until the task has been found.
+        # Its `state` is the task's state, or None until the first read has returned.
         self._follower = self._new_follower(task_id=b"", cursor=0)
         # For each value's name, the version that was last sent to the browser.
         self._versions = dict.fromkeys(names, 0)
@@ -144,6 +144,7 @@ class _EventStream:
         try:
             with server_stop() as stopped:
                 yield _RETRY_SOON + self._resume(last_event_id.removesuffix(END_SUFFIX))
+                # Continue until the output has ended, and the events of its last read are sent.
                 while "output" in self._reads or not self._follower.is_over:
                     yield await self._next(stopped)
                     if stopped.done():
@@ -197,7 +198,7 @@ class _EventStream:
         return item_event(Again(cursor="0"))
 
     async def _next(self, stopped: asyncio.Future[None]) -> bytes:
-        """Waits for the next events and returns them. Returns a comment if none arrive."""
+        """Waits for the next events and returns them, or a keep-alive comment if none arrive."""
         reads = self._reads
         if "output" not in reads:
             reads["output"] = asyncio.create_task(self._read_output())
@@ -239,9 +240,10 @@ class _EventStream:
         except RequestRefused as error:
             if error.code != ErrorCode.WRONG_STATE:
                 raise
-            return self._start_over()
+            return self._start_over()  # The cursor is not a position in this task's output.
         if self._values is not None:
-            # A failed task can be redriven (started again), and then its values may change again.
+            # Refresh the task state that `_may_values_change` tests. A failed task can be started
+            # again, and reading its values must then resume.
             self._values = self._values._replace(state=page.state)
         return b"".join(map(item_event, follower.take(page)))
 
@@ -276,6 +278,7 @@ class _EventStream:
         name_filter = ""  # An empty name requests all values.
         if len(self._versions) == 1:
             (name_filter,) = self._versions
+        # The cluster replies once the values differ from this version.
         version = 0 if self._values is None else self._values.version
         query = ReadValues(self._follower.task_id, name_filter, version, reveal=True)
         page: ValuePage = await TimeLimit(timeout).wait(self._client, query)

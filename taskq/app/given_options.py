@@ -50,6 +50,7 @@ UNCHANGED: Final = Unchanged.UNCHANGED
 
 def _dependents(name: str) -> list[str]:
     """Returns the options that require the option `name`, directly or indirectly."""
+    # `RULES` declares the requirements. It refers to options by their protocol names ("terms").
     wire_name = OPTIONS[name].wire
     direct = [OPTION_OF_TERM[term] for term, rule in RULES.items() if rule.needs == wire_name]
     indirect = []
@@ -115,7 +116,8 @@ class GivenOptions:
         except ValueError as error:
             raise ValueError(f"{title}: {error}") from None
         if not arguments.parameters:
-            return GivenOptions(values)
+            return GivenOptions(values)  # There is no argument that a string could refer to.
+        # A plain string would mean a fixed value. A list or a `LaneArgument` names arguments.
         unique = [self.unique] if isinstance(self.unique, str) else self.unique
         lane = LaneArgument(self.lane) if isinstance(self.lane, str) else self.lane
         return GivenOptions({**values, "unique": unique, "lane": lane})
@@ -159,6 +161,7 @@ class GivenOptions:
             return [tag for tag in self.tags if is_name(tag, arguments)]
         if option == "lane":
             return [self.lane.argument] if isinstance(self.lane, LaneArgument) else []
+        # An option that requires `unique`, such as `unique_for`, implies `unique=True`.
         if self.unique is True or (self.unique is None and self._has_unique_option):
             return None
         return self.unique if isinstance(self.unique, list) else []
@@ -198,7 +201,8 @@ class GivenOptions:
             if value is None:
                 cleared |= dict.fromkeys(_DEPENDENTS.get(name, ()))
         values = {**self._values, **cleared, **changes}
-        # `until_end` requires a lane or a limit. Reset it if this change removes the last of them.
+        # `until_end` requires a lane or a limit. If this change leaves neither, turn `until_end`
+        # off, unless the same change sets it explicitly.
         has_lane_or_limit = values.get("lane") is not None or values.get("limits")
         changes_lane_or_limit = "lane" in changes or "limits" in changes
         if changes_lane_or_limit and not has_lane_or_limit and self._values.get("until_end"):
@@ -221,9 +225,11 @@ class GivenOptions:
         `defined` holds the decorator's options, or is None if this program does not define the
         task.
 
-        A graph stores these differences, so that a worker can compute the keys and tags once the
-        arguments are known. Raises TypeError if `defined` is None, or if a changed
-        option is a function, which cannot be sent to the worker.
+        In a graph of tasks, an argument may be the future result of another task. A worker then
+        computes the keys and tags later, from the decorator's options and these overrides.
+
+        Raises TypeError if `defined` is None, or if an override is a function, which cannot be sent
+        to the worker.
         """
         if defined is not None:
             changes = self._key_options_differing_from(defined)
@@ -237,14 +243,16 @@ class GivenOptions:
         )
 
     def _key_options_differing_from(self, defined: GivenOptions) -> dict[str, Any]:
+        # `hide_args` matters too, because hidden arguments appear in a unique key only as a hash.
         names = [*KEY_OPTIONS, "hide_args"]
         if self._values.get("until_end"):
-            names.append("limits")
+            names.append("limits")  # Without a lane, `until_end` is valid only with limits.
         changes = {}
         for name in names:
             if name in self._values and self._values[name] is not defined._values.get(name):
                 changes[name] = self._values[name]
         if changes.get("tags") is not None:
+            # Keep only the added tags. `changed` will append them to the decorator's tags again.
             changes["tags"] = [tag for tag in self.tags if tag not in defined.tags]
         return changes
 
@@ -298,7 +306,8 @@ class GivenOptions:
 
     def _set_keys(self, spec: TaskSpec, unique: str | None, lane: str | None) -> None:
         """Sets the unique key and the lane on a spec, with the options that require them."""
-        # `until_end` requires a lane or a limit, but a computed lane may turn out to be None.
+        # `until_end` requires a lane or a limit. Leave it unset if the task has no limits, and the
+        # lane that was computed for this call is None.
         is_lane_missing = self.lane is not None and lane is None
         if spec.limits or not is_lane_missing:
             spec.until_end = self._values.get("until_end", False)

@@ -160,7 +160,8 @@ class Graph(Generic[Result]):
 
     @takes(CallOptions, default=UNCHANGED)
     def options(self, **options: Any) -> Graph[Result]:
-        # Reject unknown options now. The options are applied when the graph is submitted.
+        # Reject unknown options now, by applying them to a dummy. They take effect when the graph
+        # is submitted. `step` is left out because `Submission.options` handles it separately.
         checked = {name: value for name, value in options.items() if name != "step"}
         GivenOptions({"queue": ""}).changed(checked, GRAPH_NAME)
         return self._copy_with(_options=(*self._options, options))
@@ -230,8 +231,8 @@ class Graph(Generic[Result]):
 class _TakesOne(Protocol[Argument_contra, Returned_co]):
     """A task that can be called with one argument.
 
-    `Graph` has a matching `spec` method. Requiring `_name` keeps graphs from matching this
-    protocol.
+    A `Graph` also has a `spec` method with one argument, but must not match this protocol. The
+    protocol therefore requires `_name`, which only tasks have.
     """
 
     _name: str
@@ -352,7 +353,7 @@ class _WrittenPart(NamedTuple):
 
 
 def _plan(parts: Any, result: Any) -> None:
-    """Defines the signature of a graph's task, for hooks and unique keys. It is never called."""
+    """A dummy function that provides the signature of the task that runs a graph."""
 
 
 _PLAN_TYPES = Types(_plan)
@@ -392,8 +393,9 @@ class _PlanWriter:
             headers = part.pop("headers", None) or {}
             if HIDE_ARGS_HEADER in headers:
                 defaults["hide_args"] = True
-            # The graph passes the headers with context variables on to its parts. Omit them from
-            # the plan, or they would appear twice in the graph's unique key.
+            # At run time, each part inherits the graph's `carried` headers (the submitter's context
+            # variables). Omit them from the plan. A unique key for the graph is computed from both
+            # the plan and those variables, and would otherwise contain them twice.
             own_headers = {
                 key: value for key, value in headers.items() if carried.get(key) != value
             }
@@ -419,6 +421,7 @@ class _PlanWriter:
             app = self._any_app()
         if any(other.worker_url() != app.worker_url() for other in apps):
             raise ValueError(f"{GRAPH_NAME}: its parts must be tasks of one cluster")
+        # The whole plan is encrypted with this key, so each encrypted part's app must have it.
         key_id = "" if app.encryption is None else app.encryption.first.id
         if not all(find_key(encryption, key_id) for encryption in self._encryptions):
             raise ValueError(
@@ -439,7 +442,8 @@ class _PlanWriter:
     def _queue(self, app: App) -> str:
         """Returns the default queue for the graph's own task.
 
-        This app's workers must serve the queue, because another program could not run the graph.
+        Only a worker of this app can be relied on to run the graph. So this is the queue of the
+        first part that the app defines, or else another queue of the app.
         """
         known_parts = (part for part in self._parts if part["name"] in app._tasks)
         queue: str = next((part["queue"] for part in known_parts), "")
@@ -482,7 +486,9 @@ class _PlanWriter:
             )
         new_indices = range(first_index, len(self._parts))
         final_indices = [index for index in new_indices if index not in self._needed]
+        # Replace each placeholder in the graph's result by the origin of its part.
         origin = filled(graph._result, lambda part: self._find(part).origin)
+        # An empty graph adds no entries, so it is complete as soon as `after` is complete.
         return _WrittenPart(origin, final_indices or after)
 
     def _add(
@@ -494,7 +500,7 @@ class _PlanWriter:
             work = work.s(*args) if self._is_bare else work.spec(*args)
         elif callable(work):
             work = work(*args)
-            input_part = None
+            input_part = None  # The function has consumed the input, so do not pass it on.
         if isinstance(work, Graph):
             if name is None and not work._options:
                 return self._add_graph(work, after, input_part)
@@ -534,6 +540,7 @@ class _PlanWriter:
             check_step(name, self._steps)
             part["step"] = name
             self._steps[name] = None
+        # `_body` fills `inputs` with the indices of the entries whose results this task takes.
         inputs: set[int] = set()
         part |= self._body(spec, inputs)
         other_dependencies = [index for index in dict.fromkeys(after) if index not in inputs]
@@ -551,17 +558,19 @@ class _PlanWriter:
         If the arguments use the results of other entries, their indices are added to `inputs`.
         """
         codec = codec_of((spec.headers or {}).get(CONTENT_TYPE_HEADER))
-        # `codec` is None for a task that takes raw bytes.
-        if codec is not JSON:
+        if codec is not JSON:  # It is msgpack, or None for a task that takes raw bytes.
             self._codec = MSGPACK
         body: dict[str, Any]
-        if isinstance(spec, OpenSpec):
+        if isinstance(spec, OpenSpec):  # Its arguments contain placeholders.
             body = spec.body if codec is not None else {"payload": spec.body}
         elif codec is None or maker_of(spec) is None:
+            # The payload is raw, or did not come from `task.spec()`. Copy its bytes unchanged.
             spec.command()  # This validates the spec, which may have been constructed directly.
             return {"payload_base64": base64.b64encode(spec.payload).decode()}
         else:
             body = codec.decode(spec.payload) if spec.payload else {}
+            # A reference to a result is written as `{RESULT_KEY: index}`. Data without that key
+            # needs no escaping. Neither does a nested plan, whose references are real.
             if spec.name == GRAPH_NAME or RESULT_KEY.encode() not in spec.payload:
                 return body
         # Replace placeholders by references, and escape user data that looks like a reference.
@@ -618,7 +627,8 @@ class _PlanArguments(Arguments):
     ) -> None:
         super().__init__(GRAPH_NAME, _PLAN_TYPES, codec, encryption=encryption)
         self._read = read
-        # Remember the submitting workflow now, because `pack` is called outside its context.
+        # The run of the workflow that submits the graph, if any. It is looked up now, because
+        # `running_workflow()` returns None inside the submit hooks, where `pack` is called.
         self._run = running_workflow()
 
     def pack(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
@@ -633,17 +643,20 @@ class _PlanArguments(Arguments):
         except ValueError as error:
             if run is None:
                 raise
+            # `too_large` sets a `__cause__` that prevents a retry of the workflow. Preserve it.
             failure = too_large(str(error))
             raise failure from failure.__cause__
         return payload
 
     @cached_property
     def form(self) -> Schema:
+        """The schema with which a parent workflow decodes the graph's result."""
         return Schema(self.codec, _Results(self.result_of), self.encryption)
 
     def result_of(self, data: Any) -> Any:
         try:
             return self._read(data)
         except (TypeError, ValueError):
-            # A different graph already held the unique key, and this is that graph's result.
+            # The result does not match this graph. That happens if the submit was deduplicated
+            # against a different graph with the same unique key. Return the data unconverted.
             return data

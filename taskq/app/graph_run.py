@@ -4,6 +4,9 @@ Its payload is a *plan*, which lists the graph's tasks (its *parts*) and their d
 workflow submits each part as a child task. The cluster records each child as a named *step*, and
 gives the step a nonzero `number` when the child ends.
 
+One more step, `OUTLINE_STEP`, stores the graph's structure for display. Waits and cancellation
+checks need a step name, and use the name of that step.
+
 Each time the workflow runs, it starts all parts whose dependencies have completed. It then
 calculates how many children must end before another part can start, and suspends until that many
 have ended. So the workflow resumes once for a group of parallel parts, and not once for each part.
@@ -47,8 +50,8 @@ if TYPE_CHECKING:
     from taskq.app.application import App
 
 _BASE64 = Base64(bytes)
-# Prepared parts are submitted as soon as their payloads exceed this many bytes in total. This
-# bounds memory use when many parts take the same large result.
+# Parts that can start are held, to be submitted together. The batch is sent early if its payloads
+# exceed this many bytes. This bounds memory use when many parts take the same large result.
 _HELD_SIZE_MAX = 4 * MIB
 
 
@@ -68,6 +71,7 @@ def run_graph(payload: bytes) -> bytes:
     run = blocking_run("run_graph")
     codec = codec_of(sealed.clear_type(run.context.headers))
     # A workflow that is called directly, without a cluster, has no header that names its codec.
+    # A JSON plan always begins with "{", so any other plan is msgpack.
     if run.is_direct and not payload.startswith(b"{"):
         codec = MSGPACK
     try:
@@ -105,8 +109,8 @@ class _State(Enum):
 class _Stage(Waitable):
     """A wait for running parts.
 
-    A suspended workflow resumes when `count` of the `children` have ended. A workflow that is still
-    running continues as soon as any of them has ended.
+    If the workflow is suspended during this wait, the cluster resumes it when `count` of the
+    `children` have ended. Until it is suspended, the end of any one child ends the wait.
     """
 
     __slots__ = ("_children", "_count")
@@ -126,6 +130,7 @@ class _Stage(Waitable):
         return 0
 
     def open_children(self, run: Run) -> int:
+        """Returns how many children must end before the suspended workflow resumes."""
         return self._count
 
     def awaited(self) -> list[Awaited]:
@@ -149,7 +154,7 @@ class _Progress:
         self._ready_size = 0
         # The error message for each part that could not be submitted, by step name.
         self._problems: dict[str, str] = {}
-        # The headers that hold carried context variables. Every part inherits them.
+        # The headers that hold the submitter's context variables. Every part inherits them.
         self._carried = {
             key: value
             for key, value in run.context.headers.items()
@@ -163,7 +168,7 @@ class _Progress:
 
     def advance(self) -> _Stage | None:
         """Starts all parts that can start. Returns the next wait, or None if no part is running."""
-        self._run.cancel.check(OUTLINE_STEP)
+        self._run.cancel.check(OUTLINE_STEP)  # Raises if the graph was cancelled.
         steps = self._run.history.steps
         # The smallest number of children that must end before another part can start.
         ends_needed = len(self._plan.parts)
@@ -176,12 +181,14 @@ class _Progress:
             elif stored is not None or part.step in self._started:
                 state = _State.OPEN
             else:
+                # Dependencies come earlier in the plan, so their states are known already.
                 dependency_states = [states[index] for index in part.needs]
                 if _State.FAILED in dependency_states:
                     state = _State.FAILED
                 elif _State.WAITING in dependency_states:
                     state = _State.WAITING
                 elif _State.OPEN in dependency_states:
+                    # All remaining dependencies are running, so this part may be the next to start.
                     state = _State.WAITING
                     ends_needed = min(ends_needed, dependency_states.count(_State.OPEN))
                 else:
@@ -260,6 +267,7 @@ class _Progress:
         run = self._run
         key: Key | None
         if run.is_direct and run.codec.encryption:
+            # A direct call has no encrypted task whose key it could reuse, so take the app's key.
             key = run.codec.encryption.first
         else:
             key = run.state.key
@@ -293,6 +301,7 @@ class _Progress:
                 return part.codec.decode_result(value)
         except (ValueError, RecursionError):
             pass  # a worker in another language may return any bytes
+        # The result is raw bytes, which JSON can hold only as Base64.
         return _BASE64.write(value) if codec is JSON else value
 
     def _result_as_argument(self, part: Planned, codec: Codec | None) -> object:
@@ -309,6 +318,7 @@ class _Progress:
             return data
         task = find_task(app_of(self._run), part.name)
         if task is None or is_raw(task.function):
+            # There is no return annotation with which to check or convert the result.
             if is_marked(data):
                 advice = f"correct that, and redrive from {part.step!r}"
                 raise ValueError(f"the result of {part.name} does not fit its annotation; {advice}")
@@ -319,12 +329,12 @@ class _Progress:
         except Mismatch as error:
             raise ValueError(f"the result of {part.name}{error}") from None
         value = shape.read_result(data)
-        if not codec:
+        if not codec:  # The receiving part takes raw bytes.
             return value
         try:
             return task.rules.types.shape(codec.key_types).result.write(value)
         except Mismatch:
-            return data
+            return data  # The value cannot be converted, so pass it on as it was stored.
 
     def result(self, codec: Codec) -> bytes:
         """Returns the graph's encoded result. Call it when no part is running any more.
@@ -348,6 +358,7 @@ class _Progress:
             else:
                 subject = f"the part {name!r} has"
             text = f"{subject} failed: {error.message}"
+            # `final` marks the error as permanent, so that the workflow is not retried.
             raise run.final(TaskFailed(error.task_id, text), list(failed))
         if self._problems:
             name, problem = next(iter(self._problems.items()))

@@ -45,9 +45,10 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
         app: App | None = None,
         joined: bool = False,
     ) -> None:
-        self._given_client = client
+        self._given_client = client  # None selects the app's client.
         # Holds the task's id. Subclasses of `Source` represent tasks that may not have reached the
         # cluster yet, such as a workflow's children. Their `arrive` method waits for the task.
+        # `joined` means that the submit found an existing task with the same unique key.
         self._source = task_id if isinstance(task_id, Source) else Source(task_id, joined)
         # This reference also keeps the app alive. A garbage-collected app closes its client.
         self._app = app
@@ -74,9 +75,10 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
     async def _result(self, timeout: Duration | None) -> Result:
         source = self._source
         if _is_child_in_parent(source):
+            # A workflow reads the result of its own child from its stored steps.
             return cast("Result", await source.value_async(timeout))
         core = awaited(self._client)
-        timeout = await source.arrive(core, timeout)
+        timeout = await source.arrive(core, timeout)  # Returns the time that is left.
         data = await core.result(source.task_id, timeout=timeout)
         if data is None:
             return cast("Result", None)
@@ -85,6 +87,7 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
 
     def _read(self, data: bytes, decode: Decode) -> Result:
         """Decrypts and decodes a stored result. Raises DecryptionError."""
+        # Encrypted data begins with `MARK`. If the app has no key for it, `opened` raises.
         if self._encryption is not None or data.startswith(sealed.MARK):
             data = opened(self._encryption, data, sealed.RESULT, self._source.task_id)
         return cast("Result", decode(data))
@@ -93,7 +96,7 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
         """Chooses the decoder for a result from the task's name and headers."""
         codec = codec_of(sealed.clear_type(status.headers))
         if codec is None:
-            return bytes
+            return bytes  # A raw task's result needs no decoding.
         task = None if self._app is None else self._app.tasks.get(status.name)
         types = task.rules.types if task else Types(None)
         return partial(read_result, codec=codec, types=types)
@@ -188,6 +191,7 @@ class Handle(_AppHandle[Result]):
         Raises NotFound if the task does not exist.
         """
         self._prepare("cancel")
+        # `ended()` returns a status if the task is known to have ended. No request is needed then.
         return self._source.ended() or self._client.cancel(self._source.task_id, force=force)
 
     def logs(self, attempt: int | None = None) -> TaskLog:
@@ -197,6 +201,7 @@ class Handle(_AppHandle[Result]):
 
         Raises NotFound if the task does not exist.
         """
+        # `finish` runs the coroutine in this thread, with blocking requests through `Client.call`.
         return finish(self._logs(through_call(self._client), attempt))
 
     def _prepare(self, method: str) -> None:
@@ -217,6 +222,7 @@ class AsyncHandle(_AppHandle[Result]):
         """The async version of `Handle.status`."""
         core = awaited(self._client)
         await self._source.prepare(core, "status")
+        # If the caller is the task's parent workflow, `asking` keeps it from being suspended.
         with self._source.asking():
             return await core.status(self._source.task_id)
 

@@ -53,7 +53,8 @@ Lane = str | int | UUID | Callable[..., Any]
 Tag = str | int | Callable[..., Any]
 Tags = Tag | Sequence[Tag]
 
-# One `name=value` item of a unique key, as (name, label, value). See `_label` for the label.
+# One item of a unique key, as (name, label, value). It is written as `label=value`. The label is
+# the argument's name, in quotes if necessary.
 _KeyItem = tuple[str, str, object]
 # The `difflib` similarity from which a name counts as a misspelling of another name. It corresponds
 # to one wrong letter in four.
@@ -151,6 +152,8 @@ class CallKeys:
         if not is_secret and len(key.encode()) <= UNIQUE_SIZE_MAX:
             return key
         if carried:
+            # Hash the context variables too. The final NUL keeps this text from being equal to the
+            # text of a call without such variables.
             text = json.dumps([text, carried]) + "\0"
         return f"{self.name}({hashlib.sha256(text.encode()).hexdigest()})"
 
@@ -158,7 +161,7 @@ class CallKeys:
         """Returns the call's lane, or None if it has none."""
         if not isinstance(lane, LaneArgument):
             return _lane_text(self.call(lane) if callable(lane) else lane)
-        self._check_names("lane", [lane.argument])
+        self._check_names("lane", [lane.argument])  # Called only for its warnings.
         argument = self._find(lane.argument)
         if argument is None:
             return None
@@ -185,6 +188,7 @@ class CallKeys:
                 original = arguments.by_name(self._args, self._kwargs)
                 self._data = {name: bytes(value) for name, value in original.items()}
             else:
+                # The two intermediate results are kept for `_value`.
                 self._call_with_defaults = arguments.with_defaults(self._args, self._kwargs)
                 self._serialized_call = arguments.data(*self._call_with_defaults)
                 self._data = arguments.by_name(*self._serialized_call)
@@ -196,6 +200,8 @@ class CallKeys:
         data = _pick(self._data_by_name(), argument)
         if not isinstance(data, list | tuple | dict):
             return data
+        # In `data`, sets have become lists in arbitrary order. To find out which lists to sort,
+        # look for sets in the value that the caller passed, and in the value that a worker gets.
         if self._received is None:
             self._received = arguments.by_name(*arguments.received(*self._serialized_call))
         original = _pick(arguments.by_name(*self._call_with_defaults), argument)
@@ -215,7 +221,8 @@ class CallKeys:
             named.remove(self._kwargs_name)
         items = [(name, _label(name), self._value(_Argument(name))) for name in named]
         for name in self._extra_keywords():
-            # A keyword may be named like a positional-only parameter. Quotes tell the two apart.
+            # In `def f(a, /, **kwargs)`, the call `f(1, a=2)` has two arguments named "a". Quoting
+            # the keyword tells them apart: `"a"=2, a=1`.
             label = json.dumps(name) if name in (*named, self._varargs_name) else _label(name)
             items.append((name, label, self._value(_Argument(self._kwargs_name, name))))
         return items
@@ -247,8 +254,12 @@ class CallKeys:
         """Returns whether the argument names in an option can be trusted for this call.
 
         A function with `**kwargs` accepts any name, so a wrong name can only be detected in a call.
-        A missing argument is fine if the caller has simply omitted it. If it looks like a mistake,
-        this method logs a warning and returns False.
+        A name may be missing from the call just because the argument is optional. But this method
+        logs a warning and returns False if one of these signs suggests a mistake:
+
+        - None of the arguments for a unique key is present.
+        - The call has an argument with a similar name.
+        - The call has values in `*args`, and one of them might be the missing argument.
         """
         data = self._data_by_name()
         known = [*self._arguments.parameters, *self._extra_keywords()]
@@ -400,4 +411,5 @@ def _texts(data: object) -> Iterator[str]:
     for value in values:
         if value is not None:
             text = value if isinstance(value, str) else text_of(value)
+            # Escape lone surrogates, which UTF-8 cannot encode.
             yield text.encode(errors="backslashreplace").decode()

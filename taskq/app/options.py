@@ -19,7 +19,8 @@ from taskq.functions.rules import Rules, exceptions
 from taskq.limits import BATCH_COUNT_MAX
 from taskq.primitives.exact import exact
 
-# Long enough for a worker to fetch tasks several times, and too short for a person to notice.
+# The default time that a worker waits for a batch of tasks to fill. It is long enough to fetch
+# tasks several times, and too short for a person to notice.
 BATCH_WAIT_SECS = 0.2
 
 
@@ -165,6 +166,7 @@ def run_rules(options: Mapping[str, Any], log_level: int = 0) -> Rules:
         retry_on=None if retry_on is None else exceptions("retry_on", retry_on),
         give_up_on=exceptions("give_up_on", options["give_up_on"]),
         soft_timeout_ms=part_ms(options["soft_timeout"], "soft_timeout", options["run_timeout"]),
+        # Workers prefetch fewer tasks from a queue whose tasks have limits or lanes.
         metered_in=options["queue"] if has_limit_or_lane else "",
         batch=batch or 0,
         batch_wait_ms=part_ms(batch_wait, "batch_wait", options["run_timeout"]),
@@ -173,10 +175,10 @@ def run_rules(options: Mapping[str, Any], log_level: int = 0) -> Rules:
 
 
 def part_ms(part: Duration | None, name: str, timeout: Duration | None) -> int:
-    """Converts `part`, the value of the option `name`, to milliseconds. None becomes 0.
+    """Converts a duration that covers part of a run to milliseconds. None becomes 0.
 
-    Raises ValueError unless the duration is shorter than `timeout`, the time limit of the whole
-    run.
+    `name` is the option's name, such as "soft_timeout". Raises ValueError unless `part` is shorter
+    than `timeout`, the time limit of the whole run.
     """
     length_ms = 0 if part is None else duration_ms(part, name)
     if length_ms and timeout is not None and length_ms >= duration_ms(timeout, "run_timeout"):

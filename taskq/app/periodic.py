@@ -51,6 +51,7 @@ class _CallSite(NamedTuple):
         """Returns whether this code is a new version of `other`, from a notebook or a reload."""
         name = self.code.co_qualname
         has_same_name = self.module == other.module and name == other.code.co_qualname
+        # All lambdas share one name, so two lambdas with equal names may be unrelated.
         return has_same_name and self.code is not other.code and "<lambda>" not in name
 
 
@@ -97,10 +98,11 @@ class Periodic:
             if inspect.isroutine(task):
                 raise TypeError("periodic: write @app.periodic(...) above @app.task")
             spec = spec_of(task)
-            source = maker_of(spec)
-            if source:
-                # With a random nonce, an encrypted schedule would change at every worker start.
-                spec = resealed(source._arguments.encryption, spec, FIXED_NONCE)
+            source_task = maker_of(spec)
+            if source_task:
+                # Encrypt the payload again, with a fixed nonce. With a random nonce, the schedule
+                # would appear to have changed at every worker start.
+                spec = resealed(source_task._arguments.encryption, spec, FIXED_NONCE)
             function_name = spec.name.rpartition(".")[2]
             command = put_command(name or function_name, spec, options)
             self._add(command, call_site)
@@ -129,6 +131,7 @@ class Periodic:
         if another module has given the twin a schedule whose name is taken here.
         """
         for name, call_site in twin._call_sites.items():
+            # The main script has defined its own schedules on both instances. Skip the duplicates.
             is_from_main_script = call_site.importers[:1] == [twin._home]
             if name not in self._commands or not is_from_main_script:
                 self._add(twin._commands[name], call_site)
@@ -185,6 +188,8 @@ def send_declaration(client: Client, command: DeclareRelease) -> Declared:
     """Sends a declaration. Uses the older command if the cluster does not know the current one."""
     declared: Declared
     try:
+        # Send an empty declaration first. An old node refuses that with UNKNOWN_MESSAGE, whereas a
+        # long declaration would make it close the connection.
         client.call(probe_of(command))
         declared = client.call(command)
     except RequestRefused as error:

@@ -6,6 +6,9 @@ types. The command line and the HTTP gateway use it to submit the task without i
 
 Types are described by *shapes* (see `taskq/typed/`). A shape converts values of one annotation to
 JSON data, and provides their JSON Schema.
+
+A task's *unique key* detects duplicate submits, and can be computed from its arguments. The
+definition contains what other programs need to compute the same key.
 """
 
 from __future__ import annotations
@@ -53,8 +56,10 @@ from taskq.warning import warn_caller
 
 _log = logging.getLogger("taskq.worker")
 
+# The maximum characters in a docstring's summary, and also in the JSON of a default value.
 SUMMARY_LENGTH_MAX = 200
-# The search for the signals and values of one task stops after this many objects.
+# A task's code is searched for the `Signal` and `Value` objects that it uses. The search stops
+# after this many objects.
 _REACHED_COUNT_MAX = 500
 # A default value of these types is assumed not to be a password.
 _HARMLESS = (int, float, type(None), dict, Enum, date, time, timedelta, UUID)
@@ -64,8 +69,8 @@ _VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 def publication(tasks: list[Task[..., Any]], release: DeclareRelease) -> PublishFunctions:
     """Returns the command that publishes these tasks. `release` identifies the app's version.
 
-    A task that cannot be described is left out with a warning, because the worker must still run
-    it.
+    A task that cannot be described is left out with a warning. An error would keep the worker from
+    starting, although the worker can run the task.
     """
     functions: list[Function] = []
     size = 0
@@ -106,7 +111,7 @@ def send_publication(client: Client, command: PublishFunctions) -> None:
 def _definition_text(task: Task[..., Any]) -> bytes:
     """Returns a task's encoded definition, or raises ValueError if it is too large.
 
-    To make it fit, the schemas of classes are dropped first. They matter less than the options.
+    If the definition exceeds the limit, it is tried again without the schemas of classes ("$defs").
     """
     definition = definition_of(task)
     text = JSON.encode(definition)
@@ -130,6 +135,7 @@ def definition_of(task: Task[..., Any]) -> dict[str, Any]:
     is_secret = bool(options.get("hide_args") or arguments.encryption)
     parameters = call.parameters
     if task.rules.types.signature is None:
+        # The signature is unknown, so describe the function as `f(*args)`.
         parameters = [(Parameter("args", Parameter.VAR_POSITIONAL), UNTYPED)]
     described = []
     for parameter, shape in parameters:
@@ -177,7 +183,8 @@ def _describe_parameter(
         "key_form": shape.key_form(),
     }
     if is_raw or task._arguments.codec is not JSON:
-        # The schema describes JSON. Note whether the task's codec represents the value differently.
+        # The schema describes JSON, but the task's codec may represent the value differently.
+        # "whole" means that the argument is bytes. "inside" means that some part of it differs.
         own_definitions = Definitions()
         shape.schema(own_definitions)
         if own_definitions.depends_on_codec:
@@ -205,7 +212,8 @@ def _describe_default(
         data = default
         if not is_scalar(default) or shape.converts:
             data = shape.write(default)
-        # A list is published if its type has a form in which it can appear in a unique key.
+        # `key_form()` is empty if other programs cannot reproduce the value in a unique key. They
+        # would then have no use for a default that is a list.
         is_list_for_keys = type(data) is list and shape.key_form()
         is_simple = is_scalar(data) or data in ([], {}) or is_list_for_keys
         is_public = not _may_be_secret(task, parameter)
@@ -219,15 +227,18 @@ def _describe_default(
 def _may_be_secret(task: Task[..., Any], parameter: Parameter) -> bool:
     """Returns whether a parameter's default might be a secret.
 
-    Text that does not appear in the function's source file may be a password from the environment.
-    It does not count as secret if the task's unique key, lane or tags name the parameter.
+    A default that does not appear in the function's source file may be a password from the
+    environment. But if the task's unique key, lane or tags name the parameter, they reveal its
+    value anyway, so it does not count as secret.
     """
     code = getattr(innermost(task.function), "__code__", None)
     source = "".join(linecache.getlines(code.co_filename)) if code else ""
     for option in MADE_OF_ARGUMENTS:
         names = task._settings.names_in(option, task._arguments)
-        if names is None:  # The option uses all arguments.
-            if not source:  # Without the source file, there is nothing to compare with.
+        if names is None:
+            # The unique key uses all arguments, so it needs this default. If the source file is
+            # unavailable, every text would look secret. Treat the default as public instead.
+            if not source:
                 return False
         elif parameter.name in names:
             return False
@@ -253,7 +264,7 @@ def _signals_and_values(task: Task[..., Any], definitions: Definitions) -> dict[
     for declaration in _reached_from(innermost(task.function)):
         if issubclass(type(declaration), Value):
             add("values", declaration.name, declaration._type)
-        elif task.rules.workflow is not None:
+        elif task.rules.workflow is not None:  # Only workflows can receive signals.
             add("signals", declaration.name, declaration._value)
             add("answers", declaration.name, declaration._answer)
     return schemas
@@ -295,7 +306,7 @@ def _named_by(function: FunctionType) -> list[Any]:
             found.append(cell.cell_contents)
     searched_ids: set[int] = set()
     # Follow attributes of modules and classes, as in `shop.signals.approved` or `approvals.ask()`.
-    for referent in found:
+    for referent in found:  # The list grows during the loop.
         owner = referent if issubclass(type(referent), ModuleType | type) else type(referent)
         if id(owner) not in searched_ids:
             searched_ids.add(id(owner))

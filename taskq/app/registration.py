@@ -5,9 +5,9 @@ For a task, the outcome depends on the second definition:
 - An identical definition silently replaces the first.
 - New code from a module reload or a notebook cell silently replaces the first.
 - A function with a different qualified name raises ValueError.
-- The same code bound to different data, such as one method of two objects, raises ValueError if
-  both are registered during import. Otherwise, submitting the first task would run the second
-  task's function.
+- The same code with different data raises ValueError, if both are registered during import. An
+  example is `english.greet` followed by `french.greet`, one method of two objects. Without the
+  error, submitting the first task would run `french.greet`.
 - Anything else, such as different options, replaces the first with a warning.
 
 Python creates a new code object each time it executes a module. Comparing these code objects
@@ -48,10 +48,13 @@ class Registration:
 
         Returns whether a warning was logged. Raises ValueError if the two definitions conflict.
         """
+        # `is_same`: the functions are interchangeable. `is_alike`: their data does not differ.
         is_same, is_alike = self._compare_functions(previous)
+        # A rerun executes the same module again. An edit is a rerun that recompiles the function.
         is_rerun = self._is_rerun_of(previous)
         is_redefinition = self._is_edit_of(previous) or (is_same and is_rerun)
         is_other_function = not is_redefinition and self._place != previous._place
+        # Detect the same code with different data, as in `english.greet` and `french.greet`.
         are_both_imported = self._is_at_import and previous._is_at_import and not is_rerun
         has_other_data = self._code is previous._code and not is_alike
         if is_other_function or (are_both_imported and has_other_data):
@@ -84,11 +87,12 @@ class Registration:
         is_same = _are_same(self._function, previous._function)
         is_alike = is_same
         if inspect.ismethod(self._function) and not self._is_rerun_of(previous):
-            # Require the very same object, because equal objects may be configured differently
-            # later.
+            # Bound methods are `==` only if they belong to the very same object. Require that,
+            # because two objects that are equal now may be configured differently later.
             is_same = self._function == previous._function
             owner = self._function.__self__
             previous_owner = getattr(previous._function, "__self__", None)
+            # Two different instances still count as alike if their contents are equal.
             if not is_alike and not isinstance(owner, type):
                 is_alike = is_equal(owner, previous_owner)
         elif not is_alike:
@@ -104,8 +108,9 @@ class Registration:
         if self._is_edit_of(previous):
             return True
         if not inspect.isfunction(self._function) or self._place != previous._place:
-            # Notebook cells run as `__main__`. They do not count as reloads here, because two cells
-            # may deliberately register the same method of two different objects.
+            # The name does not show that this is the same hook. So it replaces `previous` only if a
+            # reloaded module registers the same code again. Notebook cells (`__main__`) are
+            # excluded, because two cells may deliberately register one method of two objects.
             is_reload = self._module != "__main__" and self._is_rerun_of(previous)
             return is_reload and self._code == previous._code
         if not _are_same(self._function, previous._function):
@@ -122,10 +127,11 @@ class Registration:
         if self._module != previous._module or code is previous_code:
             return False
         if code.co_filename != previous_code.co_filename:
-            # Each notebook cell has its own file name. Outside `__main__`, these are two different
-            # files that were loaded under one module name.
+            # In `__main__`, a new file name means a new notebook cell, which counts as a rerun.
+            # Elsewhere, it means that an unrelated file was loaded under the same module name.
             return self._module == "__main__"
-        # IPython compiles each statement separately. A later statement of a cell is not a rerun.
+        # IPython compiles each statement of a cell separately. So code that begins below the last
+        # line of the previous code is just a later statement, and not a rerun.
         return min(_lines(code)) <= max(_lines(previous_code))
 
     def _is_edit_of(self, previous: Registration) -> bool:
@@ -208,9 +214,9 @@ def _lines(code: CodeType) -> list[int]:
 def _running_module() -> tuple[str, CodeType | None, bool]:
     """Finds the innermost module whose top-level code is executing.
 
-    Returns the module's name, its code, and whether the registration happens at import time. In the
-    main program, only top-level statements count as import time. Code in its functions, such as
-    test fixtures, does not.
+    Returns the module's name, its code, and whether the registration happens at import time. In an
+    imported module, that is always true. In the main program, it is true only for a top-level
+    statement, and not for code inside a function such as a test fixture.
     """
     frame: FrameType | None = sys._getframe(1)
     is_top_level = True
@@ -220,7 +226,7 @@ def _running_module() -> tuple[str, CodeType | None, bool]:
             is_at_import = is_top_level or not module.endswith("__main__")
             return module, frame.f_code, is_at_import
         if is_top_level and not module.startswith("taskq."):
-            is_top_level = False
+            is_top_level = False  # The call has passed through one of the user's functions.
         frame = frame.f_back
     return "", None, False
 

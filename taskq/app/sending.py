@@ -8,7 +8,8 @@ A *signal* is a message to a workflow. An *ask* is a signal whose sender waits f
 - An *API key* determines which requests a client may send.
 
 An ordinary program sends a signal *as a producer*. A workflow can also send under its *lease*,
-which proves that a worker is running the workflow.
+which proves that a worker is running the workflow. A workflow that is called *directly*, as a plain
+function, runs without a cluster and has no lease.
 """
 
 from __future__ import annotations
@@ -132,8 +133,8 @@ class Addressee:
 class SignalSpec:
     """A signal that is ready to be sent.
 
-    `value` is the serialized value, and `key` is the signal key. `start` is a workflow to submit if
-    no task holds its unique key.
+    `value` is the serialized value, and `key` is the signal key. `start` is the spec of the
+    receiving workflow, if the cluster should start that workflow in case it does not exist.
     """
 
     def __init__(
@@ -169,7 +170,8 @@ class SignalSpec:
     def blocking(self, ask: Timer | None = None) -> bool:
         """Sends the signal. Returns False if the cluster already had it.
 
-        If a workflow expects an answer, `ask` is the timer step in which the cluster stores it.
+        `ask` is set if the sender is a workflow that expects an answer. It is the timer for the
+        timeout. The cluster stores the answer as that timer's result.
         """
         with oversize_as_value_error():
             return finish(self._send(self.addressee.blocking_core("send_async"), ask))
@@ -191,6 +193,8 @@ class SignalSpec:
         try:
             return await wait_for_answer(client, ReadAnswer(sent.task_id, self.name, key), limit)
         except (TimeoutError, OutcomeUnknown) as error:
+            # OutcomeUnknown has a cause if the cluster became unreachable. A further request would
+            # then be pointless. Without a cause, it means that the receiver has failed.
             is_cluster_lost = isinstance(error, OutcomeUnknown) and error.__cause__ is not None
             if self.key is None and not is_cluster_lost:
                 await self._keep_key(client, command, error)
@@ -226,6 +230,7 @@ class SignalSpec:
             run = step.run
         if step is not None and ask is not None and has_ask_timed_out(step.run, step.name, ask):
             return False  # The ask has timed out before the cluster accepted it.
+        # A workflow's ask always needs the lease, because it adds a timer to that workflow.
         if run is not None and ask is not None:
             return await self._send_by_lease(client, run, key, ask)
         is_denied = False
@@ -243,6 +248,7 @@ class SignalSpec:
         try:
             is_new = await self._send_as_producer(client, key)
             if is_denied:
+                # Only the lease was denied to this API key, so do not try the lease next time.
                 _producer_only_channels.add(client.channel)
             return is_new
         except RequestRefused as error:
@@ -254,7 +260,7 @@ class SignalSpec:
     async def _send_as_producer(self, client: AsyncClient, key: str) -> bool:
         if self.start is not None:
             reply = await self._deliver(client, Deliver(self.name, key, self.sealed()))
-            return not reply.known
+            return not reply.known  # `known` means that the signal was a duplicate.
         if isinstance(self.to, UUID):
             receiver_id = self.to
         else:
@@ -270,7 +276,7 @@ class SignalSpec:
         lease = (run.state.task_id, run.context.token)
         # A plain signal uses older commands, so it also works on older clusters (feature level 3).
         is_plain = self.start is None and ask is None
-        receiver_id = b""
+        receiver_id = b""  # It stays empty if `_deliver` addresses the receiver by its unique key.
         if isinstance(self.to, UUID):
             receiver_id = self.to.bytes
         elif is_plain:
@@ -295,12 +301,14 @@ class SignalSpec:
                 command = command._replace(queue=queue, unique=unique)
             reply = await client.call(command, seconds)
             return reply
+        # `sending` traces the submit. `sent.commands` has the command with trace headers added.
         with sending([self.start.command()], client.channel.name) as sent:
             start = NewTask(*sent.commands[0])
             step = running_step()
             if step is not None and is_sent_again(step.name):
-                # This retries a refused send, so ask to exceed the queue's size limit. The cluster
-                # allows that only if the sending workflow holds a concurrency slot while it waits.
+                # An earlier attempt was refused, perhaps because the receiver's queue is full. The
+                # waiting sender may itself keep that queue from draining, by holding a concurrency
+                # slot. Ask to exceed the queue's cap, which the cluster allows only such a sender.
                 start = past_caps(start)
             reply = await client.call(command._replace(start=start), seconds)
         return reply

@@ -118,6 +118,7 @@ class Signal(Generic[Sent, Reply]):
 
     def __getstate__(self) -> dict[str, Any]:
         """Returns the state for pickling, in the layout that version 0.3.0 used."""
+        # That layout has the annotation in `_type`. `__setstate__` rebuilds `_value` from it.
         return {**vars(self), "_value": None, "_type": self._value.annotation, "_made": None}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
@@ -159,6 +160,7 @@ class Signal(Generic[Sent, Reply]):
         run = blocking_run("wait")
         children = named(run, handles) if handles else {}
         kind, value = wait(run, self._choice(run, children, timeout, name))
+        # For a signal, `value` is `(step, decoded_value)`. For a child, it is the step's name.
         if kind == SIGNAL:
             return self._received(run, *value)
         return children[value]
@@ -174,6 +176,8 @@ class Signal(Generic[Sent, Reply]):
         self, *handles: Any, timeout: Timeout = None, name: str | None = None
     ) -> Any:
         """The async version of `wait`."""
+        # The conductor schedules the coroutines of an async workflow. If the run has halted, for
+        # example to be suspended, this coroutine must not continue.
         conductor = conductor_of("wait_async")
         await conductor.stop_if_halted()
         children = named(conductor.run, handles)
@@ -439,12 +443,14 @@ class _Ask:
         timeout = self._timeout
         if run.is_direct:
             raise RuntimeError("a direct call cannot wait for an answer; submit the workflow")
-        timeout_ms = DURATION_MS_MAX
+        timeout_ms = DURATION_MS_MAX  # The timer is needed even without a timeout, for the answer.
         if timeout is not None:
             timeout_ms = max(duration_ms(timeout, "timeout"), 1)
         base_name = _step_name(ask_step_prefix(signal.name), to, signal.key)
+        # Repeated asks get a numbered suffix, such as " #2".
         name = _shortened(run.mailbox.numbered(base_name, " #"))
         signal.key = signal.key or self._stored_key(run, base_name, name)
+        # `note_of` derives the name of an auxiliary step from the name of the send step.
         timer = Timer(note_of(name, "answer"), timeout_ms)
         return name, timer, AnswerWait(run, timer.name, signal.name, has_timeout=bool(timeout))
 
@@ -452,9 +458,12 @@ class _Ask:
         """Returns a random signal key, which is stored so that it survives even a redrive.
 
         Asks with the same `base_name` are numbered in the order in which they are made. If that
-        order changed between runs, they would get each other's answers. To detect this, the key is
-        stored with a checksum of the value. A value may change between runs. But if its old
-        checksum then reappears in a later ask, the order has changed, and the workflow fails.
+        order changed between runs, the asks would get each other's answers. To detect this, each
+        key is stored with a checksum of the signal's value.
+
+        For example, the first run asks with the values A and B. A later run may ask with C and B,
+        because a value is allowed to change. But if it asks with B and A, the value A has moved to
+        a later ask, and the workflow fails.
         """
         checksum = f"{crc32(self.signal.value):08x}"
         # The stored checksums of the asks whose value has changed in this run.
@@ -462,6 +471,7 @@ class _Ask:
         if (base_name, checksum) in displaced:
             advice = "Make them in the same order in each run, or give each a key"
             raise run.fail(NoRetry(f"The asks {base_name!r} have changed their order. {advice}."))
+        # Only the first run calls the lambda. Later runs get the stored text.
         stored = constant(
             run,
             note_of(name, "key"),
@@ -478,11 +488,12 @@ class _Ask:
         """Returns the answer in the finished `timer` step, or raises TimeoutError or NotAnswered.
 
         If the error makes the workflow fail, a redrive asks again with the same key. If the
-        receiver is a failed child of the workflow, it is redriven too.
+        receiver is a failed child of the workflow, that child is redriven too.
         """
         signal_name = self.signal.name
         steps_to_redo = [step_of_send(run, name), timer.name]
-        # The timer's `child_id` is the receiver's id. It is None if the timer has simply expired.
+        # The cluster reuses the timer's fields `child_id` and `child_name` to identify the receiver
+        # and the signal. `child_id` is None if the timer has simply expired.
         if timer.child_id is None:
             raise run.final(
                 TimeoutError(f'the answer to "{signal_name}" has timed out'), steps_to_redo
@@ -494,6 +505,7 @@ class _Ask:
                     steps_to_redo.append(step.name)
             raise run.final(not_answered(timer.child_id, signal_name, timer.error), steps_to_redo)
         schema = self._type.schema._replace(encryption=self.signal.addressee.encryption)
+        # Decrypting the answer requires the name under which the receiver stores the signal.
         answer = timer._replace(name=signal_name + SEPARATOR + timer.child_name)
         return signal_value(run, timer.name, answer, schema)
 
@@ -522,7 +534,8 @@ class DeclaredType:
         try:
             if not schema.shape.converts:
                 return schema.write(value, is_exact=False)
-            # In a workflow, validation must not depend on the time, because the code is replayed.
+            # A workflow repeats this call in later runs. There, skip checks such as "the date must
+            # be in the future", which could pass now and fail then.
             reading = Reading(checks_time=current_workflow.get(None) is None)
             return reading(partial(schema.write, value, is_exact=False))
         except Mismatch as error:
@@ -544,6 +557,7 @@ class DeclaredType:
         """Converts JSON to a value. Raises TypeError if it does not match the type."""
         try:
             reading = Reading(checks_time=False)
+            # The last two arguments are a cache key and a cache, which are not needed here.
             return reading(self.schema.read, packed, None, {})
         except (Mismatch, ValueError) as error:
             raise TypeError(f"{self._title}{problem_of(error)}") from None

@@ -46,12 +46,13 @@ class SourceTree:
             parts = real_name(name).split(".")
             if file and parts[0] != "taskq":
                 path = Path(os.path.abspath(file))
-                # Go up one folder for each part of the module's dotted name.
+                # Find the folder on the import path. For `shop.tasks`, it is two levels above
+                # `shop/tasks.py`, or three levels above `shop/tasks/__init__.py`.
                 depth = len(parts)
                 if path.stem == "__init__":
                     depth += 1
                 depth = min(depth, len(path.parents))
-                root = str(path.parents[depth - 1])
+                root = str(path.parents[depth - 1])  # `parents[0]` is one level up.
                 self._roots.setdefault(root, set()).add(parts[0])
         # Leave out the standard library.
         self._roots.pop(os.path.dirname(os.__file__), None)
@@ -80,6 +81,7 @@ class SourceTree:
                 if not is_own and root.endswith(_INSTALL_FOLDERS):
                     continue
                 if os.path.isfile(path):
+                    # `name in packages` matches a main script that has no suffix.
                     if name.endswith(_SUFFIXES) or name in packages:
                         yield root, path
                 elif is_own or os.path.isfile(os.path.join(path, "__init__.py")):
@@ -115,8 +117,8 @@ class SourceTree:
     def written_wall_ms(self) -> int:
         """Returns the time of the last change to the imported code, in Unix milliseconds.
 
-        All imported files of the modules' packages count, even files without schedules. The last
-        change may have been the removal of a file's only schedule.
+        All imported files of the modules' packages count. That includes files without schedules,
+        because the latest change may have removed a file's only schedule.
         """
         packages = {name.partition(".")[0] for name in self._modules} - {"taskq"}
         latest_ms = 0

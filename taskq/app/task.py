@@ -8,7 +8,8 @@
 therefore have a parameter that is named like an option, such as `delay`.
 
 Each submit first builds a *spec* (`TaskSpec`), which holds the serialized arguments and the
-options.
+options. A *graph* is a set of specs that use each other's results. In a graph, an argument can be a
+*placeholder* for such a result, which makes the spec an `OpenSpec`.
 """
 
 from __future__ import annotations
@@ -86,7 +87,8 @@ class Submission(Generic[P, Result]):
             step = self._step
         elif not (step is None or isinstance(step, str)):
             raise TypeError(f"{self._name}: step: must be a string, not {type(step).__name__}")
-        # Skip validation if only `step` was passed. Workflows repeat such calls in every replay.
+        # If only `step` was passed, `options` is now empty. Skipping the validation saves time in
+        # workflows, which repeat such calls whenever they resume.
         if options:
             settings = settings.changed(options, self._name)
             settings.check(self._name, self._arguments)
@@ -116,6 +118,7 @@ class Submission(Generic[P, Result]):
             from taskq.app.child_submit import submit_child
 
             return submit_child(pending)
+        # Pass the submit through the hooks. The innermost call is `self._send`.
         handle: Handle = around(self._app.hooks.around_submit, pending, self._send, self._hook_loop)
         return handle
 
@@ -155,6 +158,7 @@ class Submission(Generic[P, Result]):
         pending = PendingSubmit(self, args, kwargs)
         spec: TaskSpec = around(self._app.hooks.around_submit, pending, self._spec, client_loop)
         if current_workflow.get(None) is not None:
+            # A workflow uses the arguments to tell apart children that have the same name.
             set_call(spec, self._arguments.normalized(args, kwargs))
         return spec
 
@@ -164,6 +168,7 @@ class Submission(Generic[P, Result]):
         Unlike `spec`, it runs no submit hooks and carries no context variables. Raises TypeError
         for invalid arguments, as `submit` does.
         """
+        # With a random nonce, an encrypted schedule would appear to change each time it is built.
         return self.bare_spec(args, kwargs, nonce=FIXED_NONCE)
 
     def bare_spec(
@@ -184,18 +189,22 @@ class Submission(Generic[P, Result]):
             spec = self._settings.spec(self._name, payload, self._arguments.headers)
         except HasPlaceholders as error:
             spec = self._open_spec(error.body)
-        set_maker(spec, self)
+        set_maker(spec, self)  # Record which task has created the spec.
         if carried:
             spec.headers = {**carried, **(spec.headers or {})}
         if isinstance(spec, OpenSpec):
             if spec.keys is not None:
-                return spec  # The graph computes the keys and tags once the arguments are known.
+                # The unique key, lane or tags depend on arguments that are not known yet. The graph
+                # computes them later.
+                return spec
         elif self._arguments.encryption is not None:
             seal_spec(spec, self._arguments.encryption.first, nonce)
         if self._settings.has_keys:
             variables = self._app.hooks.carry.in_keys(spec.headers or {})
             keys = CallKeys(self._name, self._arguments, args, kwargs, variables)
             self._settings.add_keys(spec, keys)
+            # Unlike a fixed string, a computed unique key includes the context variables. That can
+            # be surprising, so warn about it unless the app has set `unique_ignores`.
             if variables and spec.unique and not isinstance(self._settings.unique, str):
                 self._app.hooks.carry.warn_of_keys(self._name, variables)
         if self._settings.tags:
@@ -227,7 +236,8 @@ class Submission(Generic[P, Result]):
     def _spec(self, pending: PendingSubmit) -> TaskSpec:
         """Builds the spec after the submit hooks have run, with the current context variables."""
         carry = self._app.hooks.carry
-        carried = carry.headers() if carry.by_header else None
+        has_variables = bool(carry.by_header)
+        carried = carry.headers() if has_variables else None
         return pending._submission.bare_spec(pending.args, pending.kwargs, carried)
 
     def _hook_loop(self) -> asyncio.AbstractEventLoop:

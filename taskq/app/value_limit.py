@@ -21,16 +21,21 @@ def value_size_max(context: TaskContext, size: int) -> int:
     """Returns the size limit for a value of the running task, in bytes of JSON.
 
     `size` is the size of the value to publish. If it exceeds the cached limit, the cluster is
-    queried for the current limit. So call this only for values larger than `TEXT_SIZE_MAX`.
+    queried for the current limit. To avoid needless queries, call this function only for values
+    larger than `TEXT_SIZE_MAX`.
     """
-    tasks = context.batch or [context]
+    tasks = context.batch or [context]  # One call of a function may process a batch of tasks.
     is_encrypted = any(state_of(task).key is not None for task in tasks)
     overhead = sealed.OVERHEAD if is_encrypted else 0
-    # The host connects the task to its worker, and caches the cluster's limits.
+    # The host connects the task to its worker, and caches the cluster's limits. Its `outlet`
+    # forwards values to the worker.
     host = state_of(tasks[0]).host
     if not isinstance(host, Host) or host.outlet is None or host.outlet.process != os.getpid():
-        # No values are sent from a direct call of a task, or from a forked process.
+        # The task was called as a plain function, or this is a forked process. The value will not
+        # be sent, so apply only the highest limit that any cluster could have.
         return NAMED_VALUE_SIZE_MAX - overhead
+    # `LARGE_VALUES` is the first feature level that allows more than `TEXT_SIZE_MAX`. If the cached
+    # level or limit would reject the value, refresh both, because they may be outdated.
     if host.level < LARGE_VALUES or size + overhead > host.result_size_max:
         reply = read_limits(host, tasks[0])
         if isinstance(reply, StaleToken | NotFound):

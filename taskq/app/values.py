@@ -55,6 +55,7 @@ class Value(Generic[Sent]):
     def __init__(self, name: str, type: object = Any) -> None:
         check_text(name, "name")
         self.name = name
+        # The text begins error messages, as in "value stage: it has 9,000,000 bytes, ...".
         self._type = DeclaredType(f"value {name}: it", type)
 
     def __repr__(self) -> str:
@@ -81,12 +82,12 @@ class Value(Generic[Sent]):
         if run is not None and run.is_halted:
             # Ignore calls from `finally` blocks that run because the workflow is being suspended.
             return
-        workflow = run
-        if workflow is None and step is not None:
-            workflow = step.run
+        enclosing_run = run  # The workflow's run in both cases, or None in a plain task.
+        if enclosing_run is None and step is not None:
+            enclosing_run = step.run
         try:
             data = self._type.packed(value)
-            if len(data) > TEXT_SIZE_MAX:
+            if len(data) > TEXT_SIZE_MAX:  # Smaller values are always allowed.
                 self._type.check_size(len(data), value_size_max(context, len(data)))
         except (TypeError, ValueError) as error:
             if run is not None:
@@ -95,10 +96,12 @@ class Value(Generic[Sent]):
         # A workflow repeats old calls of `set` when it is replayed. `order` is the call's position
         # in the workflow, so that a repeated call does not overwrite a newer value.
         order: list[int] = []
-        if workflow is not None and not workflow.is_direct:
+        # A direct run is a plain function call without a cluster, and is never replayed.
+        if enclosing_run is not None and not enclosing_run.is_direct:
             is_in_step = run is None
-            order = [*workflow.order, int(is_in_step)]
-        for output in outputs_of(context):
+            # At the same position, a call inside a step is newer than the code before that step.
+            order = [*enclosing_run.order, int(is_in_step)]
+        for output in outputs_of(context):  # A batch has one output for each of its tasks.
             output.set_value(self.name, data, order)
             # For a workflow's own code, the workflow engine sends the values later.
             if run is None or run.is_direct:
@@ -117,6 +120,8 @@ class Value(Generic[Sent]):
         DecryptionError.
         """
         watch = self.watch(of, queue=queue, app=app)
+        # `finish` runs the coroutine in this thread. If the client cannot block, the error message
+        # recommends "get_async".
         return finish(watch.read(watch.addressee.blocking_core("get_async")))
 
     async def get_async(
@@ -191,6 +196,7 @@ class ValueWatch(Generic[Sent]):
         """Waits for the next value. Raises StopAsyncIteration once the task has ended."""
         while self._page is None or self._page.state not in FINAL_STATES:
             query = await self._next_query(client)
+            # Time out if no time is left, but always read at least once.
             if self._page is not None and not self._limit.left:
                 task_id = UUID(bytes=query.task_id)
                 text = f"task {task_id} has not ended within {self._limit.seconds:g} s"

@@ -74,6 +74,7 @@ class Workflow(Task[P, R]):
         new_task = self.find_task(new)
         if new_task is None:
             return False
+        # If `old` no longer exists, the default makes the comparison below true.
         old_task = new_task._app._tasks.get(old, new_task)
         return inspect.unwrap(old_task) is inspect.unwrap(new_task)
 
