@@ -25,8 +25,8 @@ READ_SIZE = 256 * 1024
 # The bounds for the size of one part of a multipart upload.
 PART_SIZE_MIN = 8 * MIB
 PART_SIZE_MAX = 5 * 1024 * MIB
-# S3 allows at most 10,000 parts. The first `EQUAL_COUNT` parts have the same size, because some
-# servers do not accept parts of different sizes.
+# S3 allows at most 10,000 parts. A backup is expected to fit into `EQUAL_COUNT` parts of the same
+# size. Equal sizes are preferred, because some servers do not accept parts of different sizes.
 EQUAL_COUNT = 5_000
 # A backup that is much larger than expected needs further parts. Their size doubles after every
 # `DOUBLING_COUNT` parts.
@@ -116,11 +116,12 @@ class Bucket:
 def part_size(number: int, expected: int) -> int:
     """Returns the size of a part of an upload. Parts are numbered from 1.
 
-    `expected` is the size of the data on the node's disk. The data is compressed there, so the
-    parts are sized for a backup that is twice as large.
+    `expected` is the size of the cluster's data on disk, where it is compressed. A backup is not
+    compressed, so the parts are sized for twice that amount.
     """
     size = max(PART_SIZE_MIN, 2 * expected // EQUAL_COUNT)
     if number > EQUAL_COUNT:
+        # Parts 5,001 to 5,500 are doubled once, parts 5,501 to 6,000 twice, and so on.
         doublings = (number - EQUAL_COUNT - 1) // DOUBLING_COUNT + 1
         size <<= doublings
     return min(size, PART_SIZE_MAX)
@@ -137,8 +138,8 @@ class _Upload:
         self._key = key
         self._overwrite = overwrite
         self._expected_size = 0  # the backup's approximate size in bytes
-        # The part that is being filled. It is sent as a file object, so that the timeout applies to
-        # each block instead of the whole part.
+        # The part that is being filled. A file object is sent in small blocks, each with its own
+        # socket timeout. Plain bytes would have to be sent within a single timeout.
         self._part = io.BytesIO()
         # The last `END_SIZE` bytes written. In a finished backup, they contain its checksum.
         self._end = b""
@@ -170,14 +171,15 @@ class _Upload:
         try:
             self._complete()
         except (StoreError, FileExistsError):
-            # If a response was lost, the retry fails even though the first request succeeded.
+            # The upload may be complete nevertheless. If the response to a successful request is
+            # lost, the request is retried automatically, and that retry fails.
             if not self._is_stored():
                 raise
         self._committed = True
 
     def close(self) -> None:
         if not self._committed:
-            # If aborting fails, a later backup removes the abandoned upload.
+            # `hasty` makes one short attempt. If that fails, a later backup removes the upload.
             with contextlib.suppress(StoreError, OSError):
                 self._call("abort_multipart_upload", hasty=True)
 
@@ -215,8 +217,9 @@ class _Upload:
         except FileNotFoundError:
             return
         except StoreError as error:
-            # Access may be denied because the credentials are write-only. The codes 301 and 400
-            # suggest a wrong region, which the next request will report with a better message.
+            # Skip the check for two kinds of error. Access may be denied because the credentials
+            # are write-only. The codes 301 and 400 suggest a wrong region, which the next request
+            # will report with a better message.
             if error.code not in (*DENIED, "301", "400"):
                 raise
         else:
@@ -230,6 +233,7 @@ class _Upload:
                 "get_object", hasty=True, Key=self._key, Range=f"bytes=-{END_SIZE}"
             )
             with self._service.translated("get_object", self._key):
+                # The extra byte makes the comparison fail if the server has ignored `Range`.
                 return bool(response["Body"].read(END_SIZE + 1) == self._end)
         except (StoreError, OSError):
             return False
@@ -287,7 +291,7 @@ class _Download(io.RawIOBase):
         if end is None:
             response = self._service.call("get_object", Key=self._key)
         else:
-            span = f"{self._position}-{end - 1}"
+            span = f"{self._position}-{end - 1}"  # An HTTP range includes its last byte.
             response = self._service.call("get_object", Key=self._key, Range=f"bytes={span}")
         self._body = response["Body"]
         if "ContentLength" not in response:

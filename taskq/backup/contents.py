@@ -29,10 +29,11 @@ class Contents:
             pairs = unpack_pairs(chunk, self._last_key)
             for key, value in pairs:
                 self._account.take(key, value)
-                if key == keys.CLOCKS:  # This record also holds the version of the format.
+                # The format version is stored in the same record as the cluster's clocks.
+                if key == keys.CLOCKS:
                     self._check_format()
         except NotWhole:
-            raise
+            raise  # NotWhole is a ValueError, but must not be wrapped by the next clause.
         except (ValueError, LookupError, TypeError, AssertionError) as error:
             raise NotWhole(f"the content is not a readable state: {error}") from error
         self._last_key, _ = pairs[-1]

@@ -137,6 +137,7 @@ async def open_backup(
         for address in addresses:
             channel = Channel(url, timeout, "taskq backup", None, only=address)
             try:
+                # Give each node only a share of the timeout, so that all nodes can be tried.
                 await channel.send(Ping(), timeout / len(addresses))
                 begun = await channel.send(BeginBackup(required_index), TIMEOUT_SECS)
                 if is_node_id and begun.node_id != node:
@@ -147,6 +148,7 @@ async def open_backup(
                 return BackupSource(channel, begun, stale=stale)
             except BaseException as error:
                 await channel.close()
+                # Try the next node only if the error may be specific to this one.
                 if isinstance(error, PermissionDenied) or not isinstance(error, TaskqError):
                     raise
                 failure = error
@@ -166,6 +168,7 @@ def _addresses_to_try(status: ClusterStatus, node: str, target: ClusterUrl) -> l
             names = ", ".join(member.node_id for member in members)
             raise ValueError(f"the address of {node} is not known; the members are {names}")
         return [parse_address(address_by_id.get(node, node))]
+    # `OUTSIDE` has the roles of nodes that are not yet, or no longer, members.
     unsuitable_roles = (MemberRole.NON_VOTING, MemberRole.UNREACHABLE, *OUTSIDE)
     node_ids = [
         member.node_id

@@ -111,7 +111,7 @@ class NewFile:
             try:
                 # Unlike a rename, a hard link fails if the name is taken.
                 os.link(self._partial, self._path)
-                return
+                return  # `close` removes the temporary name.
             except OSError:
                 # Either the name is taken, or the file system does not support hard links.
                 if self._path.exists():

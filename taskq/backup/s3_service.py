@@ -24,10 +24,12 @@ CONNECT_SECS = 10
 # All pauses add up to 95 s, which is long enough for a server to restart.
 ATTEMPTS = 15
 PAUSE_SECS_MAX = 8
-# The timeout of clean-up requests. It is short because the user may be waiting after Ctrl-C.
+# The timeout of "hasty" requests, which clean up after a failure. It is short because the user may
+# be waiting after Ctrl-C.
 HASTY_SECS = 5
 # The error codes for a missing permission.
 DENIED = ("AccessDenied", "403")
+# The end of the error message for a response that does not follow the S3 protocol.
 NOT_S3 = "the answer is not that of an S3 server. Check AWS_ENDPOINT_URL"
 
 # The HTTP statuses and error codes that are worth a retry. 520 to 524 come from Cloudflare.
@@ -117,6 +119,7 @@ class Service:
             details = error.response.get("Error", {})
             code = str(details.get("Code") or error.response["ResponseMetadata"]["HTTPStatusCode"])
             if code == "NoSuchKey" and request in ("list_objects_v2", "list_multipart_uploads"):
+                # A listing names no key, so the server has mistaken the bucket's name for a key.
                 text = "AWS_ENDPOINT_URL must not contain the bucket"
                 raise StoreError(
                     f"{failed}: the server found no such bucket. {text}", "NoSuchBucket"
@@ -182,7 +185,8 @@ class Service:
     ) -> float | None:
         """Returns the seconds that botocore should wait before a retry, or None for no retry.
 
-        Botocore's own pauses are random, can be very short, and differ between its versions.
+        This replaces botocore's own pauses, which are random, can be very short, and differ between
+        its versions.
         """
         if attempts >= attempts_max:
             return None
@@ -199,7 +203,8 @@ def _transient_failure(response: Any, error: Exception | None) -> str:
     """Describes a failure that is worth a retry. Returns "" for any other outcome."""
     if error is not None:
         text, code = _describe_local_error(error)
-        # A server that stops during the TLS handshake causes an "EOF" error.
+        # `BROKEN` means a failed connection. A server that stops during the TLS handshake causes an
+        # SSL error instead, whose text contains "EOF".
         is_transient = code == BROKEN or "EOF" in str(error)
         return text if is_transient else ""
     http_response, parsed_body = response
@@ -219,7 +224,8 @@ def _describe_local_error(error: Exception) -> tuple[str, str]:
         return f"no credentials were found. Set {_CREDENTIALS}, or AWS_PROFILE", ""
     if isinstance(error, errors.ProfileNotFound):
         return f"{error}. Check AWS_PROFILE and AWS_CONFIG_FILE", ""
-    if "header value" in str(error):  # The original message would reveal the credentials.
+    if "header value" in str(error):
+        # Python's "Invalid header value" error quotes the header, which contains the credentials.
         return "the credentials contain a line end or another invalid character", ""
     # Shorten each URL to its scheme and host, and put the message on one line.
     text = re.sub(r'(https?://[^/"\s]+)[^"\s]*', r"\1", str(error))
