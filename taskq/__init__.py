@@ -37,7 +37,8 @@ else:
     __getattr__ = _loading.find_attribute
     __dir__ = _loading.list_attributes
 
-# Pickles refer to `chain` and `group` by their module path in version 0.3.0. Keep it importable.
+# Pickles from version 0.3.0 look for the functions `chain` and `group` in the two modules below.
+# This package exports both functions, so it can stand in for those modules.
 _sys.modules["taskq.workflows.graphs"] = _sys.modules[__name__]
 _sys.modules["taskq.workflows.graphs.building"] = _sys.modules[__name__]
 

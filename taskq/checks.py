@@ -51,24 +51,27 @@ def check_tasks(command: Any, new_id: Callable[[], bytes], why_not_notify: WhyNo
     One invalid URL causes a whole `Enqueue` to be refused. If a workflow's child task has an
     invalid URL, only that child's step fails, so the reason is stored in the `Child` record.
     """
-    shape = type(command)
-    if shape is SubmitTask:
+    command_type = type(command)
+    if command_type is SubmitTask:
         return command._replace(id=new_id()) if command.id is None else command
-    if shape is Deliver or shape is DeliverFromRun:
-        # A signal can carry a task in `start`, which starts the receiving workflow.
+    if command_type is Deliver or command_type is DeliverFromRun:
+        # These commands send a signal. `start` is an optional task that starts the receiver.
         if not command.start:
             return command
+        # The recursive call fills in the id of `command.start` in place.
         checked = check_tasks(Enqueue([command.start]), new_id, why_not_notify)
         return checked if type(checked) is Refusal else command
-    if shape is Enqueue:
+    if command_type is Enqueue:
         for fields in command.tasks:
             if refusal := _refused_webhook(terms_in(fields), why_not_notify):
                 return refusal
-    if shape is SubmitTasks or shape is Enqueue:
+    if command_type is SubmitTasks or command_type is Enqueue:
         for fields in command.tasks:
             if fields[_ID] is None:
                 fields[_ID] = new_id()
-    elif shape is PutSteps or shape is Wait:
+    elif command_type is PutSteps or command_type is Wait:
+        # A workflow submits its child tasks with these commands. Each child is a list of the fields
+        # of `Child`: [name, task, invalid, denied].
         for child in command.children:
             fields = child[1]  # `Child.task`
             if fields[_ID] is None:
@@ -76,7 +79,8 @@ def check_tasks(command: Any, new_id: Callable[[], bytes], why_not_notify: WhyNo
             if terms := terms_in(fields):
                 refusal = _refused_webhook(terms, why_not_notify)
                 reason = refusal.message if refusal else ""
-                child[2:] = (reason, "")  # Sets `Child.invalid`, and clears `Child.denied`.
+                # `invalid` and `denied` are error texts that only the node may set.
+                child[2:] = (reason, "")
     return command
 
 

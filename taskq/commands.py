@@ -8,6 +8,9 @@ omitted. In the descriptions of fields, "nil" is msgpack's name for None.
 endpoint (see `registry.py`). Codes are never reused. The handlers of commands and queries are in
 `taskq/machine`, and the server handles session messages itself.
 
+The `weight` of a command estimates its work, measured in tasks. `since` is the *feature level* (the
+version of the cluster's rules) that introduced a message.
+
 A worker *claims* a task, and then holds it under a *lease*, which a *token* identifies. A *run* is
 one execution of a task. A *dead* task has failed permanently. *Cluster time* is a monotonic clock
 that the leader advances.
@@ -119,7 +122,8 @@ KeepResult = Annotated[Flag, "false: the result is dropped at completion"]
 
 # --- sessions ------------------------------------------------------------------------------------
 
-# `Hello.client` begins with this prefix if a full node may close the connection to admit others.
+# A client marks a connection as expendable by starting `Hello.client` with this prefix. A node at
+# its connection limit may close such a connection to admit a new one.
 SPARE_PREFIX = "(spare) "
 
 
@@ -141,8 +145,8 @@ class Ping(NamedTuple):
 class Withdraw(NamedTuple):
     """Cancels a waiting request on this connection.
 
-    That request is refused with DEADLINE_EXCEEDED, unless its reply is already on the way. Version
-    0.2.0 does not support this message.
+    The cancelled request is refused with DEADLINE_EXCEEDED, unless its reply is already on the way.
+    Version 0.2.0 does not support `Withdraw`.
     """
 
     request_id: Annotated[Number, "id of a request with `wait_ms`"]
@@ -206,8 +210,9 @@ class SubmitTasks(NamedTuple):
 class ClaimTask(NamedTuple):
     """Takes the next ready tasks of the queues under a lease.
 
-    Repeating a `claim_number` returns the same tasks again, as far as their leases are still valid.
-    The cluster forgets claims whose numbers are below `lowest_unanswered`.
+    If a reply is lost, the worker repeats the claim with the same `claim_number`. It then gets the
+    same tasks, except for any whose leases have ended. The cluster remembers a claim for this
+    purpose until the worker sends a `lowest_unanswered` above the claim's number.
     """
 
     worker_id: WorkerId
@@ -264,9 +269,9 @@ class Ack(NamedTuple):
 class Nack(NamedTuple):
     """Releases a claimed task. The task keeps its place in the queue, and does not use up a retry.
 
-    Releases with `unknown_task` are counted. The tenth makes the task dead, with the reason
-    `UNKNOWN_TASK`. Each earlier one delays the task. The first delay is `delay_ms`, or 1 s if that
-    is 0. The delay then doubles each time, up to 64 s.
+    A worker sets `unknown_task` if it has no function for the task. The first such release delays
+    the task by `delay_ms`, or by 1 s if that is 0. Each further one doubles the delay, up to 64 s.
+    The tenth makes the task dead, with the reason `UNKNOWN_TASK`.
     """
 
     task_id: TaskId
@@ -292,7 +297,7 @@ class ExtendLease(NamedTuple):
     role=Role.WORKER,
     reply=HeartbeatReply,
     scope=By.WORKER,
-    # Extending a lease is cheap, because it only changes memory.
+    # Extending a lease only changes memory, so eight leases count as the work of one task.
     weight=lambda command: 1 + len(command.tokens) // 8,
 )
 class Heartbeat(NamedTuple):
@@ -418,7 +423,8 @@ class ExplainQueues(NamedTuple):
     stale: Stale = False
 
 
-# The most payload bytes that `DescribeTask` returns. Headers and attempts need the remaining space.
+# The most payload bytes that `DescribeTask` returns. The other half of the reply's frame is left
+# for the task's headers and its history of runs.
 DESCRIBED_SIZE_MAX = limits.FRAME_SIZE_MAX // 2
 
 
@@ -701,8 +707,9 @@ class EndBackup(NamedTuple):
 class UpgradeCluster(NamedTuple):
     """Raises the cluster's feature level, which enables the behaviour of a newer version.
 
-    This cannot be undone, and members of older versions stop. The request is refused while a member
-    is unreachable or does not support the level. Repeating it is harmless.
+    This cannot be undone. Afterwards, a node stops if its version does not support the new level.
+    The request is refused while a member is unreachable or does not support the level. Repeating
+    the request is harmless.
     """
 
     level: Annotated[int, Int(0, LEVEL_LIMIT), "the new level; 0: the highest possible"] = 0
@@ -760,7 +767,7 @@ class SkipTokens(NamedTuple):
 @message(
     0x68,
     Sort.INTERNAL,
-    weight=limits.ENTRY_WEIGHT,  # it needs an entry of its own
+    weight=limits.ENTRY_WEIGHT,  # This fills a log entry, so no other command shares the entry.
 )
 class RaiseLevel(NamedTuple):
     """Raises the cluster's feature level, once every member supports the new level.

@@ -26,7 +26,8 @@ def explain(shape: type, values: Any, path: str = "") -> str:
         return f"{path or shape.__name__}: must be an array, got {shown(values)}"
     count_min, count_max = counts_of(shape)
     if not count_min <= len(values) <= count_max:
-        # Released clients recognise an older node by this text; see `is_field_count_error`.
+        # Keep this wording. An older node reports this error for a request with newer fields, and
+        # clients detect that case with `is_field_count_error`.
         location = path or shape.__name__
         return f"{location}: expected {count_min}..{count_max} fields, got {len(values)}"
     for (name, kind), value in zip(kinds_of(shape).items(), values, strict=False):
@@ -50,6 +51,7 @@ def _explain_kind(kind: Kind, value: Any, path: str) -> str:
     if compile_kind(kind)(value):
         return ""
     if isinstance(kind, Maybe) and isinstance(kind.inner, (Record, ListOf)):
+        # None would have been valid, so the problem is in the record or list itself.
         kind = kind.inner
     if isinstance(kind, Record):
         return explain(kind.shape, value, path)

@@ -24,7 +24,8 @@ from typing import Any, NamedTuple, get_type_hints
 # The global namespace in which generated source is evaluated.
 Names = dict[str, Any]
 
-# The number of fields in a `SubmitTask` without options, and in a `TaskResult` without an error.
+# Trailing fields with default values can be omitted on the wire. This many fields remain of the two
+# most common messages: a `SubmitTask` without options, and a `TaskResult` without an error.
 SHORT_COUNT = 4
 
 
@@ -232,7 +233,8 @@ class ListOf(Kind):
 class Selection(ListOf):
     """An optional list, for which an empty list on the wire means "not specified".
 
-    In JSON, the field can simply be omitted, so an explicit `[]` is refused.
+    A JSON request expresses "not specified" by omitting the field. An explicit `[]` is refused
+    there, so that "no items" is not mistaken for "not specified".
     """
 
 
@@ -296,7 +298,7 @@ class Record(Kind):
 class JsonName(NamedTuple):
     """An annotation that sets a field's name in REST.
 
-    It is not needed if the REST name only lacks the unit suffix, such as `_ms`.
+    By default, the REST name is the field's name without its unit suffix, such as `_ms`.
     """
 
     name: str
@@ -336,7 +338,10 @@ def meaning_of(shape: type, name: str) -> str:
 
 
 def core_of(kind: Kind) -> Kind:
-    """Returns the kind that remains after unwrapping a `Maybe`, and then a plain `ListOf`."""
+    """Returns the innermost kind, such as `Id()` for `Maybe(ListOf(Id(), 10))`.
+
+    Subclasses of `ListOf` are not unwrapped.
+    """
     if isinstance(kind, Maybe):
         kind = kind.inner
     return kind.inner if type(kind) is ListOf else kind
@@ -394,6 +399,7 @@ def compile_make(shape: type) -> Callable[..., Any]:
     new = _bind(names, tuple.__new__)
     cls = _bind(names, shape)
     values = "".join(f"f_{name}, " for name in kinds_of(shape))
+    # For example: lambda f_stale=False: tuple.__new__(GetStats, (f_stale, )) if CHECKS else None
     source = f"lambda {parameters}: {new}({cls}, ({values})) if {checks} else None"
     return eval(source, names)  # type: ignore[no-any-return]  # noqa: S307
 
@@ -401,7 +407,8 @@ def compile_make(shape: type) -> Callable[..., Any]:
 def _parameters_and_checks(shape: type, names: Names) -> tuple[str, str]:
     """Returns the source of a parameter list for all fields, and of their combined check.
 
-    For example: `"f_stale=_0"` and `"(f_stale is _0 or type(f_stale) is bool)"`.
+    For a single field `stale: bool = False`, these are `"f_stale=_0"` and `"(f_stale is _0 or
+    type(f_stale) is bool)"`. Here `_0` is the variable in `names` that holds the default value.
     """
     defaults = shape._field_defaults  # type: ignore[attr-defined]
     parameters = []

@@ -19,6 +19,9 @@ The comments below use these terms:
 - A *lane* is one tenant of a queue, and a *limit* is a named bound on rate or concurrency.
 - A submit *joins* an existing task with the same unique key, instead of creating another task.
 - A *run* is one execution of a task. A workflow stores its progress as *steps*.
+- A *signal* is a message to a workflow. A workflow can *restart* itself to discard its steps.
+- A workflow *compensates* by undoing its work after a failure or a cancellation.
+- A *map* is a key-value store in the cluster.
 - A *dead* task has failed permanently, and a *redrive* makes it run again.
 - The *digest* is a checksum with which nodes verify that their states are equal.
 """
@@ -64,7 +67,7 @@ LEVEL_FIRST = 1
 LEVEL_LIMIT = 255
 
 # Each constant below names a change of behaviour. Its value is the level that introduced the
-# change. `sealed.RESTART_LEVEL` is defined separately, because workers also need it.
+# change. One more such constant is `RESTART_LEVEL` in `messages/sealed.py`.
 
 # The cluster's wall-clock time can be set back, and its jumps are recorded.
 WALL_GOES_BACK = 2
@@ -81,23 +84,24 @@ LATE_WRITES = 2
 # One record stores the expiry time for the ids of several removed tasks.
 IDS_FORGOTTEN_TOGETHER = 2
 
-# A submit joins only a task that will still do its work.
+# A submit joins an existing task only if that task will still do the requested work.
 JOIN_ONLY_LIVING = 3
-# A debounced submit replaces the waiting task's options, but inherits its delay and its limits.
+# A debounced submit replaces the options of the task that it joins, except for delay and limits.
 DEBOUNCE_TAKES_OVER = 3
 # A task is not retried if a later submit with the same unique key has replaced it.
 SUCCESSOR_REPLACES_RETRY = 3
-# The id of a submit that joined a task is remembered as long as the id of that task.
+# If a submit joins a task, the cluster remembers the submit's own id for as long as the task's id.
 JOINED_IDS_LAST = 3
-# Idempotency keys and schedules get task ids that no other tenant can take. A repeated submit is
-# compared with the original.
+# A task id that is derived from an idempotency key or a schedule cannot be taken by another tenant.
+# A request that repeats an idempotency key is compared with the original.
 KEYED_IDS = 3
 # An idle lane remembers the worker time that it has used, and new lanes do not all go first.
 FAIR_SHORT_LANES = 3
-# Capacity is reserved for tasks that others keep overtaking. The weights of lanes also apply to
-# tasks that wait for a full limit.
+# Capacity is reserved for tasks that others keep overtaking. Lanes that compete for an exhausted
+# limit share it according to their weights.
 RESERVATIONS = 3
-# Each webhook receiver has its own lane and bound. Deliveries do not use the capacity for tasks.
+# Each webhook receiver has its own lane, with a bounded number of deliveries. Deliveries do not
+# count against the capacity for ordinary tasks.
 RECEIVER_LANES = 3
 # A schedule that fires often cannot postpone its debounced task indefinitely.
 SCHEDULE_DEBOUNCE_BOUNDED = 3
@@ -105,17 +109,18 @@ SCHEDULE_DEBOUNCE_BOUNDED = 3
 PEP_440_VERSIONS = 3
 # A refused write to a map evicts no keys.
 REFUSED_WRITES_EVICT_NOTHING = 3
-# A script that claims through REST is alive while it holds a lease.
+# A script that claims tasks through REST counts as a live worker while it holds a task.
 SCRIPT_WORKERS = 3
-# If a task dies because no worker recognises it, the stored reason names its encryption key.
+# If no worker can run an encrypted task, the reason for the task's death names the encryption key.
 KEY_IN_REASON = 3
 # Tasks and run times are counted by task name.
 NAME_COUNTS = 3
 # Tasks can be searched in chronological order.
 TIMELINE = 3
-# The digest covers payloads, lease deadlines and cancellation requests, despite `LATE_WRITES`.
+# The digest covers payloads, lease deadlines and cancellation requests, even in records whose
+# writing is delayed (see `LATE_WRITES`).
 PARTS_IN_DIGEST = 3
-# The limits of workflows and of output are settings.
+# Operators can configure the bounds on workflows and on task output.
 WORKFLOW_SETTINGS = 3
 
 # Queues and lanes can cap their number of waiting tasks. Resumed workflows are not counted, and a
@@ -125,8 +130,8 @@ CAPS = 4
 DELAYED_BOUND = 4
 # All commands of a log entry share one budget for incidental clean-up of tasks and keys.
 SHARED_SPARE_WORK = 4
-# Lanes are charged less time for prefetched tasks. If a worker returns such a task unstarted, the
-# start no longer counts against rate limits.
+# Workers may prefetch tasks that have a lane or a limit. Such a task counts less against its lane's
+# share of worker time. If the worker returns it unstarted, it does not count against rate limits.
 CLAIMS_AHEAD = 4
 # A retried write to a map is recognised as a duplicate even if its TTL differs.
 REPEAT_IGNORES_TTL = 4
@@ -139,7 +144,7 @@ WORKFLOW_ANNOUNCED = 4
 UNDO_FIRST_RUN = 4
 # Storing a bookkeeping step (`StepKind.NOTE`) does not reset a task's failure counts.
 NOTES_ARE_NO_PROGRESS = 4
-# Storing a step's result clears the recorded start time of the workflow's previous wait.
+# A workflow records when it began to wait. Storing a step's result clears that time.
 RESULTS_END_WAITED = 4
 # A workflow waits if there is no capacity for its child tasks. Children that are cancelled
 # immediately need no capacity.
@@ -158,15 +163,17 @@ UNREAD_SIGNALS = 4
 OUTPUT_OUTLASTS_RESTART = 4
 # The size limits of a task's output exclude the overhead of encryption.
 OUTPUT_BY_CLEAR_SIZE = 4
-# Flow control recomputes after every entry which tasks it tracks, as a restarted node would.
+# After every log entry, a node recomputes which tasks it must track for lanes and limits. It thus
+# tracks the same tasks as a node that has just started.
 WATCH_AS_AFTER_START = 4
-# A workflow can close a signal or answer it, and a signal can start the workflow that receives it.
+# A workflow can answer a signal, or refuse further signals of a kind. A signal can start the
+# workflow that receives it.
 MAILBOX = 4
-# A step that its workflow has interrupted never runs again, so it keeps its output.
+# If a workflow interrupts a step, the step never runs again, so the step's output is kept.
 INTERRUPTED_OUTPUT = 4
 # Tasks have named values.
 VALUES = 4
-# A dead child cannot be redriven once a redrive of its parent has dropped its step.
+# A dead child task cannot be redriven if a redrive of its parent workflow has replaced it.
 REPLACED_CHILDREN = 4
 # Cancelling a dead workflow is remembered, and takes effect if the workflow is redriven.
 CANCEL_OF_DEAD = 4
@@ -191,13 +198,15 @@ FREE_TURN_NOTES = 5
 DECLARED_UNDOS = 5
 # Workflows may repeat step names. Such steps are stored with a hash of their arguments.
 REPEATED_NAMES = 5
-# A workflow that has filled the space for its steps gets a reserve for its compensation.
+# A workflow whose steps have reached their storage limit gets extra space in order to compensate.
 STEP_RESERVE = 5
 # A redrive also retries failed children whose errors the workflow has not yet received.
 SAFE_REDRIVES = 5
-# After a workflow restarts, the generated keys of its signals expire with the deduplication window.
+# A signal without an idempotency key gets a generated one. After the receiver restarts, such a key
+# is kept only for the deduplication window.
 GENERATED_KEYS_EXPIRE = 5
-# The unread signals of a completed workflow move to its successor gradually, as they are read.
+# The unread signals of a completed workflow pass to the next workflow with the same unique key.
+# They move gradually, as that workflow reads them.
 BACKLOG_STAYS = 5
 # A workflow waits if the receiver of its signal cannot take it yet.
 SENDS_WAIT = 5
@@ -211,7 +220,7 @@ ONE_SIZE_LIMIT = 5
 LARGE_BUDGETS = 5
 # Size limits that the leader's configuration omits default to `limits.CONTENT_SIZE_DEFAULT`.
 LARGE_DEFAULTS = 5
-# A claim returns at most one large task, so that its reply never occupies the leader for long.
+# A worker gets at most one large task per request, so that no reply occupies the leader for long.
 LARGE_TASK_ENDS_CLAIM = 5
 # The run of a busy workflow may wait briefly for its next signal, without being suspended.
 RUNS_LINGER = 5

@@ -5,7 +5,7 @@ configuration, and reach the state machine as replicated `Settings`.
 
 Names with `SIZE` are in bytes, or in characters for strings. Names with `MS` are in milliseconds. A
 worker *claims* tasks, and then holds each one under a *lease*, which a *token* identifies. A *lane*
-is one tenant of a queue.
+is one tenant of a queue. A *named limit* bounds the rate or concurrency of the tasks that name it.
 """
 
 from typing import Final
@@ -30,8 +30,9 @@ SMALL_SIZE_MAX: Final = MIB
 ENTRY_SIZE_MAX: Final = 4 * MIB
 # The maximum number of tasks in a batch request. A full batch is applied in about 10 ms.
 BATCH_COUNT_MAX: Final = 1_000
-# The maximum total weight of the commands in one log entry (see `registry.message`). Such an entry
-# is applied in a few milliseconds. A heavier command gets an entry of its own.
+# The maximum total weight of the commands in one log entry. A command's weight is roughly the
+# number of tasks that it acts on. A full entry is applied in a few milliseconds. A heavier command
+# gets an entry of its own.
 ENTRY_WEIGHT: Final = 512
 
 QUEUE_COUNT_MAX: Final = 10_000
@@ -41,8 +42,8 @@ HEADER_COUNT_MAX: Final = 32
 HEADER_SIZE_MAX: Final = 1 * KIB
 # If a task has this header, only the workers that claim the task can see its payload.
 HIDE_ARGS_HEADER: Final = "taskq-hide-args"
-# A claimed task that has a lane or named limits gets these headers, if they fit. They tell the
-# worker to start the task at once, because it counts as running from the start of its lease.
+# A task counts against its lane and its named limits from the moment it is claimed. Such a task is
+# delivered with these headers, if it has space for them, so that the worker starts it promptly.
 LANE_HEADER: Final = "taskq-lane"
 LIMITS_HEADER: Final = "taskq-limits"
 WORKER_NAME_SIZE_MAX: Final = 200
@@ -85,7 +86,8 @@ DEAD_WORKER_INTERVALS: Final = 2
 WAIT_MS_MAX: Final = 300_000
 CLAIM_QUEUE_COUNT_MAX: Final = 100
 CLAIM_COUNT_MAX: Final = 1_000
-# The maximum number of claim replies that one worker may leave unconfirmed.
+# The cluster remembers each claim until the worker confirms that the reply has arrived. This is the
+# maximum number of unconfirmed claims per worker.
 CLAIMS_REMEMBERED_MAX: Final = 1_000
 HEARTBEAT_TOKEN_COUNT_MAX: Final = 10_000
 # All leases of a worker must fit into one heartbeat, or some would expire. Each lease takes about
@@ -104,11 +106,12 @@ FAILURE_SCAN_MAX: Final = 1_000
 HISTORY_COUNT_MAX: Final = 1_440
 # The maximum number of queues in one `GetHistory` request.
 HISTORY_QUEUE_COUNT_MAX: Final = 10
-# The maximum number of items in `ExplainTasks` or `ExplainQueues`. It covers two displayed pages.
+# The maximum number of tasks or queues in one `ExplainTasks` or `ExplainQueues` request.
 EXPLAIN_COUNT_MAX: Final = 100
 # The number of deadlines or records that one `Advance`, `Retain` or purge command processes. This
 # bounds the work of one log entry.
 ADVANCE_LIMIT: Final = 1_000
+# The time limit of a request that does not specify one.
 DEADLINE_MS_DEFAULT: Final = 30_000
 # A client must send `Hello` within this time after connecting.
 HELLO_SECS: Final = 10
@@ -128,10 +131,12 @@ TAGS_PER_TASK_MAX: Final = 16
 LIMITS_PER_TASK_MAX: Final = 8
 CONCURRENCY_MAX: Final = 1_000_000
 RATE_MAX: Final = 1_000_000_000
+# The highest weight of a lane or queue, which sets its share of the workers' time.
 WEIGHT_MAX: Final = 1_000
+# The size of an explanatory text, such as the description of what a workflow waits for.
 NOTE_SIZE_MAX: Final = 500
-# The maximum number of flow control rules of each type: named limits, lane weights and blocks. A
-# node loads all rules into memory when it starts.
+# The maximum number of flow control rules of each type: named limits, lane weights, and blocks
+# (which keep tasks from starting). A node loads all rules into memory when it starts.
 RULE_COUNT_MAX: Final = 10_000
 # A line is a group of similar waiting tasks (`machine/flow/lines/`). Lines are also kept in memory.
 # Every lane that has tasks has at least one line.

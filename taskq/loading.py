@@ -15,8 +15,9 @@ from types import ModuleType
 
 from taskq.primitives.interrupts import keep_interrupts
 
-# The package `taskq`. A strong reference would keep all its modules alive until late in Python's
-# shutdown, where destroying a log handler prints an error under eventlet.
+# A weak reference to the package `taskq`. With a strong reference, taskq's modules would be
+# destroyed very late in Python's shutdown. Under eventlet, destroying their log handlers that late
+# prints an error.
 root_package: ModuleType = weakref.proxy(sys.modules["taskq"])
 
 
@@ -42,6 +43,7 @@ def load_all() -> None:
     """Loads all public names, including those of workers and workflows."""
     if "__all__" in vars(root_package):
         return  # Everything is loaded already.
+    # Python can swallow a Ctrl-C that arrives during an import. Prevent that.
     restore_hook = keep_interrupts()
     try:
         names = _export("taskq.public.core") + _export("taskq.public.deferred")

@@ -52,13 +52,13 @@ class Role(Enum):
 class By(Enum):
     """The rule that authorizes a message if the API key is restricted to certain queues.
 
-    `cluster/server/access/scope.py` applies it. QUEUE and TASK check each item of a batch.
+    `cluster/server/access/scope.py` applies the rule. For a batch, QUEUE and TASK check each item.
     """
 
     QUEUE = "queue"  # The key must cover the field `queue`. None selects all of the key's queues.
     QUEUES = "queues"  # The key must cover every name in the field `queues`.
     TASK = "task_id"  # The key must cover the queue of the task `task_id`.
-    WORKER = "worker_id"  # Always allowed. The node maps `worker_id` to an id in the key's scope.
+    WORKER = "worker_id"  # Always allowed. Each restriction has its own namespace of worker ids.
     ANSWER = "answer"  # Always allowed. The handler omits other queues from the reply.
     FEATURE = "feature"  # A function in `scope_rules` of the message's `Feature` decides.
     DENY = "deny"  # Never allowed. The message needs a key for all queues.
@@ -71,7 +71,7 @@ class Way(Enum):
     SUBMIT = "submit"  # Accepts either one task or a list of tasks.
     CLAIM = "claim"  # Claims tasks, also for a worker that has not registered.
     LEASE = "lease"  # The path parameter `claim` contains the task id and the lease token.
-    WRITE = "write"  # Like LEASE. Wraps the texts in a batch with a single write of task output.
+    WRITE = "write"  # Appends texts to a task's output. The path identifies the task as in LEASE.
     STREAM = "stream"  # Polls repeatedly, and responds with server-sent events.
     SIGNAL = "signal"  # Sends a signal to a workflow. With `wait`, it then continues like ANSWER.
     ANSWER = "answer"  # Returns a signal's answer, 202 if it is pending, or 409 if none will come.
@@ -91,7 +91,7 @@ class Route(NamedTuple):
 
     @property
     def path(self) -> str:
-        """The path as clients see it."""
+        """The path as clients see it, with `{key}` in place of `{key:any}`."""
         return self.pattern.replace(":any}", "}")
 
     @property
@@ -215,8 +215,8 @@ def message(
     - `listing`: marks a query that reads many records. A node answers only one such query per
       iteration of its event loop.
     - `since`: the feature level that the cluster must have reached (see `levels.py`). Set it for a
-      new command that enters the log. Also set it for a new query with a long list, because an
-      older node would close the connection on receiving it.
+      new command that enters the log. Also set it for a new query whose fields include a long list.
+      An older node closes the connection if a message that it does not know has a long list.
     - `field_count`: the number of fields at the message's release, if fields were added later.
     - `weight`: the maximum number of tasks, workflow steps or keys that the command acts on. Every
       command needs a weight, because the total weight of a log entry is limited.

@@ -7,7 +7,9 @@ declared next to that command.
 
 A worker *claims* a task, and then holds it under a *lease*, which a *token* identifies. A *run* is
 one execution of a task. A *dead* task has failed permanently. A *lane* is one tenant of a queue,
-and a *limit* is a named bound on rate or concurrency.
+and a *limit* is a named bound on rate or concurrency. A *workflow* is a task that can be suspended
+while it waits. *Cluster time* is a monotonic clock that the leader advances, and *wall time* is the
+cluster's Unix time. The *feature level* is the version of the rules that the cluster follows.
 """
 
 from __future__ import annotations
@@ -78,7 +80,7 @@ DurationMs = Annotated[int, Duration(0, DURATION_MS_MAX)]
 MaybeDuration = Annotated[int | None, Maybe(Duration(1, DURATION_MS_MAX))]
 Total = Annotated[int, Duration(0, U63)]  # a sum of durations, which may exceed `DURATION_MS_MAX`
 Difference = Annotated[int, Duration(-WALL_MS_MAX, WALL_MS_MAX)]  # between two wall times
-Minutes = Annotated[list[int], ListOf(Int(0, U63), HISTORY_COUNT_MAX)]
+Minutes = Annotated[list[int], ListOf(Int(0, U63), HISTORY_COUNT_MAX)]  # one value per minute
 Tokens = Annotated[list[int], ListOf(Int(0, U63), HEARTBEAT_TOKEN_COUNT_MAX)]
 Members = Annotated[list[list[str]], ListOf(NodeAddress(Text(300), 2, 2), 100)]
 Counts = Annotated[dict[str, int], MapOf(Text(40), Int(0, U63), 100)]
@@ -272,6 +274,7 @@ class Attempt(NamedTuple):
     release: Release = ""
 
 
+# A workflow can *shield* work from cancellation. A cancellation then waits until that work is done.
 Suspended = Annotated[Flag, "true: it is a scheduled workflow that waits for a result"]
 CancelNote = Annotated[
     Words, "describes the shielded work that defers a workflow's cancellation; empty in listings"
@@ -308,12 +311,14 @@ class TaskView(NamedTuple):
     progress_of: ProgressOf = None
     unread_signals: UnreadSignals = 0
     cancel_note: CancelNote = ""
+    # An *undo* is a task that reverses a workflow's work after a failure or a cancellation.
     undos: Annotated[
         list[str],
         ListOf(Text(ERROR_SIZE_MAX), 10),
         "names of the tasks that a workflow has declared as undos and that are pending, or were"
         " dropped by force; at most 10, and empty in listings",
     ] = []
+    # To *redrive* a dead workflow is to resume it. A redrive can go back to an earlier step.
     redrive_from: Annotated[
         Words, "the step to redrive it from, if a plain redrive is of no use; empty in listings"
     ] = ""
@@ -346,7 +351,7 @@ class WaitCode(StrEnum):
     KEY_HELD = "key_held"  # An earlier task with the same unique key has not ended.
     STEPS_FULL = "steps_full"  # A new workflow waits, because others exceed `steps_max_bytes`.
     SUSPENDED = "suspended"  # A workflow waits for child tasks, a signal or a timer.
-    RESERVED = "reserved"  # The remaining capacity is reserved for a task that was overtaken.
+    RESERVED = "reserved"  # The free capacity is reserved for another task, which kept losing out.
 
 
 # The maximum number of ids in `Cause.tasks_ahead`.
@@ -377,11 +382,14 @@ class Cause(NamedTuple):
     unknown_releases: Annotated[Count, "releases by workers that do not know its name"] = 0
     error: Annotated[Words, "last line of the error that caused the retry"] = ""
     held_by: Annotated[Words, "the lane, limit, block or task that holds it back"] = ""
+    # Depending on `code`, this counts the running tasks of a lane or limit, the tasks that it has
+    # started in the current rate period, or a workflow's unfinished child tasks.
     used: Annotated[Count, "runs of that lane or limit, starts in its period, or open children"] = 0
     allowed: Annotated[Count, "the maximum for `used`"] = 0
     period_ms: Annotated[DurationMs, "the period of that lane's or limit's rate"] = 0
     note: Annotated[Words, "the reason for a block or closed limit; what a workflow waits for"] = ""
     deadlock: Annotated[Flag, "true: a run that waits for this task also holds it back"] = False
+    # A task with the option `until_end` occupies its lane or limit even between its runs.
     tasks_ahead: Annotated[
         list[str],
         ListOf(Text(36), TASKS_AHEAD_MAX),
@@ -537,7 +545,8 @@ class WorkerPage(NamedTuple):
     after: Cursor
 
 
-# A node always sends false. A client or gateway sets this flag if it had to repeat the request.
+# If a reply is lost and the request is repeated, the second reply does not count the work of the
+# first attempt. The client or gateway then sets this flag. A node always sends false.
 Repeated = Annotated[Flag, "true: the request was retried, so the counts may be too low"]
 
 
@@ -635,8 +644,10 @@ class HistorySeries(NamedTuple):
 
 
 class History(NamedTuple):
-    """The activity that the answering node recorded, with one series for each queue of the request.
-    Steps may be missing if the node was down or catching up."""
+    """The activity that the answering node recorded, with one series for each requested queue.
+
+    Time steps may be missing if the node was down or catching up.
+    """
 
     step_ms: Annotated[DurationMs, "length of a step: a minute"]
     times: Annotated[list[int], ListOf(Time(0, WALL_MS_MAX), HISTORY_COUNT_MAX), "end of each step"]
