@@ -108,7 +108,7 @@ def is_worker() -> bool:
 
 
 def is_service() -> bool:
-    """Returns whether this process is a worker or Celery beat, where no user waits for a reply."""
+    """Returns whether this process is a background service: a worker or Celery beat."""
     return is_worker() or "celery.apps.beat" in sys.modules
 
 
@@ -151,7 +151,7 @@ def begin_warm_shutdown() -> None:
     """
     state: Any = sys.modules.get("celery.worker.state")
     if state is not None and not is_stopping():
-        state.should_stop = 0
+        state.should_stop = 0  # the exit code; Celery treats any number as a request to stop
 
 
 def allow_mingle_and_gossip(driver_type: str) -> None:
@@ -169,8 +169,9 @@ def allow_mingle_and_gossip(driver_type: str) -> None:
 def requeue_timeouts_in_outages() -> None:
     """Patches Celery to requeue a task that reaches its hard time limit during an outage.
 
-    While the cluster is unreachable, a task waits to send its retry, its result or the rest of its
-    chain. At the time limit, Celery would acknowledge the task, and those messages would be lost.
+    While the cluster is unreachable, a task blocks when it sends a retry, a result or the rest of
+    its chain. At the time limit, Celery would kill and acknowledge the task, so the unsent messages
+    would be lost.
 
     Only tasks with `acks_late` are requeued. A task with a custom `on_timeout` is left alone,
     because that handler may send the task again itself.
@@ -183,6 +184,8 @@ def requeue_timeouts_in_outages() -> None:
 
     @wraps(original_on_failure)
     def on_failure(request: Request, exc_info: Any, *arguments: Any, **options: Any) -> Any:
+        # Celery sets `return_ok` if the task itself raised the error. Otherwise the error comes
+        # from the pool, which enforces hard time limits.
         is_reported_by_pool = _has_pool_processes.is_set() and not options.get("return_ok")
         may_requeue = is_reported_by_pool and type(request).on_timeout is request_class.on_timeout
         if may_requeue and exc_info.type is TimeLimitExceeded and _requeue_in_outage(request):
@@ -191,6 +194,7 @@ def requeue_timeouts_in_outages() -> None:
 
     @wraps(original_on_timeout)
     def on_timeout(request: Request, soft: bool, timeout: float) -> None:
+        # Skip Celery's handling of a hard timeout if `on_failure` has requeued the task.
         if soft or not hasattr(request, "taskq_requeued"):
             original_on_timeout(request, soft, timeout)
 
@@ -201,9 +205,12 @@ def requeue_timeouts_in_outages() -> None:
 
 def _requeue_in_outage(request: Request) -> bool:
     """Requeues a request if the cluster is unreachable. Returns whether it has been requeued."""
+    # Only taskq's channels have this method. A task without `acks_late` was acknowledged when it
+    # started, so it cannot be requeued.
     is_cut_off = getattr(request.message.channel, "is_cut_off", None)
     if not request.acknowledged and is_cut_off and is_cut_off():
         _log.warning("%s has timed out in an outage, and will run again.", request.humaninfo())
+        # `task_ready` removes the request from Celery's list of running tasks.
         sys.modules["celery.worker.state"].task_ready(request)
         request.reject(requeue=True)
         request.taskq_requeued = True

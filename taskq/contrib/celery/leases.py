@@ -10,8 +10,8 @@ many messages are claimed in advance. Without one, a single message is claimed w
 waits for it.
 
 The keeper and the methods of `Leases` run on the taskq client's event loop, so heartbeats continue
-while the program's thread is busy. Other threads only take from `inbox`, add to `acks`, collect
-`error`, and read `asked` and `is_halted`.
+while the program's thread is busy. Other threads may use only these attributes of `Leases`:
+`inbox`, `acks`, `error`, `asked` and `is_halted`.
 """
 
 from __future__ import annotations
@@ -45,12 +45,13 @@ from taskq.results import ClaimedTask
 if TYPE_CHECKING:
     from celery.worker.request import Request
 
-# This is twice the rate of `taskq worker`, because Celery tasks may run in the same interpreter as
-# the client's event loop and delay its heartbeats.
+# This is twice as many heartbeats as `taskq worker` sends. Celery tasks may run in the same
+# interpreter as the client's event loop, and can then delay the heartbeats.
 HEARTBEATS_PER_LEASE = 6
 # A requeued task takes a moment to become ready. The next `get` waits at most this long for it.
 RETRY_SECONDS = 1.0
-# How long a claim stays open after the program stops waiting. Most programs wait again at once.
+# How long a claim stays open after the program stops waiting for a message. Most programs start
+# another wait at once, and can then reuse the claim.
 LINGER_SECONDS = 0.5
 
 _log = logging.getLogger("taskq.celery")
@@ -70,8 +71,8 @@ class Leases:
     """
 
     def __init__(self, location: Location, options: Options, wake: Callable[[], None]) -> None:
-        # The worker's name in the cluster. `records.py` relies on the channel number at the end,
-        # which the names of version 0.2.0 lack.
+        # The worker's name in the cluster. It must end with the channel number, because
+        # `records.py` assumes that a worker without that number runs taskq 0.2.0.
         self.name = f"celery@{socket.gethostname()[:150]}-{os.getpid()}.{next(_channel_numbers)}"
         self._client = location.client
         self._options = options
@@ -92,7 +93,8 @@ class Leases:
         self._linger = LINGER_SECONDS  # how long the claim stays open after `stop_waiting`
         self._lingering: asyncio.TimerHandle | None = None  # withdraws the claim after that time
 
-        # The members of Celery chords need special handling. See `members.py`.
+        # A Celery chord runs a callback after a group of tasks, its members, have ended. A member's
+        # lease is kept until the member ends. See `members.py`.
         self.members = Members(location)
         self._member_leases = _MemberLeases(self.members)
 
@@ -105,7 +107,8 @@ class Leases:
         """Returns the keeper, and starts it on first use."""
         if self._keeper is None:
             lease = self._options.lease
-            # The cluster declares a worker dead after two intervals without a heartbeat.
+            # The cluster declares a worker dead after two intervals without a heartbeat. With this
+            # interval, that takes as long as the expiry of a lease.
             interval = lease / 2
             link = SessionLink(self._client, self.name, self._prefetch or 1, interval, lease)
             holder = Holder(
@@ -131,6 +134,7 @@ class Leases:
         starts = range(0, len(queues), CLAIM_QUEUE_COUNT_MAX)
         groups = [queues[start : start + CLAIM_QUEUE_COUNT_MAX] for start in starts]
         self._release([task for task in self.inbox.copy() if task.queue not in queues])
+        # If there are no groups, an existing keeper must still be told to stop claiming.
         if groups or self._keeper is not None:
             is_round_robin = order not in ("priority", "sorted")
             self._ensure_keeper().claim_from(*groups, rotate=is_round_robin)
@@ -149,9 +153,9 @@ class Leases:
         """Requests one message, for a channel without a prefetch count."""
         if self._lingering is not None:
             self._lingering.cancel()
-        self.asked = not self.inbox
+        self.asked = not self.inbox  # a message in the inbox already satisfies the request
         if self._keeper is not None:
-            self._keeper.changed.set()
+            self._keeper.changed.set()  # makes the keeper check whether to claim
 
     def stop_waiting(self) -> None:
         """Withdraws the request for a message, unless the program calls `ask` again soon."""
@@ -160,9 +164,10 @@ class Leases:
         self._lingering = asyncio.get_running_loop().call_later(self._linger, self._stop_asking)
 
     def _stop_asking(self) -> None:
+        """Ends the request for a message, and releases a message that was claimed for it."""
         self.asked = False
         if self._prefetch:
-            return
+            return  # prefetched messages are kept even while the program is not waiting
         if self.inbox:
             # The program did not collect its message in time. Wait longer next time, so that even
             # a program that polls slowly receives the message eventually.
@@ -172,7 +177,8 @@ class Leases:
     async def _release_when_halted(self) -> None:
         """Releases the undelivered tasks once the Celery worker is stopping.
 
-        This cannot wait for `close`, because a solo worker's last task may run for a long time.
+        Releasing them in `close` would be too late. With Celery's `solo` pool, `close` is called
+        only after the running task has ended, which may take a long time.
         """
         while True:
             await real_sleep_async(self._options.lease / HEARTBEATS_PER_LEASE)
@@ -180,6 +186,7 @@ class Leases:
                 self._release_all()
 
     def _release_all(self) -> None:
+        """Releases the undelivered tasks, and cancels open claims if no capacity is left."""
         if self._keeper is not None:
             self._keeper.withdraw_if_full()
         self._release(list(self.inbox.copy()))
@@ -199,7 +206,7 @@ class Leases:
 
     async def get(self, queue: str) -> ClaimedTask | None:
         """Claims the next task of a queue. Returns None if the queue is empty."""
-        await self.flush()
+        await self.flush()  # a message that was just requeued must reach its queue first
         wait = RETRY_SECONDS if queue in self._retried else 0
         self._retried.discard(queue)
         return await self._ensure_keeper().claim_once(queue, wait, TIMEOUT_SECONDS)
@@ -215,8 +222,9 @@ class Leases:
     def requeue(self, task: ClaimedTask) -> None:
         """Returns a task to its queue, so that the next consumer sees it as `redelivered`.
 
-        That flag is derived from the attempt number, which a `Nack` does not increase. The first
-        requeue is therefore reported as a failure, which the cluster retries.
+        A message counts as `redelivered` if its attempt number is above 1. A `Nack` does not
+        increase that number. The first requeue is therefore reported as a failure, so that the
+        cluster starts a second attempt.
         """
         if task.attempt > 1:
             self.settle(Nack(task.task_id, task.token))
@@ -227,7 +235,7 @@ class Leases:
     def settle_member(self, task: ClaimedTask, request: Request) -> None:
         """Frees a chord member's prefetch slot now, and acknowledges the member when it ends.
 
-        `request` is Celery's request for the running member. `members.py` explains the delay.
+        `request` is Celery's request for the running member.
         """
         self._prefetched.discard(task.token)
         if self._keeper is not None:
@@ -265,6 +273,7 @@ class Leases:
         Since the claim was sent, the prefetch count may have been lowered, or tasks from other
         queues may have used the capacity.
         """
+        # Calls of Celery tasks have a name. Plain kombu messages have none.
         self._has_tasks = self._has_tasks or any(task.name for task in tasks)
         capacity = self._capacity()
         for task in tasks[capacity:]:
@@ -342,6 +351,8 @@ class _MemberLeases:
                 answer: asyncio.Future[Answer] = asyncio.Future()
                 self._answers[task.token] = answer
                 if not isinstance(await answer, TaskqError):
+                    # The member cannot be redelivered now, so delete the record that it has
+                    # started.
                     await self._members.unmark(task)
         finally:
             del self._watched[task.token]
@@ -379,8 +390,9 @@ class _HeldAcks:
     Each acknowledgement is followed by a claim. Both requests cost the cluster about as much for
     one task as for several, so batching saves work.
 
-    A batch is sent as soon as it is as large as the worker's backlog. The worker's pool therefore
-    never runs out of tasks, and a worker without a backlog acknowledges immediately.
+    The backlog is the tasks that the worker has received but not started. A batch is sent as soon
+    as it is as large as the backlog, so new tasks are claimed before the backlog runs out. A worker
+    without a backlog acknowledges immediately.
 
     `settle` sends one acknowledgement. It is called on the client's event loop.
     """

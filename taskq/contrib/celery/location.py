@@ -42,8 +42,8 @@ Reply = TypeVar("Reply")
 
 # Errors which mean that the cluster is unreachable or has no leader. The request may be valid.
 OUTAGES = (ConnectionFailed, OutcomeUnknown, Unavailable)
-# How long a worker retries a request. This is slightly shorter than the period in which the
-# cluster recognizes a repeated request.
+# How long a worker retries a request. The cluster detects duplicate requests for slightly longer
+# than this, so a retry never takes effect twice.
 WORKER_TIMEOUT_SECONDS = 500.0
 
 SCHEMES = ("taskq://", "taskqs://")
@@ -52,7 +52,7 @@ _OPTIONS = ("lease", "priorities", "unroutable")
 _is_name = re.compile(QUEUE_NAME_PATTERN).fullmatch
 
 
-# A worker's heartbeat interval is half of its lease, and may be at most an hour.
+# The cluster accepts heartbeat intervals of up to an hour, and a lease lasts two intervals.
 _LEASE_SECONDS_MAX = 7_200
 _REDIS_PRIORITY_MAX = 9
 # These options show that a program was written for Redis, where priority 0 comes first.
@@ -75,7 +75,7 @@ class Location:
     def call(self, command: Any, seconds: float, **options: Any) -> Any:
         """Sends one command, and waits up to `seconds` for its reply.
 
-        This is cheaper than `wait_for`, because it usually needs no switch to another thread.
+        Unlike an async request, this usually needs no switch to the event loop's thread.
         `options` are passed to the client's `Channel.request`.
         """
         return self.client.channel.request(command, seconds, **options)
@@ -88,6 +88,7 @@ class Location:
         name = self.prefix + text
         if _is_name(name):
             return name
+        # A name may have 200 characters, including the hash that is appended below.
         readable = re.sub(r"[^A-Za-z0-9._:-]", "_", name)[:180]
         return f"{readable}:{sha256(name.encode()).hexdigest()[:16]}"
 
@@ -229,7 +230,7 @@ def read_options(settings: Mapping[str, Any]) -> Options:
     try:
         seconds = float(str(lease).removesuffix("s"))
     except ValueError:
-        seconds = 0
+        seconds = 0  # rejected by the range check below
     if not 1 <= seconds <= _LEASE_SECONDS_MAX:
         raise ValueError(f"lease: must be 1 to {_LEASE_SECONDS_MAX} seconds, not {lease!r}")
     default_priorities = "redis" if any(name in settings for name in _REDIS_OPTIONS) else "amqp"
@@ -261,7 +262,7 @@ def shortest(settings: Mapping[str, Any], *names: str) -> float | None:
         try:
             seconds = float(settings.get(name) or 0)
         except (TypeError, ValueError):
-            seconds = -1
+            seconds = -1  # rejected by the check below
         if not seconds >= 0:  # also rejects NaN
             raise ValueError(f"{name}: must be a number of seconds, not {settings[name]!r}")
         timeouts.append(min(seconds, DURATION_MS_MAX / 1000))

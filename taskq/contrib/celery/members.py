@@ -47,6 +47,7 @@ def running_member(celery_id: str) -> Request | None:
     request = None if state is None else state.requests.get(celery_id)
     if request is None or request.task.acks_late or not _is_active(request):
         return None
+    # A member's end may be reported twice, so the result backend must tolerate that.
     if not getattr(request.task.backend, "counts_members_once", False):
         return None
     # The payload holds the args, the kwargs, and the embedded chain and chord.
@@ -81,7 +82,7 @@ class Members:
             await self._marks.set(key, b"", ttl=MARK_SECONDS, timeout=WORKER_TIMEOUT_SECONDS)
         except TaskqError as error:
             _log.warning("could not mark chord member %s as started: %s", request.id, error)
-            return True
+            return True  # without a mark, acknowledge at the start, as Celery normally does
         while _is_active(request):
             await real_sleep_async(POLL_SECONDS)
         return not request._already_cancelled
@@ -100,9 +101,9 @@ class Members:
         """
         worker = sys.modules.get("celery.worker.request")
         if worker is None or task.name not in current_app.tasks:
-            return False
+            return False  # this process is not a Celery worker that knows the task
         if wait_for(self._marks.get(task.task_id.hex(), timeout=WORKER_TIMEOUT_SECONDS)) is None:
-            return False
+            return False  # there is no mark, so the task has not started as a member
         message.accept = prepare_accept_content(current_app.conf.accept_content)
         try:
             request = worker.Request(message, app=current_app)
@@ -116,5 +117,6 @@ class Members:
             error = WorkerLostError("The worker was lost while the task ran without acks_late.")
             backend.mark_as_failure(request.id, error, request=context)
         elif context.chord:
+            # The task succeeded, but its worker may have died before notifying the chord.
             backend.on_chord_part_return(context, states.SUCCESS, meta["result"])
         return True

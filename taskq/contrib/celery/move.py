@@ -110,12 +110,13 @@ def _delayed(source: Connection, queue: Queue) -> Messages:
     channel = source.default_channel
     with Client(location.url) as client:
         for task in client.tasks(queue=location.name(queue.name), state="scheduled"):
+            # The second argument asks for as much of the payload as a query can return.
             payload = client.call(DescribeTask(task.id.bytes, FRAME_SIZE_MAX // 2)).payload
             is_complete = len(payload or b"") == task.size
             is_from_celery = HEADER in task.headers
             if is_from_celery and is_complete:
                 fields = unpack(payload)
-                fields["properties"]["delivery_tag"] = 0
+                fields["properties"]["delivery_tag"] = 0  # 0 means that it was never delivered
                 yield channel.Message(fields, channel=channel), partial(client.cancel, task.id)
 
 
@@ -132,7 +133,8 @@ def _count_remaining(source: Connection, queues: list[Queue]) -> int:
     channel = source.default_channel
     held = 0
     if kind == "redis":
-        # kombu adds its key prefix only to the Redis commands that it uses itself, so add it here.
+        # Count the unacknowledged tasks. kombu does not add its key prefix to HLEN commands, so the
+        # prefix is added here.
         held = channel.client.hlen(channel.global_keyprefix + channel.unacked_key)
         if held:
             advice = "Stop them, or add --unacked if they were killed."
@@ -141,7 +143,7 @@ def _count_remaining(source: Connection, queues: list[Queue]) -> int:
 
 
 def _other_queues(source: Connection, queues: list[Queue]) -> list[str]:
-    """Returns the names of the source's other queues that have tasks.
+    """Returns the names of the source's queues that have tasks and are not in `queues`.
 
     They may belong to another app. The result is empty for RabbitMQ, whose queues kombu cannot
     list.
@@ -248,7 +250,7 @@ def main(
                 if not as_json:
                     click.echo(f"{queue.name}: {moved[queue.name]} moved")
             left = _count_remaining(source, queues)
-            # This only prints a hint. The move has succeeded even if the source forbids a listing.
+            # Listing the other queues only produces a hint, so an error must not fail the move.
             with suppress(*errors, *source.channel_errors):
                 others = [] if names else _other_queues(source, queues)
                 if others:

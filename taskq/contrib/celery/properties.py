@@ -17,8 +17,9 @@ from celery import current_app
 from taskq import warning
 from taskq.limits import DURATION_MS_MAX, PRIORITY_MAX
 
-# Replaces a TTL of 0. RabbitMQ delivers such a message only to a consumer that is already waiting.
-# On taskq, even a waiting consumer needs some time to fetch the message.
+# The TTL that is used if a queue declares a TTL of 0. With a TTL of 0, RabbitMQ still delivers a
+# message to a consumer that is already waiting. On taskq, that consumer needs some time to fetch
+# it.
 _SHORTEST_TTL_MS = 1_000
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 # Maps each field of `Properties` to its name in a declaration.
@@ -91,8 +92,8 @@ def read_queue(queue: str, declaration: Mapping[str, Any]) -> Properties:
         warn_once(f"{subject}: x-message-ttl 0 is taken as {_SHORTEST_TTL_MS} ms")
         properties = properties._replace(ttl_ms=_SHORTEST_TTL_MS)
     if arguments.get("x-queue-type") in ("classic", "quorum"):
-        del arguments["x-queue-type"]
-    warn_arguments(subject, arguments)
+        del arguments["x-queue-type"]  # these two types need no warning
+    warn_arguments(subject, arguments)  # only the unsupported arguments are left
     if is_mailbox(queue):
         if declaration.get("durable"):
             warn_ignored(subject, "durable=True", "remote control reaches only running workers")

@@ -40,16 +40,16 @@ from taskq.results import TaskState
 OWNER = "owner"
 USED = "used"
 CONSUMER = "consumer "
-# How long the record of an ended queue is kept. During that time, replies to the queue are dropped.
-# Afterwards the queue is unknown, and replies wait in it until their TTL ends.
+# How long the record of an ended queue is kept. During that time, late replies that are addressed
+# to the queue are dropped. Once the record is gone, such replies are stored until their TTL ends.
 _ENDED_SECONDS = 86_400
 _RECORD = "record"
-# The states of unfinished tasks. When its consumer disappears, a task moves through them in this
-# order, so a scan in the same order does not miss it.
+# The states of unfinished tasks. A task whose consumer has disappeared moves through the states in
+# this order. A scan that lists the states in the same order therefore cannot miss the task.
 _UNFINISHED = (TaskState.LEASED, TaskState.RETRYING, TaskState.SCHEDULED, TaskState.READY)
 _PAGE_COUNT = 500
-# Consumers of version 0.2.0 set no marks. They are recognized by their worker names, which end
-# with the process id instead of a channel number.
+# Consumers that run taskq 0.2.0 set no marks. Their worker names have the form "celery@HOST-PID".
+# Later versions use "celery@HOST-PID.CHANNEL".
 _is_unmarked_consumer = re.compile(r"celery@.*-\d+").fullmatch
 
 
@@ -160,6 +160,7 @@ class QueueRecords:
         """
         if await self.mark(queue, USED, seconds, version=version):
             return True
+        # The version did not match, so the mark has either been renewed or has expired.
         newer_mark = await self._map.get(self._key(queue, USED), timeout=self._seconds)
         return newer_mark is not None
 
@@ -170,7 +171,8 @@ class QueueRecords:
     async def claimants(self, queue: str) -> list[str]:
         """Returns the names of the workers that may be consuming a queue.
 
-        A worker whose list of queues is truncated is always included.
+        The cluster truncates a worker's list of queues if it is long. Such a worker is always
+        included, because the queue may be in the missing part.
         """
         name = self._location.name(queue)
         return [
@@ -184,8 +186,8 @@ class QueueRecords:
         """Removes the messages and bindings of a due queue, and records that it has ended.
 
         Another process may delete the queue concurrently and declare it again. To protect the new
-        queue, this method first lists the items, then confirms that the queue is still due, and
-        only then removes them.
+        queue, this method first lists the messages or bindings, then confirms that the queue is
+        still due, and only then removes what it has listed.
         """
         bindings = Bindings(self._location, self._seconds)
         for task_state in _UNFINISHED:

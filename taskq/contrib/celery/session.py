@@ -47,7 +47,8 @@ class Session:
         # The reading and writing ends of the socket pair that `wake` uses. See `alarm`.
         self._sockets: tuple[socket.socket, socket.socket] | None = None
 
-    # These two callbacks forward to `upkeep`, which is created after the objects that call them.
+    # `declarations` and `exchanges` need to call `upkeep`, but are created before it. They
+    # therefore receive these two forwarding methods.
 
     def _on_queue_use(self, record: QueueRecord) -> None:
         self.upkeep.watch(record)
@@ -62,14 +63,16 @@ class Session:
 
     def seconds(self) -> float:
         """Returns the timeout of a request. After a timeout, kombu decides whether to retry."""
+        # In a worker or Celery beat, no user is waiting, so the configured timeouts do not apply.
         if is_service():
             return request_timeout()
         if self.location.client.channel.connected:
             return request_timeout(self.options.answer_seconds or self._connect_timeout)
+        # The request must connect first, so the timeout for connecting also applies.
         return request_timeout(min(self.connect_seconds, self.options.answer_seconds or math.inf))
 
     def clean_up(self, work: Coroutine[Any, Any, None]) -> None:
-        """Runs an optional clean-up, such as removing a consumer that would expire anyway.
+        """Runs a clean-up that may safely fail, such as removing a record that will expire anyway.
 
         A failure is only logged. A worker does not wait for the clean-up, because the call may come
         from a signal handler.

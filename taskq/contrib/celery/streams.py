@@ -1,7 +1,9 @@
 """Implements streams, which carry Celery's events, broadcasts and remote control messages.
 
-A stream is a map (a key-value table in the cluster) to which messages are appended with a TTL. All
-listeners with the same AMQP binding read the same stream, so a message is stored only once.
+A stream is a map (a key-value table in the cluster) to which messages are appended with a TTL. Each
+change increases the map's version number, and a message's key is the version at which it was
+appended. All listeners with the same AMQP binding read the same stream, so a message is stored only
+once.
 
 These messages are not tasks. They do not appear in queue statistics, they can be sent while the
 queues are full, and a killed listener leaves nothing behind.
@@ -27,13 +29,15 @@ from taskq.messages.maps import GetKeys, ListKeys, SetKey, appended_key
 
 # The minimum TTL of a message. It lets listeners catch up after the cluster changes its leader.
 TTL_MS = 60_000
-# How long the server holds a query for new messages, even if the listener has cancelled it.
+# How long a query waits for new messages. It is short, because the server keeps a query open for
+# this long even if the listener has cancelled it.
 WAIT_SECONDS = 10
 # How long a listener pauses during an outage, or while its buffer is full.
 PAUSE_SECONDS = 0.5
 # How many bytes a listener buffers for a busy program, such as a solo worker in a long task.
 KEPT_SIZE_MAX = 16 * MIB
 # The part sizes to try, in order. The first is the cluster's default limit on the size of a value.
+# The smaller sizes are for clusters that are configured with a lower limit.
 _PART_SIZES = (MIB, 64 * KIB, 4 * KIB)
 # The prefix of a reference to parts. It is unambiguous, because a real message begins with "{".
 _REFERENCE = b"parts "
@@ -48,7 +52,7 @@ async def append(
 
     The cluster ignores a repeated `change_id`. `seconds` is the timeout of each request.
     """
-    # Without a key, the cluster appends the value under a new key that contains its version.
+    # The key is None, which makes the cluster append the value under a new key.
     command = SetKey(location.map(stream).name, None, payload, ttl_ms, change_id=change_id)
     for size in _PART_SIZES:
         try:
@@ -147,7 +151,8 @@ class StreamListener:
         """Adds new messages to the buffer, waiting up to `seconds` for the first one."""
         cluster_id = self._client.channel.cluster_id
         if cluster_id != self._cluster_id:
-            # A new cluster at the same address counts versions from the beginning.
+            # A new cluster has replaced the old one, and its versions may be lower. Move the read
+            # position back to the map's current version, so that new messages are not skipped.
             current = await self._client.send(GetKeys(self._map, [self._after]))
             self._after = min(self._after, appended_key(current.version))
             self._cluster_id = cluster_id

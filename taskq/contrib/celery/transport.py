@@ -79,7 +79,8 @@ class Transport(virtual.Transport):
         self._turn = 0  # the position in the round-robin order of `_deliver_one`
         self._is_closed = False
         if internals.is_service():
-            internals.check()  # Celery's worker modules may have been loaded since the first check
+            # `check` ran at import time, but Celery's worker modules may have been loaded since.
+            internals.check()
         if internals.is_worker():
             internals.requeue_timeouts_in_outages()
         internals.allow_mingle_and_gossip(self.driver_type)
@@ -95,7 +96,7 @@ class Transport(virtual.Transport):
         return not self.session.is_inherited
 
     def establish_connection(self) -> Transport:
-        # A web server may have forked after it used the connection.
+        # Start a new session if the old one was closed, or was inherited through a fork.
         if self.session.is_inherited or self._is_closed:
             self.channels.clear()
             location = self.session.location
@@ -104,8 +105,8 @@ class Transport(virtual.Transport):
             self._is_closed = False
         seconds = self.session.connect_seconds
         if internals.is_connection_of_app(self.client):
-            # A pool process connects when one of its tasks first sends a message. Use the long
-            # timeout, because giving up would lose that message.
+            # A running task is connecting in order to send a message. `request_timeout` gives tasks
+            # a much longer timeout, because giving up would lose that message.
             seconds = request_timeout(seconds)
         wait_for(_reach_leader(self.session.location, seconds), seconds)
         _open.add(self)
@@ -129,13 +130,15 @@ class Transport(virtual.Transport):
             while not self._deliver_one():
                 remaining = None
                 if deadline is not None:
-                    # A channel that has just requested a message may extend the deadline.
+                    # If a channel has just asked the cluster for a message, allow time for the
+                    # reply, even beyond the deadline.
                     extensions = (channel.answer_due_at for channel in self.channels)
                     remaining = max([deadline, *extensions]) - time.monotonic()
                     if remaining <= 0:
                         raise TimeoutError
                 self.session.sleep(remaining)
         finally:
+            # Without an event loop, nothing receives messages until this method is called again.
             if self._hub is None:
                 for channel in list(self.channels):
                     channel.stop_waiting()
@@ -156,8 +159,8 @@ class Transport(virtual.Transport):
     def _on_alarm(self) -> None:
         """Delivers one message when kombu's event loop finds the wake-up socket readable.
 
-        A solo worker runs the task inside this call. Returning after each message lets it react to
-        shutdown signals.
+        With Celery's `solo` pool, the task runs inside this call. Returning after each message lets
+        the worker react to shutdown signals.
         """
         self.session.sleep(0)  # empties the socket
         may_have_more = True  # stays True if a consumer raises an exception
@@ -203,6 +206,7 @@ def _normalise(connection: Connection) -> None:
         connection.alt = []
         connection.cycle = None
     connection.hostname, key = split_key(url)
+    # In a URL such as "taskq://KEY@host", kombu reads the API key as the user name.
     connection.password = key or connection.password or connection.userid
     connection.userid = None
 

@@ -1,9 +1,9 @@
 """Deletes expired AMQP queues, and forwards expired messages to dead-letter exchanges.
 
 RabbitMQ does this work on the server. With taskq, the kombu connections do it in the background, on
-the client's event loop. Each connection watches those of its own queues that need prompt action. A
-consuming connection also maintains all other queues, because their users may have exited. Its
-periodic search for queues to delete is called a sweep.
+the client's event loop. Each connection watches the queues that it uses, if they or their messages
+expire soon. A connection with a consumer also maintains all other queues, because the programs that
+used those queues may have exited. The periodic search for queues to delete is called a sweep.
 
 Connections coordinate through the map `upkeep`, a key-value table in the cluster:
 
@@ -37,9 +37,10 @@ from taskq.results import ClaimedTask, TaskState, TaskView
 
 # The interval between two rounds of maintenance.
 ROUND_SECONDS = 5.0
-# The interval between two sweeps. A queue with a shorter `x-expires` is also watched by every
-# connection that uses it.
+# The interval between two sweeps. If a queue's `x-expires` is shorter than this, a sweep would be
+# too late, so every connection that uses the queue also watches it.
 SWEEP_SECONDS = 30.0
+# The shortest pause between two checks of a queue.
 _PAUSE_SECONDS_MIN = 0.1
 _EXPIRING = "expiring "
 _SWEEP = "sweep"
@@ -100,7 +101,7 @@ class Upkeep:
     def _start(self, kind: str, queue: str, work: Coroutine[Any, Any, None]) -> None:
         """Starts a background job, unless one of the same kind is running for the queue."""
         if self._closed or (kind, queue) in self._running:
-            work.close()
+            work.close()  # avoids Python's warning about a coroutine that was never awaited
             return
         task = asyncio.create_task(work)
         self._running[kind, queue] = task
@@ -129,6 +130,7 @@ class Upkeep:
                 if record is None or record.properties.expires_ms is None:
                     return
                 period = record.properties.expires_ms / 1000
+                # However short the period is, check at most twice a second.
                 await real_sleep_async(max(period / 2, 5 * _PAUSE_SECONDS_MIN))
 
     async def _expire_messages(self, queue: str) -> None:
@@ -174,7 +176,7 @@ class Upkeep:
             if key.startswith(_EXPIRING):
                 self._start("expire", value.decode(), self._expire_messages(value.decode()))
         if _SWEEP in entries:
-            return
+            return  # the lock is taken
         # With `if_version=0`, the write succeeds only if the key does not exist.
         has_lock = await table.set(_SWEEP, b"", ttl=SWEEP_SECONDS, if_version=0)
         if has_lock:
@@ -212,8 +214,9 @@ class DeadLetters:
         self, record: QueueRecord, task: ClaimedTask | TaskView, payload: bytes, seconds: float
     ) -> bool:
         """Forwards an expired message. Returns whether any queue received it."""
-        # Queues are scanned in the order of task ids, which begin with a timestamp. Use the expiry
-        # time, because that is when the message enters the next queue.
+        # Build the id of the forwarded message. Ids begin with a timestamp, and determine the order
+        # in which a queue is scanned. The expiry time serves as the timestamp, because that is when
+        # the message enters the next queue.
         timestamp = int(_end_wall_ms(task)).to_bytes(_TIME_SIZE)
         task_id = timestamp + derived_id(task.task_id, "expired")[_TIME_SIZE:]
         return await self._send(record, payload, "expired", task_id, seconds)
@@ -250,10 +253,12 @@ class DeadLetters:
     ) -> None:
         """Forwards an expired message that is still waiting, and removes it from its queue."""
         client = self._location.client
+        # `FRAME_SIZE_MAX // 2` asks for as much of the payload as a query can return.
         details = await client.send(DescribeTask(task.task_id, FRAME_SIZE_MAX // 2), seconds)
         if details.tasks[0].state != TaskState.READY:
-            return
-        if len(details.payload or b"") != task.size:  # the payload is hidden from queries
+            return  # another process has claimed or removed the message since it was listed
+        # If the message was sent with hidden arguments, the query does not return its payload.
+        if len(details.payload or b"") != task.size:
             text = "only a consumer can send hidden messages to its x-dead-letter-exchange"
             warn_once(f"queue {record.queue!r}: {text}")
             return
@@ -321,7 +326,8 @@ def _note_death(message: dict[str, Any], queue: str, reason: str) -> list[dict[s
         if (entry.get("queue"), entry.get("reason")) != (queue, reason):
             deaths.append(entry)
         elif isinstance(entry.get("count"), int):
-            # The same queue and reason occurred before, so count it and move it to the front.
+            # The message already has an entry for this queue and reason. Use that entry instead of
+            # the new one, with its count increased.
             deaths[0] = {**entry, "count": entry["count"] + 1}
     headers["x-death"] = deaths
     for name in ("reason", "queue", "exchange"):
