@@ -54,11 +54,11 @@ from taskq.typed.codec import JSON
 if TYPE_CHECKING:
     from django.db.backends.base.base import BaseDatabaseWrapper
 
-# For arguments larger than this, `enqueue` connects to the cluster to learn its size limit. For
-# smaller arguments, that is not worth delaying the transaction.
+# If a task's arguments are larger than this, `enqueue` connects to the cluster to learn the size
+# limit. Smaller arguments are unlikely to exceed the limit, so they do not justify that delay.
 _CONNECT_THRESHOLD = 64 * KIB
-# The same threshold when the outbox is used. Transactions should then not depend on the cluster,
-# and all default configurations accept this size.
+# Replaces `_CONNECT_THRESHOLD` when the outbox is used. It is higher, because with an outbox a
+# transaction should not have to wait for the cluster. By default, every cluster accepts this size.
 _OUTBOX_CONNECT_THRESHOLD = MIB
 _CHECK_TIMEOUT_SECS = 2.0
 
@@ -111,7 +111,7 @@ class Backend(BaseTaskBackend):
             self.configured.spec(task).command()  # building the command validates the options
         except (TypeError, ValueError, InvalidRequest) as error:
             raise InvalidTask(f"{task.module_path}: {error}") from None
-        discovery.note(task)
+        discovery.note(task)  # registers the task, so that it can be found by name
 
     def enqueue(
         self, task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
@@ -138,7 +138,7 @@ class Backend(BaseTaskBackend):
 
         if not self.configured.of(task, "enqueue_on_commit"):
             submit()
-        elif self.configured.databases:
+        elif self.configured.databases:  # the option `outbox` is set
             self._check_size(len(spec.payload), _OUTBOX_CONNECT_THRESHOLD)
             self._add_to_outbox(spec, announce)
         else:
@@ -149,8 +149,9 @@ class Backend(BaseTaskBackend):
     def _add_to_outbox(self, spec: TaskSpec, announce: Callable[[], None]) -> None:
         """Writes a task to an outbox, and calls `announce` after the commit.
 
-        The row goes to the first outbox database that has an open transaction. If none has one, the
-        row is written after the transactions of all other databases have committed.
+        The row goes to the first outbox database that has an open transaction. If there is no such
+        database, the row goes to the first outbox database, once any transactions in the project's
+        other databases have committed.
         """
         candidates = [connections[alias] for alias in self.configured.databases]
         in_transaction = [candidate for candidate in candidates if _is_in_transaction(candidate)]
@@ -171,8 +172,9 @@ class Backend(BaseTaskBackend):
     def _check_size(self, size: int, connect_threshold: int) -> None:
         """Rejects oversized arguments while the transaction can still be rolled back.
 
-        After the commit, the same error would prevent later tasks from being submitted, or leave a
-        refused row in the outbox.
+        Without this check, the cluster would refuse the task only after the commit. That error
+        would keep the transaction's later tasks from being submitted, or leave a refused row in the
+        outbox.
 
         The client learns the size limit when it connects. This method opens a connection only if
         `size` exceeds `connect_threshold`.
@@ -181,7 +183,8 @@ class Backend(BaseTaskBackend):
         if size > connect_threshold:
             deadline = time.monotonic() + _CHECK_TIMEOUT_SECS
             with contextlib.suppress(TaskqError):  # submitting the task will report the error
-                # A ping can succeed just before the new connection is registered, so repeat it.
+                # A ping opens the connection. It can return just before `connected` becomes true,
+                # so it may have to be repeated.
                 while not channel.connected:
                     remaining = deadline - time.monotonic()
                     if remaining <= 0:
@@ -208,7 +211,8 @@ class Backend(BaseTaskBackend):
                 return self._result_of(self.client.status(task_id))
             if (unsent := self._in_outbox(task_id)) is not None:
                 return unsent
-        # With an outbox, this is the second query. A relay may have just sent and deleted the row.
+        # Without an outbox, this is the only query. With an outbox, the query is repeated, because
+        # a relay may have moved the task to the cluster between the two lookups above.
         try:
             return self._result_of(self.client.status(task_id))
         except NotFound:
@@ -230,11 +234,12 @@ class Backend(BaseTaskBackend):
                 )
             entry = decode(row.body)
             if not isinstance(entry, SubmitTask | NewTask):
-                continue
+                continue  # the row does not submit a task; it may hold a workflow signal
             task = discovery.find_task(entry.name, self.configured.include)
             if task:
                 task = results.as_enqueued(task, self.alias, entry.queue, entry.headers)
-                # Decryption needs to know what the data was encrypted for.
+                # An encrypted payload is bound to its "place": the task's name and content type.
+                # `opened` needs the place to decrypt the payload.
                 place = place_of_payload(entry.name, entry.headers)
                 payload = opened(self.configured.codec, entry.payload, *place)
                 call = JSON.decode(payload or b"{}")
@@ -270,7 +275,8 @@ class Backend(BaseTaskBackend):
             return opened(keys, result, sealed.RESULT, status.id.bytes)
         payload = status.payload
         if payload is not None and len(payload) < status.size:
-            # The status contains only the beginning of a large payload.
+            # The status contains only the beginning of a large payload. Ask for as much as a query
+            # can return.
             payload = self.client.call(DescribeTask(status.id.bytes, FRAME_SIZE_MAX // 2)).payload
         if payload is None or len(payload) != status.size:
             return None

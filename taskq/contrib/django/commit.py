@@ -32,7 +32,8 @@ def after_commit(action: Callable[[], None]) -> None:
 
     def committed(connection: BaseDatabaseWrapper) -> None:
         if waiting.pop(connection, None) is None:
-            return
+            return  # this callback, or `action` itself, has already run
+        # The condition also holds if `waiting` is empty, which is the case after the last commit.
         if all(_is_pending_in_test(other, callback) for other, callback in waiting.items()):
             waiting.clear()
             action()

@@ -21,7 +21,7 @@ _defined: dict[str, Task[..., Any]] = {}
 
 
 def note(task: Task[..., Any]) -> None:
-    """Registers a task with the options of its definition.
+    """Registers a task under its name.
 
     The modified copies that `Task.using` creates do not replace the original.
     """
@@ -53,13 +53,14 @@ def find_task(name: str, include: Sequence[str]) -> Task[..., Any] | None:
         if not _is_within(module, error.name or ""):
             raise  # the module exists, but one of its own imports is missing
         found = None
-    # A task that was defined for another backend is not in `_defined`. It can still be sent to
-    # this backend with `using(backend=...)`.
+    # Prefer the module's attribute, because `_defined` holds only the tasks of taskq backends. A
+    # task of another backend can still be sent to taskq with `using(backend=...)`.
     return found if is_task(found) else _defined.get(name)
 
 
 def _may_import(module: str, include: Sequence[str]) -> bool:
     """Returns whether a module name is valid and belongs to the project."""
+    # Importing a `__main__` module could run a program.
     if not all(part.isidentifier() and part != "__main__" for part in module.split(".")):
         return False
     project = (settings.SETTINGS_MODULE or "").partition(".")[0]

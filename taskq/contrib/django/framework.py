@@ -1,13 +1,14 @@
 """Selects the project's task framework, and exports its classes to the rest of this package.
 
 There are two frameworks: `django.tasks` in Django 6, and its backport `django_tasks`. The backport
-is selected before Django 6, or if it is in `INSTALLED_APPS`. taskq relies on some of their private
-attributes. Importing this module fails with a clear error if one is missing.
+is selected before Django 6, or if it is in `INSTALLED_APPS`. taskq relies on some private
+attributes of the framework. Importing this module fails with a clear error if such an attribute is
+missing.
 
 On Django 6, a process may use both frameworks, for example because a library imports the backport.
-Both read the setting `TASKS`, and a backend cannot tell which one created it. The backend always
-uses the selected framework's classes. If the other framework has been imported, the backend also
-sends that framework's signals, and raises exceptions that match both.
+Both read the setting `TASKS`, so either may create taskq's backend. The backend always uses the
+selected framework's classes. If the other framework has been imported, the backend also sends that
+framework's signals, and raises exceptions that inherit from the classes of both frameworks.
 """
 
 from __future__ import annotations
@@ -152,10 +153,11 @@ def signals_named(name: str) -> list[Any]:
     selected_receivers = _receivers(_PACKAGE, name)
     other_receivers = _receivers(_OTHER, name)
     if other_receivers.keys() <= selected_receivers.keys():
+        # The selected framework's signal already reaches every receiver.
         return [getattr(signals, name)]
     other_signal = _from_other_framework("signals", name)
     if other_receivers.keys() & selected_receivers.keys():
-        # Use a copy without the receivers that the first signal already calls.
+        # Use a copy without the receivers that the selected framework's signal already calls.
         other_signal = copy(other_signal)
         other_signal.receivers = [
             entry for key, entry in other_receivers.items() if key not in selected_receivers
@@ -178,6 +180,7 @@ def _receivers(package: str, name: str) -> dict[Any, Any]:
     logging_receiver_id = id(getattr(module, f"log_{name}", None))
     entries = {}
     for entry in getattr(signal, "receivers", ()):
+        # In Django, each entry begins with the pair (id of the receiver, id of the sender).
         lookup_key = entry[0]
         receiver_id = lookup_key[0]
         if receiver_id != logging_receiver_id:

@@ -20,7 +20,8 @@ class OutboxRow(models.Model):
     state = models.SmallIntegerField()
     # Identifies the task that the row is about. Rows with the same subject are sent in order.
     subject = models.CharField(max_length=36)
-    # For a signal that is addressed by a unique key, the id of the task that had the key.
+    # A signal may address its workflow by the workflow's unique key instead of its id. This field
+    # then holds the id of the task that was found under that key.
     receiver = models.CharField(max_length=36)
     # When the row was added, in milliseconds since the epoch.
     added_ms = models.BigIntegerField()

@@ -93,7 +93,8 @@ class BackendOptions:
     codec: Encrypted | None = None
     # The app name under which the project's schedules are registered.
     name: str | None = None
-    # The version of the project's code. It tells the cluster which schedules are newer.
+    # The version of the project's code. During a deployment, the cluster compares versions to
+    # decide which workers have the newer schedules.
     version: str | int | None = None
 
     @property
@@ -113,7 +114,8 @@ class BackendOptions:
 
         If `task` is None, the spec has the backend's defaults.
         """
-        # Only validate these two options. The worker applies them.
+        # These two calls only validate `keep_logs` and `soft_timeout`. The worker applies those
+        # options, so they are not part of the spec.
         kept_level(self.of(task, "keep_logs"))
         part_ms(self.of(task, "soft_timeout"), "soft_timeout", self.of(task, "timeout"))
         tags = None
@@ -147,13 +149,14 @@ class BackendOptions:
             self.spec(task),
             payload=results.payload_of(result),
             headers=headers,
+            # Django's priorities are centred on 0, and taskq's on `PRIORITY_DEFAULT`.
             priority=PRIORITY_DEFAULT + int(task.priority),
             run_at=run_at,
             task_id=result.id or None,
             tags=TaskTags(task).of_call(result.args, result.kwargs) if has_tags else None,
         )
         if self.codec is not None:
-            seal_spec(spec, self.codec.first, nonce)
+            seal_spec(spec, self.codec.first, nonce)  # encrypts the payload with the first key
         return spec
 
 
@@ -214,7 +217,8 @@ class TaskTags:
 class _Call:
     """Gives `tags_of_call` access to the arguments of one call.
 
-    Django has already converted the arguments to JSON data, so their annotations are ignored.
+    Django has already converted the arguments to JSON data, so the function's type annotations are
+    not needed to convert them.
     """
 
     def __init__(
@@ -231,6 +235,7 @@ class _Call:
 
     def argument(self, option: str, name: str) -> Any:
         """Returns the argument `name` as JSON data. `option` is used in error messages."""
+        # `call` passes all arguments by name, including the defaults of omitted ones.
         value = self.call(lambda **values: values.get(name))
         try:
             return json_data(value, option)

@@ -26,10 +26,10 @@ from taskq.limits import KIB, MIB
 from taskq.results import TaskState
 from taskq.typed.codec import JSON
 
-# Larger arguments are not copied into the result, to leave space for the return value.
+# Arguments above this size are not copied into the result, to leave space for the return value.
 REPEATED_SIZE_MAX = 64 * KIB
-# The arguments are also left out if they and the return value together exceed this size. It is
-# just below the lowest default of the cluster's setting `result_size_max`.
+# The arguments are also left out if they and the return value together exceed this size. The size
+# is chosen so that a cluster with default settings accepts the result (see `result_size_max`).
 _BOTH_SIZE_MAX = MIB - KIB
 
 # The names of the headers.
@@ -102,8 +102,8 @@ def as_enqueued(
 ) -> Task[..., Any]:
     """Returns a copy of a task with the options that it was enqueued with.
 
-    `Task.using` may have overridden the options of the definition. They are not validated again,
-    because the project's settings may have changed since.
+    `Task.using` may have overridden the options of the definition. The stored options are not
+    validated again, because a later change of the project's settings could have made them invalid.
     """
     copy = replace(task)
     priority = int(headers.get(_PRIORITY, task.priority))
@@ -164,6 +164,7 @@ def worker_ids(recent_ids: list[str], attempt: int) -> list[str]:
 
 
 def _errors(status: TaskStatus) -> list[TaskError]:
+    """Returns the attempts' errors, plus the reason if the task failed without an exception."""
     errors = [error_of(attempt.error) for attempt in status.attempts if attempt.error]
     died_of_error = status.state is TaskState.DEAD and status.error
     if status.state in _FALLBACK_EXCEPTIONS and not died_of_error:
@@ -177,6 +178,7 @@ def error_of(text: str) -> TaskError:
     """Converts an attempt's error text to a `TaskError`, which names the exception class."""
     found = _EXCEPTION.match(text)
     path = found[0] if found else ""
+    # Django needs an import path, but error texts name built-in exceptions without their module.
     if "." not in path:
         if hasattr(builtins, path):
             path = f"builtins.{path}"

@@ -109,7 +109,8 @@ def report_crash(backend: Backend, run: AttemptContext, error: BaseException) ->
         if status is not None:
             _send_finished(backend, backend.get_result(str(run.id)), error)
 
-    # The worker creates this error without raising it, so it has no traceback.
+    # For a dead process, the worker creates a `ChildProcessError` without raising it. The missing
+    # traceback distinguishes that error from one that the task has raised.
     has_crashed = isinstance(error, ChildProcessError) and error.__traceback__ is None
     if has_crashed:
         _when_stored(backend.client, run, send)
@@ -155,7 +156,8 @@ class DjangoRun:
         task takes one, and is otherwise empty.
         """
         self._blocks = commit.open_blocks()
-        wait(_slot.last, STATUS_TIMEOUT_SECS)  # the previous task's signal must be sent first
+        # Wait until `task_finished` has been sent for this thread's previous task.
+        wait(_slot.last, STATUS_TIMEOUT_SECS)
         now = timezone.now()
         results.update(
             self._result,
@@ -165,6 +167,8 @@ class DjangoRun:
             last_attempted_at=now,
             worker_ids=results.worker_ids([], self._run.attempt),
         )
+        # The status costs a request. Fetch it only if the function can read it through its context,
+        # or if there are earlier attempts to report.
         if self._task.takes_context or self._run.attempt > 1:
             status = self._status()
             if status:
@@ -202,12 +206,12 @@ class DjangoRun:
     def _end(self, error: BaseException | None, value: object) -> None:
         """Arranges for `task_finished` to be sent, unless the task will run again."""
         send = functools.partial(self._send, error, value)
-        # A failure is always signalled in the background. Django's logging may send an email about
-        # it, which must not delay reporting the outcome.
+        # After a failure, the signal is always sent from the background thread. Django's logging
+        # may send an email about the failure, and the worker should not have to wait for that.
         if error is not None or has_receivers("task_finished"):
             _when_stored(self._backend.client, self._run, send)
         else:
-            # Only Django's logging receives the signal, which does not justify a request.
+            # Only Django's logging receives the signal, so send it without polling the cluster.
             send(status=None)
 
     def _send(self, error: BaseException | None, value: object, status: TaskStatus | None) -> None:
@@ -232,6 +236,8 @@ class DjangoRun:
 
     def _may_run_again(self, error: BaseException) -> bool:
         """Returns whether the cluster may start another attempt after this error."""
+        # An attempt that was stopped from outside, or that asked to run later, may be repeated even
+        # if the task has no retries left.
         if self._run.is_cancelled or (isinstance(error, Retry) and error.after_ms is not None):
             return True
         retries_max: int = self._backend.configured.of(self._task, "max_retries")
@@ -240,6 +246,7 @@ class DjangoRun:
         status = self._status()
         if status:
             return status.retries < status.max_retries
+        # The status is unavailable, so assume that each earlier attempt has used one retry.
         return self._run.attempt <= retries_max
 
     def _status(self) -> TaskStatus | None:
@@ -311,7 +318,7 @@ def _poll_until_ended(client: Client, run: AttemptContext) -> TaskStatus | None:
         try:
             status = client.status(run.id, args=False, timeout=STATUS_TIMEOUT_SECS)
         except (ConnectionFailed, Unavailable):
-            if not threading.main_thread().is_alive():
+            if not threading.main_thread().is_alive():  # the process is exiting
                 raise
             continue
         except TaskqError:

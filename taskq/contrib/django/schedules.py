@@ -62,7 +62,7 @@ def periodic(task: Any = None, /, **options: Any) -> Any:
     name = options.pop("name", None)
     args = options.pop("args", ())
     kwargs = options.pop("kwargs", {})
-    timing: Any = options
+    timing: Any = options  # the remaining options are those of the schedule itself
     if options.get("cron") and settings.TIME_ZONE:
         timing.setdefault("timezone", settings.TIME_ZONE)
 
@@ -79,14 +79,15 @@ def periodic(task: Any = None, /, **options: Any) -> Any:
         register(spec)
         return task
 
+    # A decorator is called directly by the user's code. Otherwise, `periodic` adds one frame.
     return add if task is None else add(task, depth=2)
 
 
 def _name_of(task: Task[..., Any]) -> str:
     """Returns the default schedule name, such as "shop.report" for `shop.tasks.report`.
 
-    The name includes the app, so that apps do not collide. It omits the module, so that it stays
-    the same if `tasks.py` becomes a package.
+    The name includes the app, so that tasks of different apps get different names. The module is
+    omitted, so that the name stays the same if `tasks.py` becomes a package.
     """
     app, is_in_tasks, _ = task.module_path.partition(".tasks.")
     return f"{app}.{task.name}" if is_in_tasks else task.module_path
@@ -123,8 +124,8 @@ def _options_of(alias: str) -> BackendOptions:
 def schedules_of(alias: str) -> Periodic:
     """Returns the registry of a backend's schedules.
 
-    The cluster groups schedules by app name. The default name combines the project and the
-    backend's alias, such as "mysite.default".
+    The cluster stores a project's schedules under one name, which is the backend's option `name`.
+    The default combines the project and the backend's alias, such as "mysite.default".
     """
     project = (settings.SETTINGS_MODULE or "").partition(".")[0]
     configured = _options_of(alias)

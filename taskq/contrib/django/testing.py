@@ -62,12 +62,14 @@ class DjangoBroker(Broker):
         self._cleanup = ExitStack()
         self._cleanup.callback(self._project.close)
         self._cleanup.callback(task_backend._app.close)
+        # These environment variables direct taskq's clients to this broker.
         for name in ("TASKQ_URL", APP_URL_VARIABLE):
             self._cleanup.callback(_restore_variable, name, os.environ.get(name))
             os.environ[name] = self.url
         for connection in connections.all():
             on_commit = functools.partial(_on_commit, connection.on_commit)
             self._cleanup.enter_context(mock.patch.object(connection, "on_commit", on_commit))
+        # Without `start`, the test is assumed to compute its dates from the real time.
         if start is None:
             self._shift_run_after()
 
@@ -75,6 +77,8 @@ class DjangoBroker(Broker):
         """Translates each task's `run_after` to the broker's clock.
 
         Programs compute `run_after` from the real time, but `advance` moves only the broker's time.
+        A date that is an hour after the real time therefore becomes an hour after the broker's
+        time.
         """
         spec_of_call = BackendOptions.spec_of_call
 
@@ -108,7 +112,8 @@ class DjangoBroker(Broker):
     def sync_schedules(self) -> None:
         """Registers the schedules that are defined with `periodic`.
 
-        This is not automatic, because every `advance` would then depend on the time of day.
+        The broker does not register them by itself. Otherwise any `advance` could start scheduled
+        tasks, depending on the time of day at which the test runs.
         """
         self._project.sync_schedules()
 
@@ -197,7 +202,8 @@ def _runner(backend: Backend, task: Task[..., Any]) -> Callable[..., Any]:
     def call(*args: Any, **kwargs: Any) -> Any:
         run = _RunInTest(backend, task, args, kwargs)
         try:
-            # Reset the language and the time zone. A real worker does not inherit them either.
+            # Reset the language and the time zone, because a task in a real worker does not inherit
+            # them from the code that enqueued it.
             language = translation.override(conf.settings.LANGUAGE_CODE)
             with language, timezone.override(None), _protected_transactions():
                 context_args = run.begin()
@@ -235,6 +241,7 @@ def _protected_transactions() -> Iterator[None]:
             # PostgreSQL aborts the whole transaction after any failed query.
             is_aborted = has_failed and connection.vendor == "postgresql"
             if connection.needs_rollback or is_aborted:
+                # Django refuses all queries while `needs_rollback` is set, so clear it first.
                 connection.set_rollback(False)
                 connection.savepoint_rollback(savepoint)
 

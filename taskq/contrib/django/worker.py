@@ -70,9 +70,11 @@ class ProjectApp(App):
         register(function)
 
     def worker_catalogue(self, release: DeclareRelease) -> PublishFunctions:
-        """Publishes no functions, so that other clients cannot call the tasks by name.
+        """Returns an empty catalogue, so that the cluster does not offer the tasks to other
+        clients.
 
-        Such a call would bypass the Django backend, so the task's options would not be applied.
+        The catalogue lists the functions that can be called by name, for example over REST. Such a
+        call would bypass the Django backend, so the task's options would not be applied.
         """
         return publication([], release)
 
@@ -122,7 +124,7 @@ class _Backends:
         if alias.startswith("_"):
             raise AttributeError(alias)
         app = ProjectApp(backend_of(alias))
-        connections.close_all()
+        connections.close_all()  # importing the tasks may have opened database connections
         _log_once()
         setattr(self, alias, app)
         return app

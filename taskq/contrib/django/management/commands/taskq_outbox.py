@@ -41,6 +41,7 @@ class Command(BaseCommand):
         parser.add_argument("--database", action="append")
         parsed, other_arguments = parser.parse_known_args(words)
         backends = getattr(settings, "TASKS", {})
+        # The outbox also works without a taskq backend in `TASKS`. It then uses default options.
         if backend not in backends and backend != "default":
             raise CommandError(f"TASKS has no backend {backend!r}.")
         params = backends.get(backend, {})

@@ -56,14 +56,16 @@ class Command(BaseCommand):
                 action = "append"
             else:
                 action = "store"
+            # argparse treats "%" in a help text as the start of a placeholder.
             text = (option.help or "").replace("%", "%%")
             parser.add_argument(*option.opts, dest=option.name, action=action, help=text)
 
     def handle(self, *_: str, backend: str, reload: bool | None, **options: Any) -> None:
         """Runs the worker, and exits with its code."""
         target = f"{worker.__name__}:backends.{backend}"
-        # The executor `auto` decides by the tasks that are known at startup. That is unsafe here,
-        # because a task that is discovered later may be a synchronous function.
+        # By default, `taskq worker` chooses its executor from the tasks that are known at startup.
+        # Django tasks can also be discovered later, and may not suit that executor. A process pool
+        # can run any task.
         options["executor"] = options["executor"] or "process"
         try:
             databases = worker.backend_of(backend).configured.databases
@@ -91,8 +93,8 @@ class Command(BaseCommand):
 def _is_from_command_line() -> bool:
     """Returns whether the process was started as a management command, such as by `manage.py`.
 
-    That includes another management command that calls this one. The result is False for an
-    ordinary script that uses `call_command`, because child processes must not run it again.
+    The result is also True if another management command calls this command. It is False for an
+    ordinary script that uses `call_command`.
     """
     entry = BaseCommand.run_from_argv.__code__
     return any(frame.f_code is entry for frame, _ in traceback.walk_stack(None))
