@@ -1,8 +1,9 @@
 """Lets an agent's tool calls wait for an approval or a result from outside the workflow.
 
-For each such call, `Approvals` stores a workflow step whose name contains "ask". The step describes
-the call, and names the signal that will answer it. A signal is a message that is sent to a
-workflow. The workflow is suspended until the signal arrives.
+A workflow stores its progress as named records, called steps. For each waiting tool call,
+`Approvals` stores a step whose name contains "ask". The step describes the call, and names the
+signal that will answer the call. A signal is a message that is sent to a workflow. The workflow is
+suspended until the signal arrives.
 
 Other programs use `pending_calls` to read those steps and find the unanswered calls.
 """
@@ -58,7 +59,8 @@ from taskq.workflows.runs.run import Run
 from taskq.workflows.runs.values import opened_step
 
 _TIMED_OUT = "Nobody answered in time."
-# The note that is stored for a call when the workflow's own code cancels the wait for its answer.
+# If the workflow's own code cancels the wait for an answer, the call is withdrawn. That is recorded
+# in a note (an extra record in the workflow's history) with this label.
 _WITHDRAWN = "withdrawn"
 # Matches the name of an "ask" step, such as "support: ask 2.1 refund".
 _ASK = re.compile(r": ask \d+\.")
@@ -159,7 +161,7 @@ class Approvals(AbstractCapability[AgentDepsT], Asker):
         return None
 
     def get_ordering(self) -> CapabilityOrdering:
-        # Come last, because another capability may be able to answer without waiting.
+        # Run after all other capabilities, because one of them may answer without waiting.
         return CapabilityOrdering(position="innermost")
 
     async def handle_deferred_tool_calls(
@@ -168,6 +170,7 @@ class Approvals(AbstractCapability[AgentDepsT], Asker):
         """Stores and announces all the deferred calls, and then waits for their answers."""
         if current_workflow.get(None) is None:
             return None
+        # `run` is this execution of the workflow. `agents` tracks its calls of `agent.run()`.
         run, agents = current_execution()
         if (durability := TaskqDurability.from_run_context(ctx)) is None:
             raise run.final(UserError("Approvals needs TaskqDurability among the capabilities"))
@@ -179,6 +182,7 @@ class Approvals(AbstractCapability[AgentDepsT], Asker):
             request = await step(agent_run.name(f"ask {place}"), describe)
             call = _pending_call(run.context.id, request)
             calls[part.tool_call_id] = call
+            # Remember what the approver sees, so that the tool later gets exactly these arguments.
             note_shown(durability.name, ctx, part.tool_call_id, call.args)
             if self.notify is not None:
                 notify = partial(_notify, run, ctx.agent, self.notify, call)
@@ -191,7 +195,9 @@ class Approvals(AbstractCapability[AgentDepsT], Asker):
             # Record that the calls were withdrawn, so that `pending_calls` stops listing them.
             for call in calls.values():
                 name = note_of(call.signal_name, _WITHDRAWN)
+                # A halted run is being suspended or has ended, so its code has withdrawn nothing.
                 if not (run.is_halted or name in run.history.steps):
+                    # The note is stored when the workflow reaches its next step or is suspended.
                     run.steps.note_if_going_on(StepResult(name, NOTE))
             raise
         return results
@@ -217,7 +223,10 @@ class Approvals(AbstractCapability[AgentDepsT], Asker):
 async def _notify(
     run: Run, agent: object, notify: Callable[[PendingCall], object], call: PendingCall
 ) -> Data:
-    """Calls the user's `notify` function. A coroutine runs on the agent's event loop."""
+    """Calls the user's `notify` function, and returns an empty value for its step.
+
+    A coroutine runs on the same event loop as the agent's model requests (see `loop.py`).
+    """
     if is_coroutine(notify):
         result = notify(call)
     else:
@@ -299,7 +308,8 @@ def _pending(handle: Handle[Any] | AsyncHandle[Any], task: TaskSteps) -> list[Pe
         return codec.decode(data)
 
     answers = _count_answers(task)
-    # Calls from before a cancellation are no longer waiting. `made` gives the order of the entries.
+    # The cancellation of a workflow is stored among its steps, and ends the waits of all earlier
+    # calls. `made` is a sequence number that shows which entries are earlier.
     cancelled_at = next((entry.made for entry in task.steps if entry.kind == CANCEL), 0)
     calls = []
     for name, entry in results.items():
@@ -307,8 +317,8 @@ def _pending(handle: Handle[Any] | AsyncHandle[Any], task: TaskSteps) -> list[Pe
             continue
         value = decoded_value(name)
         if not isinstance(value, dict):
-            continue
-        request = unpacked(value, decoded_value)
+            continue  # one of the user's own steps has a similar name
+        request = unpacked(value, decoded_value)  # decompresses a large value
         if "signal" in request and not answers[request["signal"]]:
             calls.append(_pending_call(task.id, request))
     return calls
@@ -318,11 +328,13 @@ def _count_answers(task: TaskSteps) -> Counter[str]:
     """Counts the answers for each signal name. Timeouts and withdrawals count as answers."""
     answers: Counter[str] = Counter()
     for entry in task.steps:
+        # The name of each entry that concerns a signal begins with the signal's name.
         signal, _, suffix = entry.name.partition(SEPARATOR)
         ends_wait = entry.kind in (SIGNAL, WAIT, TIMER) or entry.name == note_of(signal, _WITHDRAWN)
         if ends_wait and entry.outcome == OK:
             answers[signal] += 1
         elif suffix.startswith("invalid "):
-            # The workflow ignored a signal with an invalid value, so that signal does not count.
+            # This entry says that the workflow ignored a signal with an invalid value. The branch
+            # above counts that signal's own entry, so subtract it again.
             answers[signal] -= 1
     return answers

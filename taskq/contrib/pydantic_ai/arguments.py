@@ -72,6 +72,7 @@ def restored(value: Any, data: Any, annotation: Any = None) -> Any:
     if type(value) is list and value:
         candidate_types.append(GenericAlias(list, type(value[0])))
     candidate_types.append(type(value))
+    # A field that now holds an int may have held a float when it was stored.
     if type(value) is int:
         candidate_types.append(float)
     for candidate_type in candidate_types:
@@ -85,8 +86,8 @@ def restored(value: Any, data: Any, annotation: Any = None) -> Any:
 
 def _patched(value: Any, data: Any) -> Any:
     """Restores a value part by part. Returns `_MISMATCH` if its structure differs from `data`."""
-    # A value that contains an iterator cannot be serialized for comparison. Assume that it has the
-    # structure of `data`, and compare only its parts.
+    # Serializing a value that contains an iterator would exhaust the iterator. Assume that such a
+    # value has the structure of `data`, and compare only its parts.
     is_lazy = holds_iterator(value)
     current = data if is_lazy else data_of(value)
     if current == data and not is_lazy:
@@ -107,7 +108,7 @@ def _patched(value: Any, data: Any) -> Any:
         if isinstance(value, Set) and all(item in data for item in current):
             return value  # only the order differs, and a set's order varies between processes
     if isinstance(data, str) and not is_lazy and _is_opaque(value):
-        return value
+        return value  # the value cannot be compared with its stored text, so accept it
     return _MISMATCH
 
 
@@ -158,6 +159,7 @@ def _restored_record(
     if current is None:
         changed = list(keys)
     else:
+        # A key that is missing from `current` counts as unchanged.
         changed = [key for key in keys if current.get(key, data[key]) != data[key]]
     parts = {}
     for key in changed:
@@ -172,7 +174,7 @@ def _restored_record(
         for name, part in parts.items():
             object.__setattr__(value, name, part)
     if current is None:
-        return value
+        return value  # verifying the copy would exhaust its iterator
     # Verify the copy, because a field or the class may have a custom serializer.
     serialized = data_of(value)
     for key in changed:

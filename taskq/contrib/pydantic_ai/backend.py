@@ -9,7 +9,7 @@ In this module, `run` is the current execution of the workflow, and `agent_run` 
     result    the operation's result; all other keys are optional
     stopped   True if a cancellation interrupted the model request
     usage     the model usage that a tool has added
-    refused   the failed calls and rejected output that the request reports to the model
+    refused   for a model request, the failed tool calls and rejected output that it reports
     prompt    a digest of the prompt, stored with an agent run's first request
 """
 
@@ -75,8 +75,7 @@ is_in_request: ContextVar[bool] = ContextVar("taskq_agent_request", default=Fals
 
 Handler = Callable[[], Awaitable[Any]]
 
-# How often a model request checks whether another asyncio task of its workflow has received a
-# cancellation.
+# How often a running model request checks whether its workflow has been cancelled.
 _POLL_SECS = 0.1
 # Pydantic AI reads the partial response of a failed request from this attribute of the exception.
 _STREAMED = "_pydantic_ai_streamed_before_failing"
@@ -130,9 +129,10 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
         agent_run = agents.of(self._backend.agent, ctx)
         partial_response: ModelResponse | None = None
         while True:
-            # The loop repeats only if a cancellation interrupted a model request. The next step
-            # then normally raises `CancelRequested`. If another asyncio task has already handled
-            # the cancellation, the next step sends the request again.
+            # The loop repeats only if the workflow's cancellation interrupted a model request. The
+            # second call of `_step` then normally raises `CancelRequested`. But that exception is
+            # raised only once. If another asyncio task has received it, `_step` sends the request
+            # again instead.
             try:
                 result, is_stopped = await self._step(run, agent_run, params, ctx)
             except CancelRequested as cancellation:
@@ -142,6 +142,7 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
                     setattr(cancellation, _STREAMED, partial_response)
                 raise
             if partial_response is not None:
+                # The request was sent again, but the interrupted request has used tokens too.
                 ctx.usage.incr(partial_response.usage)
             if not is_stopped:
                 return result
@@ -154,11 +155,12 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
         operation_id = self._operation.operation_id
         name = agent_run.name(_operation_name(operation_id, params, ctx))
         _refuse_if_settled(run, agent_run, name, operation_id, ctx)
-        rejected: list[str] = []
+        rejected: list[str] = []  # the steps of a rejected response that this request replaces
         if self._is_request:
             rejected = _note_request(agent_run, name, ctx, params.messages)
         options = OF_WORKFLOW  # by default, a step inherits the workflow's retry options
         has_run = False
+        # A tool may have its own options. They matter only if its step is not stored yet.
         if isinstance(operation_id, ToolsetCallToolId) and name not in run.history.steps:
             options = options_of(getattr(params, "tool", params).tool_def)
 
@@ -175,6 +177,7 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
                 # Retract this step's text, because a retry or a fallback gives a different answer.
                 begin_again(run.context, name)
                 raise failure_of(run, error, options)  # noqa: B904 - `failure_of` sets the cause
+            # After the first request, the last message reports on the model's previous response.
             if self._is_request and len(ctx.messages) > 1:
                 data["refused"] = refusals_in(agent_run, ctx.messages[-1])
             if self._is_request and ctx.run_step == 1 and agent_run.digest:
@@ -188,6 +191,7 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
             raise rebuild_error(run, failed)  # noqa: B904 - `rebuild_error` sets the cause
         finally:
             record_durable_unit(executed=has_run)
+            # `is_replaying` starts as None, and is True only while every step so far was stored.
             if has_run:
                 agent_run.is_replaying = False
             elif agent_run.is_replaying is None:
@@ -273,10 +277,10 @@ async def replay_step(agent_run: AgentRun, name: str, ctx: RunContext[Any]) -> D
 def _refuse_if_settled(
     run: Run, agent_run: AgentRun, name: str, operation: DurableOperationId, ctx: RunContext[Any]
 ) -> None:
-    """Raises `ToolFailed` instead of starting a new step for a call that is already settled.
+    """Raises `ToolFailed` if a replay is about to start a new step for a settled tool call.
 
-    A call is settled once the model has received its outcome. For a validation step, it is enough
-    that the tool has finished.
+    Once the model has received a call's outcome, the call is closed, and may get no new steps. A
+    new validation step is also refused if the tool has already finished.
     """
     is_validation = isinstance(operation, ToolsetValidateToolArgumentsId)
     is_tool_call = isinstance(operation, ToolsetCallToolId)
@@ -303,6 +307,7 @@ def _note_request(
         return []
     parts = ctx.messages[-1].parts if ctx.messages else ()
     is_retry = any(isinstance(part, RetryFeedbackPart) for part in parts)
+    # `run_step` numbers the agent's turns. A second request in one turn replaces the first.
     replaces_response = is_retry or ctx.run_step == agent_run.turn
     rejected = agent_run.response_steps if replaces_response else []
     agent_run.response_steps = [name]
@@ -347,9 +352,10 @@ async def _request_until_cancel(run: Run, handler: Handler) -> tuple[Any, bool]:
     """
     running = running_step()
     assert running is not None
-    # A request may finish if the workflow's code has already received the cancellation, for example
-    # during its clean-up. `number` is set once the workflow is cancelled, and `due_number` is set
-    # until its code receives the cancellation.
+    # The request is not interrupted if its step is shielded from cancellation, or if the workflow's
+    # code has already received the cancellation and is now cleaning up.
+    # `cancel.number` is nonzero once the workflow is cancelled. `cancel.due_number` is nonzero from
+    # then until the code receives the cancellation.
     was_delivered = bool(run.cancel.number and not run.cancel.due_number)
     may_finish = running.attempts.is_shielded or was_delivered
     request = asyncio.create_task(capture_async(handler))
@@ -365,6 +371,7 @@ async def _request_until_cancel(run: Run, handler: Handler) -> tuple[Any, bool]:
         await asyncio.wait([request, watch])
     if not is_stopped:
         return request.result().unwrap(), False
+    # The handler may have caught the cancellation, and returned the response received so far.
     result = None if request.cancelled() else request.result().value
     if result is None:
         return ModelResponse([], state="interrupted"), True
@@ -376,8 +383,9 @@ async def _call_and_await_end(
 ) -> Any:
     """Calls a tool from inside a step, and waits for it to end even if the caller is cancelled.
 
-    When one tool call raises an exception, Pydantic AI cancels the concurrent calls. They must have
-    ended before the workflow's compensation code runs, and a tool in a thread cannot be cancelled.
+    When one tool call raises an exception, Pydantic AI cancels the concurrent calls. A tool in a
+    thread keeps running regardless. Without this wait, it could still be running when the workflow
+    handles the exception and starts to undo its work.
     """
     conductor = conductor_for(run)  # schedules the asyncio tasks of an async workflow
     if conductor is None:  # a synchronous workflow runs its tools one at a time
@@ -386,8 +394,9 @@ async def _call_and_await_end(
     try:
         await asyncio.wait([call])
     except asyncio.CancelledError:
-        # A tool in a thread may finish, and so may a tool of an agent that has received the
-        # workflow's cancellation. If this whole execution is stopping, every call is cancelled.
+        # The tool is allowed to finish if it runs in a thread, or if the agent is ending because
+        # the workflow was cancelled. But if this whole execution is stopping, every tool is
+        # cancelled.
         is_stopping = conductor.is_stopping
         lets_tool_finish = is_in_thread or agent_run.is_cancelled
         if is_stopping or not lets_tool_finish:
@@ -395,7 +404,8 @@ async def _call_and_await_end(
         try:
             await asyncio.wait([call])
         finally:
-            call.cancel()
+            call.cancel()  # has an effect only if this second wait was cancelled too
+        # If the workflow was cancelled, return the tool's result, so that its step is stored.
         if is_stopping or not agent_run.is_cancelled:
             raise
     return call.result().unwrap()
@@ -414,6 +424,7 @@ async def _call_with_timeout(limit_ms: int, handler: Handler, *, is_in_thread: b
             return await call()  # the executor enforces the limit
         return await await_within(limit_ms, call())
     except Exception:
+        # Wait for any threads that are still running the tool's code.
         await asyncio.gather(*map(asyncio.wrap_future, threads.calls), return_exceptions=True)
         raise
 

@@ -8,11 +8,14 @@ its turn and its position in the response. A deferred call is one that waits for
 external result. These steps describe the call of `refund` at place 2.1:
 
     tool 2.1 refund   the tool ran, and either finished or deferred the call
-    ask 2.1 refund    the call was deferred; without `Approvals`, a note records this instead
+    ask 2.1 refund    the call was deferred, and the capability `Approvals` asked for an answer
     model 3           the next request, whose field "refused" lists the failed calls of turn 2
 
-If a call was refused before its tool ran, the field "refused" is the only record of that. So if the
-next request has not been stored yet, a replay may still make the call.
+An agent without `Approvals` has no "ask" steps. Its deferrals are stored as notes, which are extra
+records in the workflow's history.
+
+A validator or hook may refuse a call before its tool runs. The field "refused" is the only record
+of such a refusal. Until the next request is stored, a replay may therefore still run the tool.
 """
 
 from __future__ import annotations
@@ -68,8 +71,8 @@ class StoredCall:
         # None if the call was not deferred. Otherwise it has "kind", "metadata" and maybe "args".
         self.deferral = recorded_deferral or deferral_by_tool
 
-        # Version 0.3.0 did not record which calls waited for an external event. If the agent run
-        # had such a wait, any call may therefore have been deferred.
+        # A call can also wait for one of Pydantic AI's external events. taskq 0.3.0 did not record
+        # which call such a wait belonged to. If the agent run has one, any call may have waited.
         may_have_waited = self.deferral or agent_run.has_external_waits
         # Whether the call finished without being deferred.
         self.was_made_at_once = bool(self.final_step) and not may_have_waited
@@ -90,7 +93,8 @@ class StoredCall:
     def is_finished(self, ctx: RunContext[Any]) -> bool:
         """Returns whether the attempt that `ctx` describes has a stored final outcome.
 
-        A call that needs approval is attempted twice. Only the approved attempt can be finished.
+        A call that needs approval is attempted once before the approval and once after it. The
+        final outcome belongs to the second attempt.
         """
         return self.was_made_at_once or bool(self.final_step and ctx.tool_call_approved)
 
@@ -124,13 +128,15 @@ def calls_of_turn(agent_run: AgentRun, ctx: RunContext[Any]) -> list[tuple[str, 
     """Returns the tool name and the history of each call in this turn's stored response."""
     names_and_ids: list[tuple[str, str]] = []
     if ctx.run_step == 0:
-        # Before its first request, an agent run handles the calls that an earlier run left open.
+        # `run_step` is the turn. In turn 0, before its first request, the agent handles the
+        # unanswered calls in the message history that it was given.
         response = last_response(ctx.messages)
         if response:
             names_and_ids = [(call.tool_name, call.tool_call_id) for call in response.tool_calls]
     requests = agent_run.stored(f"model {ctx.run_step}")
     if requests:
         result = stored_data(current_execution().run, requests[-1]).get("result", {})
+        # The stored result is either the response itself, or holds it under "response".
         parts = result.get("response", result).get("parts", ())
         calls = [part for part in parts if part["part_kind"] == "tool-call"]
         names_and_ids = [(call["tool_name"], call["tool_call_id"]) for call in calls]

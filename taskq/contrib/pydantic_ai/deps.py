@@ -29,7 +29,8 @@ _log = logging.getLogger("taskq.worker")
 
 # A snapshot records at most this many values, the outermost first.
 _VALUE_COUNT_MAX = 2_000
-# Values of these types are compared with `==`. Other objects without fields are compared with `is`.
+# Values of these types are compared with `==`. Containers and objects with fields are compared part
+# by part, and everything else with `is`.
 _SCALARS = (str, bytes, int, float, Decimal, UUID, date, time, timedelta, PurePath)
 # An object whose class has one of these methods is a resource.
 _RESOURCE_METHODS = ("__enter__", "__aenter__", "close", "aclose", "acquire", "connect")
@@ -47,13 +48,14 @@ _Path = tuple[str | _Item, ...]
 
 @contextmanager
 def watching_deps(deps: object, agent: str, tool: str) -> Iterator[None]:
-    """Logs a warning if the data in `deps` changes inside the block, once for each tool."""
+    """Warns if the data in `deps` changes inside the block. It warns only once per tool."""
     before = _snapshot(deps)
     try:
         yield
     finally:
         path = _first_change(before, _snapshot(deps))
         if path is not None:
+            # Cut the path at its first key or index, which must not be logged.
             fields = takewhile(lambda part: isinstance(part, str), path)
             name = ".".join(["deps", *map(str, fields)])
             text = (
@@ -118,6 +120,7 @@ def _parts_of(value: object, *, is_root: bool) -> Iterable[tuple[str | _Item, An
         return ((_Item(index), item) for index, item in enumerate(value))
     if isinstance(value, set | frozenset):
         return ((_Item(item), item) for item in value)
+    # `field_names` returns None unless the class declares fields, as a dataclass does.
     names = field_names(value)
     if names is None and (is_root or isinstance(value, SimpleNamespace)):
         names = getattr(value, "__dict__", None)

@@ -3,9 +3,9 @@
 Each model request and tool call becomes a step, which is a call whose result the workflow stores.
 When the workflow resumes, it replays its code, and finished steps return their stored results.
 
-In this module, `run` is the current execution of the workflow. Its `conductor` is None if the
-workflow is a synchronous function. `agent_run` is one call of `agent.run()`. Its label, such as
-"support#2", is the prefix of its step names.
+In this module, `run` is the current execution of the workflow. `run.conductor` schedules the
+asyncio tasks of an async workflow, and is None in a synchronous workflow. `agent_run` is one call
+of `agent.run()`. Its label, such as "support#2", is the prefix of its step names.
 """
 
 from __future__ import annotations
@@ -106,9 +106,9 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
         unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
         cancellation_error_types=(CancelRequested,),
         control_flow_error_types=(Suspended,),
-        # taskq identifies steps by name, and uses their order only for repeats of one operation.
-        # This flag also makes Pydantic AI refuse background work, which would be lost when the
-        # workflow is suspended.
+        # taskq identifies steps by name, but numbers the repeats of an operation in their start
+        # order. This flag also makes Pydantic AI refuse background work. Such work would be lost
+        # when the workflow is suspended.
         steps_identified_by_start_order=True,
     )
 
@@ -136,8 +136,9 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
         """Binds the capability to an agent, and adds the hooks that keep replays consistent."""
         bound = super().for_agent(agent)
         name = self.name or agent.name or ""
-        # The hooks should run outermost. That is impossible if this capability is wrapped in
-        # another, because all capabilities inside a wrapper share one position.
+        # The replay hooks should wrap the hooks of all other capabilities. They can ask for that
+        # position only if this capability was given to the agent directly, and not inside a
+        # wrapper.
         is_top_level = any(capability is self for capability in agent.root_capability.capabilities)
         call_replay = CallReplay(name, is_outermost=is_top_level)
         output_replay = OutputReplay(name, is_outermost=is_top_level)
@@ -148,6 +149,7 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
     ) -> AbstractToolset[AgentDepsT] | None:
         run = running_workflow()
         if run is not None and run.conductor is None:
+            # A synchronous workflow may use two event loops. See `loop.py`.
             toolset = toolset.visit_and_replace(partial(close_on_opening_loop, run))
         return super().get_wrapper_toolset(toolset)
 
@@ -181,8 +183,9 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
         sequential = self.agent.parallel_tool_call_execution_mode("sequential")
         tool_mode = sequential if run.conductor is None else nullcontext()
         agent_run = agents.of(self.name, ctx)
-        # Tell tracing when the agent is replaying. The span of a streamed request cannot detect
-        # that by itself, because the request's step runs in another asyncio task.
+        # Tell Pydantic AI's tracing when the agent is replaying, so that a request is traced only
+        # once. Tracing cannot detect the replay of a streamed request by itself, because the
+        # request's step runs in another asyncio task.
         traced_once = replay_scope(is_replaying=lambda: bool(agent_run.is_replaying))
         token = _current.set(agent_run)
         try:
@@ -191,8 +194,8 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
         except Exception as error:
             if would_repeat(error, run.definition.rules.retry_on) and not run.is_final(error):
                 # A retry would replay the same steps and fail again, so mark the error as final.
-                # If the model's answer was rejected, also name its steps. An operator's redrive
-                # (a manual restart) then requests a new answer.
+                # If the error is a rejection of the model's latest answer, pass that answer's steps
+                # to `final`. If an operator retries the workflow, those steps then run again.
                 rejected: list[str] = []
                 is_rejected = isinstance(error, OutputRetriesExceeded)
                 if is_rejected and agent_run.last_name in agent_run.response_steps:
@@ -289,7 +292,7 @@ class _SignalWaiter(ExternalEventWaiter):
 
         request = await step(_current.get().name(f"token {name}"), send_token)
         answer: JsonValue = request["answer"]
-        if answer is None:
+        if answer is None:  # `ask` had no immediate answer
             try:
                 answer = await wait(Signal(request["signal"]), timeout)
             except TimeoutError:
@@ -314,15 +317,17 @@ def _check_order(run: Run, agents: AgentRuns, agent_run: AgentRun) -> None:
         return
     if agents.prompts is None:
         agents.prompts = _stored_prompts(run)
-    prompts = agents.prompts
+    prompts = agents.prompts  # the stored digests that no agent run has matched yet, by label
     if prompts.get(agent_run.label) == agent_run.digest:
         del prompts[agent_run.label]
         return
     if agent_run.label in prompts:
+        # This position had a different prompt. Search all positions for the current prompt.
         candidates = list(prompts)
     else:
-        # No digest is stored for this position. The run may have failed, and a later run may have
-        # retried its prompt. So compare only with positions whose prompt is known to have changed.
+        # No digest is stored for this position, perhaps because its request failed. The workflow
+        # may then have tried the same prompt in a later run, which must not count as a move. So
+        # search only the positions whose prompt is known to have changed.
         candidates = sorted(agents.displaced)
     old_label = next((label for label in candidates if prompts[label] == agent_run.digest), None)
     if old_label:

@@ -26,7 +26,7 @@ from taskq.workflows.runs.run import Run
 _CONTROL_FLOW = (exceptions.ModelRetry, exceptions.RetryModelRequest, exceptions.ToolFailed)
 # The exceptions whose class is preserved.
 _PRESERVED = (exceptions.AgentRunError, exceptions.UserError, *_CONTROL_FLOW)
-# The provider would reject the same request again.
+# After these errors, the model provider would reject the same request again.
 _REJECTED = (exceptions.ModelRequestRejectedError, exceptions.ModelQuotaExceededError)
 # These errors may be temporary, regardless of their HTTP status.
 _TRANSIENT = (
@@ -40,8 +40,8 @@ _TRANSIENT = (
 _TRANSIENT_STATUSES = frozenset({408, 409, 424, 425, 429, 499})
 _NOTE_PREFIX = "Pydantic AI: "
 _NOTE = re.compile(rf"^{_NOTE_PREFIX}(\{{.*\}})$", re.MULTILINE)
-# String attributes are truncated to this many characters. Only part of a long error is stored, and
-# the note must fit into that part.
+# String attributes are truncated to this many characters. The stored text of an error has a size
+# limit, and the note must fit within it.
 _TEXT_SIZE_MAX = 500
 _RETRY_AFTER_SECS_MAX = 3600
 
@@ -78,15 +78,17 @@ def failure_of(run: Run, error: Exception, options: StepOptions) -> Exception:
     A permanent error is marked as final, so that the workflow does not retry it. If the provider
     asked for a delay, the error is wrapped in a `Retry` with that delay.
     """
+    # Error texts are stored unencrypted, so an encrypted workflow also hides the response body.
     secrets = ("headers", "body") if run.codec.encryption else ("headers",)
     note = _note(error, secrets)
     retry_on = run.definition.rules.retry_on if options.retry_on is None else options.retry_on
     if would_repeat(error, retry_on) or isinstance(error, _CONTROL_FLOW):
-        for leaf in leaves(error):
+        for leaf in leaves(error):  # the error itself, or the members of an exception group
             run.final(leaf)
     delay = model_error_retry_after(error, maximum=_RETRY_AFTER_SECS_MAX) or 0
     if delay > 0 and run.will_retry(error) and not isinstance(error, Retry):
         cause = error
+        # With `counts=True`, the delayed attempt uses up a retry like any other.
         error = Retry(str(cause), after=delay, counts=True)
         error.__cause__ = cause
     if note and note not in getattr(error, "__notes__", ()):
@@ -109,12 +111,15 @@ def _note(error: Exception, secrets: tuple[str, ...]) -> str:
             setattr(error, name, value)
         if name.startswith("_"):
             continue
-        is_json = not JSON.flaw(value, "")
+        is_json = not JSON.flaw(value, "")  # `flaw` describes what cannot be encoded, if anything
+        # The factor 2 leaves space for quotes, escapes and multi-byte characters.
         fits = is_json and len(JSON.encode(value)) <= 2 * _TEXT_SIZE_MAX
+        # The error can be recreated without these three attributes, but needs all the others.
         if not fits and name not in ("message", "body", "headers"):
             return ""
         attributes[name] = value if fits and name not in secrets else None
     attributes.pop("message", None)  # the error's text already contains the message
+    # For a subclass that Pydantic AI does not export, record the nearest exported base class.
     error_class = next(base for base in type(error).__mro__ if _class_named(base.__name__))
     encoded = json.dumps({"class": error_class.__name__, **attributes}, ensure_ascii=False)
     return f"\n{_NOTE_PREFIX}{encoded}"
@@ -145,7 +150,8 @@ def rebuild_error(run: Run, failed: StepFailed) -> Exception:
     if error_class is None:
         return failed
     if "status_code" in attributes and not issubclass(error_class, exceptions.ModelHTTPError):
-        # Find the class that combines this category of error with `ModelHTTPError`.
+        # The original error was both an `error_class` and a `ModelHTTPError`. Create a dummy error
+        # of that kind to obtain the combined class.
         category: Any = error_class
         error_class = type(
             exceptions.ModelHTTPError.for_category(category, status_code=0, model_name="")

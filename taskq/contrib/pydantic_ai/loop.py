@@ -5,11 +5,11 @@ A worker process runs all its async workflows on one shared event loop. A synchr
 reuse their connections across workflows, but a connection works only on the loop that opened it.
 
 So if any async workflow uses an agent, synchronous workflows send that agent's calls to the shared
-loop too. Other agents stay on the thread's loop, because ordinary tasks and steps may share their
-providers, and their tools may depend on the thread.
+loop too. An agent that no async workflow uses stays on the thread's loop. Its model provider may
+also be used there by ordinary tasks and steps, and its tools may depend on the thread.
 
-In this module, `run` is the current execution of a workflow. Its `conductor` is None if the
-workflow is synchronous.
+In this module, `run` is the current execution of a workflow. `run.conductor` schedules the asyncio
+tasks of an async workflow, and is None in a synchronous workflow.
 """
 
 from __future__ import annotations
@@ -45,8 +45,8 @@ _decisions: WeakKeyDictionary[Run, dict[int, bool]] = WeakKeyDictionary()
 def is_shared(run: Run, agent: object) -> bool:
     """Returns whether an agent's calls belong on the shared loop.
 
-    They do if an async workflow has run the agent in this process, or refers to it by a variable.
-    The result does not change during a run.
+    The result is True if an async workflow has run the agent in this process, or if an async
+    workflow's code refers to the agent. The result does not change during a run.
     """
     decisions = _decisions.setdefault(run, {})
     if id(agent) not in decisions:
@@ -75,6 +75,7 @@ async def on_shared_loop(run: Run, function: Callable[[], Awaitable[T]]) -> T:
     If the caller is cancelled, this function cancels the call and waits for it to end.
     """
     caller_loop = asyncio.get_running_loop()
+    # An async workflow is already running on the shared loop.
     shared_loop = caller_loop if run.conductor is not None else run.find_loop()
     if shared_loop is caller_loop:
         return await function()
@@ -101,7 +102,7 @@ async def on_shared_loop(run: Run, function: Callable[[], Awaitable[T]]) -> T:
         shared_loop.call_soon_threadsafe(cancel)
         await asyncio.wait([ended])
         if isinstance(ended.result().error, asyncio.CancelledError):
-            raise  # keep the caller's own exception, which may be a `SoftTimeout`
+            raise  # the caller's exception may be more specific, such as a task's soft timeout
     value: T = ended.result().unwrap()
     return value
 
@@ -147,7 +148,7 @@ def close_on_opening_loop(run: Run, toolset: AbstractToolset[Any]) -> AbstractTo
 
 @dataclass
 class _Closing(WrapperToolset[Any]):
-    """Closes the wrapped toolset on the shared loop if its calls run on that loop."""
+    """Closes the wrapped toolset on the shared loop if the toolset's calls run there."""
 
     run: Run
     uses_shared_loop: bool = False

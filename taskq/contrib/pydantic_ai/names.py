@@ -44,6 +44,7 @@ from taskq.workflows.steps import constant
 if TYPE_CHECKING:
     from taskq.contrib.pydantic_ai.calls import StoredCall
 
+# A label may use half of a step name, which leaves space for the operation.
 _LABEL_SIZE_MAX = NAME_SIZE_MAX // 2
 # Matches the label of a concurrent run. The groups are the agent's name and the run's number.
 _CONCURRENT_LABEL = re.compile(r"(.*)#task(\d+)")
@@ -89,26 +90,28 @@ class AgentRun:
         self._stored = steps.get(self.label, {})
         # Whether the stored steps include a wait for an external event.
         self.has_external_waits = "token" in self._stored
-        # A cache for `calls.py`, with the history of each tool call by its place and id.
+        # A cache for `calls.py`. It holds each tool call's history, by position ("2.1") and call
+        # id.
         self.calls: dict[tuple[str, str], StoredCall] = {}
         # A cache for `calls.py`, with the failed calls of each turn.
         self.refusals: dict[int, dict[str, Any] | None] = {}
-        # `replay.py` presents some deferred tools as ordinary functions. These are their original
-        # kinds, by turn and tool name.
+        # During a replay, `replay.py` may change the kind of a tool, for example from "unapproved"
+        # to "function". These are the original kinds, by turn and tool name.
         self.original_tool_kinds: dict[tuple[int, str], str] = {}
         # The ids of the calls whose latest result came from a hook instead of the tool.
         self.answered_by_hook: set[str] = set()
         # Whether a step has raised `CancelRequested`.
         self.is_cancelled = False
-        # The steps that `replay_step` has replayed directly. `name` skips these names.
+        # The steps that `backend.replay_step` has already replayed. The method `name` skips them.
         self.replayed_directly: set[str] = set()
-        # The names that `write_note` has stored during this execution of the workflow.
+        # The names of the extra history records that `steps.write_note` has stored in this
+        # execution.
         self.notes: set[str] = set()
         # The steps that produced the model's latest response.
         self.response_steps: list[str] = []
         # The turn of that response.
         self.turn = 0
-        # The latest result of `name`.
+        # The step name that the method `name` returned most recently.
         self.last_name = ""
         # How often each operation has been named.
         self._counts: Counter[str] = Counter()
@@ -141,7 +144,8 @@ class AgentRuns:
         self._counts: Counter[str] = Counter()
         # The agent runs that have started, by agent name and run id.
         self._runs: dict[tuple[str, str | None], AgentRun] = {}
-        # The label for each run id that `new_id` generated. It is None for a concurrent run.
+        # The label for each run id that `new_id` generated. A concurrent run has None here, because
+        # its label is chosen later, from its prompt.
         self._labels: dict[str | None, str | None] = {}
         # The stored concurrent runs that have not been replayed yet, by agent name and label.
         self._stored: dict[str, dict[str, _StoredPrompt]] = {}
@@ -152,7 +156,7 @@ class AgentRuns:
         self.prompts: dict[str, str] | None = None
         # The labels whose steps were replayed by a run with a different prompt.
         self.displaced: set[str] = set()
-        # The highest step number that any agent has replayed.
+        # The highest step number that any agent has replayed. Steps are numbered as they finish.
         self._reached = 0
         # The arguments that were shown to an approver, by agent name, run id and call id.
         self.shown: dict[tuple[str, str | None, str], dict[str, Any]] = {}
@@ -169,6 +173,7 @@ class AgentRuns:
             if match:
                 label, operation = match.groups()
                 self._steps.setdefault(label, {}).setdefault(operation, []).append(step.name)
+            # A concurrent run stores its prompt digest in a step whose name is just the label.
             match = _CONCURRENT_LABEL.fullmatch(step.name)
             if match and step.outcome == OK:
                 agent, number = match.groups()
@@ -181,6 +186,8 @@ class AgentRuns:
         conductor = conductor_for(run)  # None in a synchronous workflow
         is_main = conductor is None or conductor.is_main
         label = self._numbered(agent if is_main else f"{agent}#task")
+        # The id is the same in every replay. `generation` changes when stored steps are discarded,
+        # for example by a restart, so the agent run then gets a new id.
         run_id = str(uuid5(run.context.id, f"agent {run.history.generation} {label}"))
         self._labels[run_id] = label if is_main else None
         return run_id
@@ -194,8 +201,10 @@ class AgentRuns:
         """Chooses the label of an agent run that is starting, and registers the run."""
         digest = None
         if label := self._labels.get(ctx.run_id):
+            # The run is in the main asyncio task, and `new_id` has already chosen its label.
             digest = _digest_of(agent, ctx)
         elif ctx.run_id in self._labels:
+            # `new_id` generated the id without a label, so this is a concurrent run.
             label = await self._concurrent_label(run, agent, _digest_of(agent, ctx))
         else:
             # The user chose the run id. If it looks like a generated suffix, such as "2" or
@@ -219,7 +228,7 @@ class AgentRuns:
             # belongs to this run, and that the prompt has changed.
             conductor = conductor_for(run)
             assert conductor is not None
-            await conductor.wait(Until())
+            await conductor.wait(Until())  # returns when no other asyncio task can continue
             unclaimed = (label for label, prompt in stored.items() if prompt.step_number > reached)
             label = next(unclaimed, None)
             if label is not None:
@@ -265,6 +274,7 @@ def current_execution() -> Execution:
 def warn_of_change(run: Run, label: str) -> None:
     """Warns that an agent run is replaying steps that were stored for a different prompt."""
     _log.warning(_CHANGED, run.context.name, run.context.id, label)
+    # The command `taskq check` shows this text as a warning.
     run.steps.doubt = (
         f"The run {label!r} of an agent has another prompt. If a run was added or removed, it "
         "would get another run's answers. Name the runs: agent.run(..., run_id=...)."
@@ -272,7 +282,7 @@ def warn_of_change(run: Run, label: str) -> None:
 
 
 def _digest_of(agent: str, ctx: RunContext[Any]) -> str:
-    """Hashes the agent's name, its prompt, and the length and last prompt of its history."""
+    """Hashes the agent's name and prompt, the number of earlier messages, and their last prompt."""
     parts = (part for message in reversed(ctx.messages) for part in message.parts)
     last_prompt = next((part.content for part in parts if isinstance(part, UserPromptPart)), None)
     data = to_json(
@@ -297,14 +307,15 @@ def place_of(ctx: RunContext[Any], call_id: str | None) -> str:
     ids = [] if response is None else [call.tool_call_id for call in response.tool_calls]
     if call_id in ids:
         return f"{ctx.run_step}.{ids.index(call_id) + 1}"
+    # The call is not in the model's response. For example, another tool has made it.
     return f"{ctx.run_step}.{call_id}"
 
 
 def signal_name(subject: str) -> str:
     """Returns a signal name that is unique to the running step.
 
-    If an operator restarts the workflow and the step runs again, it gets a new name. A signal can
-    therefore answer only the request that its sender saw.
+    If an operator restarts the workflow and the step runs again, the signal name changes. A late
+    answer to the old request therefore cannot be mistaken for an answer to the new request.
     """
     prefix = re.sub(r"[^A-Za-z0-9_]", "_", subject)[:100]
     return f"{prefix}-{current_task().step_key[:8]}"

@@ -32,7 +32,7 @@ def options_of(tool: ToolDefinition) -> StepOptions:
     classes = {}
     for key in _EXCEPTION_OPTIONS:
         if options.get(key) is not None:
-            # `storable` may have replaced the classes with their names.
+            # A definition that was stored as JSON has class names instead of classes.
             items = _as_list(options[key])
             classes[key] = [_class_named(item) if isinstance(item, str) else item for item in items]
     try:
@@ -44,8 +44,8 @@ def options_of(tool: ToolDefinition) -> StepOptions:
 def storable(tool: ToolDefinition) -> ToolDefinition:
     """Returns a tool definition whose options can be stored as JSON.
 
-    A workflow stores the definitions that a dynamic toolset returns. Exception classes are replaced
-    with their names, and durations with seconds.
+    This is needed for the tools of a dynamic toolset, whose definitions the workflow stores.
+    Exception classes are replaced with their names, and durations with seconds.
     """
     options = (tool.metadata or {}).get(_KEY)
     if not isinstance(options, dict):

@@ -69,14 +69,17 @@ class OutputReplay(Companion):
         except (ValidationError, ModelRetry) as error:
             if not acceptance:
                 raise
+            # The output was accepted originally, but a date that had to be in the future may have
+            # passed since.
             validated = _with_past_dates(agent_run, error, output_context, acceptance)
+        # Repeat a stored validation error here. `wrap_output_process` repeats all other rejections.
         rejection = _rejection(agent_run, ctx)
         if rejection:
             retry = rejection.get("retry") or {}
             if retry.get("cause") == "validation_error":
                 raise _rejection_error(rejection)
         if "given" in acceptance:
-            with suppress(ValueError):
+            with suppress(ValueError):  # if the old values cannot be restored, use the new ones
                 return restored(validated, acceptance["given"])
         return validated
 
@@ -93,7 +96,7 @@ class OutputReplay(Companion):
             return await handler(output)
         agent_run = current_execution().agents.of(self.agent, ctx)
         acceptance = read_note(agent_run, _subject(ctx))
-        # Prepare the note before the handler runs, because it may modify `output` in place.
+        # Prepare the note first, because the handler may modify `output` in place.
         note: Data = {"is_same": True}
         needs_note = not acceptance and _may_vary(ctx, output_context)
         if needs_note and not (isinstance(output, str) or holds_iterator(output)):
@@ -121,13 +124,14 @@ class OutputReplay(Companion):
 
 
 def _subject(ctx: RunContext[Any]) -> str:
-    """Returns the subject under which the acceptance of the current output is stored."""
+    """Returns the name of the note that records the acceptance of the current output."""
     return f"accepted {place_of(ctx, ctx.tool_call_id)}"
 
 
 def _rejection(agent_run: AgentRun, ctx: RunContext[Any]) -> Data | None:
     """Returns the stored rejection of the current output, or None."""
     refused = refusals(agent_run, ctx.run_step) or {}
+    # An output that came as a tool call is listed by the call's id, and any other as `RESPONSE`.
     return refused.get(ctx.tool_call_id or RESPONSE)
 
 
@@ -140,7 +144,7 @@ def _rejection_error(rejection: Data) -> ModelRetry:
 def _with_past_dates(
     agent_run: AgentRun, error: Exception, output: OutputContext, acceptance: Data
 ) -> Any:
-    """Loads an accepted output that is now invalid because its future dates have passed.
+    """Loads an accepted output in which a date that must be in the future has since passed.
 
     If the output is invalid for any other reason, the workflow fails.
     """
@@ -148,6 +152,7 @@ def _with_past_dates(
     has_past_date = any(detail["type"] in ("date_future", "datetime_future") for detail in details)
     if has_past_date and output.output_type and not output.has_function and "given" in acceptance:
         with suppress(Mismatch):
+            # Use taskq's own deserializer, which can skip the comparisons with the current time.
             shape = schema_of_type(JSON, output.output_type).shape
             read_ignoring_time = Reading(checks_time=False)
             return read_ignoring_time(shape.read, acceptance["given"])

@@ -1,11 +1,11 @@
 """Makes each tool call of a replayed agent end in the same way as it did originally.
 
-When a workflow resumes, it replays its code. Tool calls are steps, so they return their stored
-results. But validators, `prepare` functions, predicates and hooks run again, and may now decide
-differently.
+When a workflow resumes, it replays its code. Each tool call runs as a step, whose result the
+workflow stores and returns again in a replay. But validators, `prepare` functions, predicates and
+hooks run again, and may now decide differently.
 
-Such code may still transform a result before the model receives it. This module prevents it from
-changing approved arguments, and from changing which of these outcomes a call had:
+Such code may still transform a result before the model receives the result. But it must not change
+approved arguments, or change which of these outcomes a call had:
 
 - made: the tool ran.
 - refused: the model received an error, or a hook's result, instead of the tool's result.
@@ -68,7 +68,7 @@ _ANYTHING = SchemaValidator(core_schema.any_schema())
 
 
 class Asker:
-    """The base class of `Approvals`, which stores an "ask" step for each deferred call.
+    """The base class of `Approvals`, the capability that waits for the answers to deferred calls.
 
     It lets this module recognize `Approvals` without a circular import.
     """
@@ -119,23 +119,28 @@ class CallReplay(Companion):
         except SkipToolValidation as skip:
             validated = skip.validated_args
         except Exception as error:
-            # Ignore an exception that contradicts the stored outcome. If a validator defers the
-            # call, Pydantic AI wraps that exception in another, under the attribute `deferral`.
+            # Ignore an exception that contradicts the stored outcome. A validator defers a call by
+            # raising an exception, which Pydantic AI wraps and exposes as `error.deferral`.
             unwrapped = getattr(error, "deferral", error)
             if isinstance(unwrapped, ApprovalRequired | CallDeferred):
+                # The validator now defers the call. Ignore that if the call was made or refused.
                 is_ignored = not is_deferred and (was_valid or stored.refusal is not None)
             else:
+                # The validator now fails. Ignore that if the arguments were valid originally.
                 is_ignored = was_valid and not isinstance(error, CancelRequested)
             if not is_ignored:
                 raise
+            # Validation returned nothing, so use the best available form of the arguments.
             validated = getattr(error, "validated_args", None) or shown or call.args_as_dict()
         if was_valid:
-            # A deferred call is validated again after its approval. Leave that step for later.
+            # Replay the stored validation steps. A deferred call has a second such step, which
+            # belongs after its approval, so only the first is replayed now.
             validations = stored.validations[:1] if is_deferred else stored.validations
             await _catch_up(agent_run, ctx, validations)
             with suppress(ValueError):
                 return restored_arguments(validated, shown or {})
         elif ctx.tool_call_approved and not stored.is_closed:
+            # The call is approved, and the model has not received its outcome yet.
             return _approved_arguments(self.agent, agent_run, ctx, call, validated)
         return validated
 
@@ -155,27 +160,33 @@ class CallReplay(Companion):
         if stored.deferral is not None and stored.is_deferred(ctx):
             # The call was deferred originally, so defer it again.
             if stored.has_deferred_itself:
+                # The tool's own function deferred the call, so replay that first step.
                 await _call_and_discard(handler, args)
                 await _catch_up(agent_run, ctx, stored.attempts[:1])
             raise deferral_error(stored.deferral)
         refusal = stored.refusal
+        # A call that needs approval reaches this hook before and after the approval. If its tool
+        # ran, the refusal belongs only to the pass in which the tool finished.
         if refusal and (stored.is_finished(ctx) or not stored.final_step):
             # The call was refused originally, so repeat the refusal.
             cause = refusal.retry.cause if refusal.retry else None
             if refusal.outcome != "denied" and cause not in _EARLY_CAUSES:
-                # The tool may run as workflow code instead of a step, and must then be replayed.
+                # The tool may have been called before the refusal. If it runs as workflow code
+                # instead of as one step, it must be called again to replay its own steps.
                 await _call_and_discard(handler, args)
             await _catch_up(agent_run, ctx, stored.attempts)
             if refusal.outcome == "success":  # a hook supplied the result
                 raise SkipToolExecution(refusal.content)
             if refusal.outcome != "retried":
                 raise ToolFailedError(refusal)
+            # The model was asked to retry. Count that against the tool's retry limit.
             assert ctx.tool_manager is not None
             ctx.tool_manager.failed_tools.add(call.tool_name)
             raise ToolRetryError(refusal)
         if stored.is_finished(ctx):
             return await _finish(agent_run, stored, ctx, handler, args)
-        # The call is new. If `_Tools` presented its tool as a function, defer the call here.
+        # The call is new. `_Tools.get_tools` may have turned off the tool's deferral, in order to
+        # replay another call of the same tool. In that case, defer this call here.
         kind = agent_run.original_tool_kinds.get((ctx.run_step, call.tool_name))
         if kind is not None and not ctx.tool_call_approved:
             if kind == "unapproved":
@@ -204,6 +215,7 @@ class CallReplay(Companion):
             call_id = part.tool_call_id
             stored = stored_call(agent_run, ctx, call_id)
             if stored is not None and asker is None:
+                # Without `Approvals`, nothing else records the deferral.
                 deferral = _note_deferral(agent_run, stored, ctx, requests, part)
                 note_shown(self.agent, ctx, call_id, deferral["args"])
             # If the call was made without a wait, one of the user's handlers approved it. Repeat
@@ -217,6 +229,7 @@ class CallReplay(Companion):
                 were_asked.append(was_asked)
         goes_to_asker = asker is not None and were_asked and all(were_asked)
         if results.approvals or goes_to_asker:
+            # Answering here would hide the calls from the user's handlers, so call them first.
             answers = await _answers_of_handlers(ctx, requests)
             if asker is None or not goes_to_asker:
                 answers.approvals |= results.approvals
@@ -237,8 +250,8 @@ async def _answers_of_handlers(
     """Passes deferred calls to the user's own handlers, and returns their answers.
 
     The handlers must see every call in every replay, even if its outcome is stored. A handler may
-    consume one workflow signal per call. If it skipped a call, it would apply that call's approval
-    to a later call.
+    read one approval message per call from a queue of workflow signals. If a call were skipped, the
+    handler would apply that call's approval to a later call.
     """
     answers = DeferredToolResults()
     for name, capability in ctx.capabilities.items():
@@ -311,17 +324,17 @@ def _approved_arguments(
     if shown is None:
         return args
     try:
-        if call.args in (original.args, shown):
+        if call.args in (original.args, shown):  # the approver has not edited the arguments
             return restored_arguments(args, shown)
-        # The approver has replaced the arguments. The values that were sent back unchanged had
-        # already been validated, so undo the effect of validating them twice.
+        # The approver has edited some arguments, and sent the others back as they were shown. Those
+        # others have now passed through the validators twice, so restore their shown values.
         replacements = call.args_as_dict()
         unchanged = {
             name: value
             for name, value in shown.items()
             if name in replacements and replacements[name] == value
         }
-        # The final arguments are stored in a note, so that retries use the same values.
+        # Store the final arguments in the workflow's history, so that retries use the same values.
         subject = f"approved {place_of(ctx, call.tool_call_id)}"
         noted = read_note(agent_run, subject).get("args", {})
         args = restored_arguments(args, unchanged | noted)
@@ -366,8 +379,8 @@ async def _finish(
         # A hook has rejected a result that originally succeeded.
         data = stored_data(current_execution().run, stored.final_step)
         return returned_by(data["result"])
-    # A hook has blocked the call. Deliver the stored result with `SkipToolExecution`, so that
-    # Pydantic AI counts the call.
+    # A hook has blocked the call. Deliver the stored result by raising `SkipToolExecution`. With a
+    # plain return, Pydantic AI would not count the call.
     raise SkipToolExecution(await _replay(agent_run, stored, ctx))
 
 
@@ -421,6 +434,7 @@ class _Tools(WrapperToolset[Any]):
         for name, call in calls_of_turn(agent_run, ctx):
             tool = tools.get(name)
             was_available = call.final_step or call.deferral
+            # Whether the call was originally made or refused without being deferred.
             was_immediate = call.was_made_at_once or (call.refusal and not was_available)
             if tool is None and was_available:
                 tools[name] = _StandIn(
@@ -430,7 +444,9 @@ class _Tools(WrapperToolset[Any]):
                     args_validator=_ANYTHING,
                 )
             elif tool is not None and tool.tool_def.defer and was_immediate and ctx.run_step:
-                # Remember the real kind, so that new calls of the tool are still deferred.
+                # `run_step` is 0 only for calls that an earlier agent run left open, which are not
+                # adjusted. Remember the real kind, so that new calls of the tool are still
+                # deferred.
                 agent_run.original_tool_kinds[ctx.run_step, name] = tool.tool_def.kind
                 tools[name] = replace(tool, tool_def=replace(tool.tool_def, kind="function"))
         return tools
@@ -442,6 +458,7 @@ class _Tools(WrapperToolset[Any]):
         is_finished = stored is not None and stored.is_finished(ctx)
         if not isinstance(tool, _StandIn):
             if is_finished:
+                # A finished call must not be stopped by a toolset that now requires approval.
                 ctx = replace(ctx, tool_call_approved=True)
             return await super().call_tool(name, tool_args, ctx, tool)
         if agent_run is None or stored is None or not is_finished:

@@ -2,7 +2,8 @@
 
 A step is a call whose result the workflow stores, so that the call is not repeated when the
 workflow resumes. A note is a stored value without a call. The functions here work in both
-synchronous and async workflows. `run.conductor` is None in a synchronous workflow.
+synchronous and async workflows. `run` is the current execution of the workflow. `run.conductor`
+schedules the asyncio tasks of an async workflow, and is None in a synchronous workflow.
 
 Values may have any size. A value is compressed if it is large, or if the workflow's codec cannot
 encode it. If it is still too large, the excess is stored first, in extra steps called parts. Their
@@ -44,7 +45,9 @@ from taskq.workflows.steps import step_on_own_loop
 
 # A value whose JSON has at most this many bytes fits into a step, with any codec.
 _PLAIN_SIZE_MAX = VALUE_SIZE_MAX // 4
+# The size of one part. The margin leaves space for encoding, and for the list of part names.
 _PART_SIZE = VALUE_SIZE_MAX - 64 * KIB
+# The maximum length of a note's subject, such as "deferred 2.1", which is part of the note's name.
 _SUBJECT_SIZE_MAX = 60
 
 Data = dict[str, Any]
@@ -65,7 +68,7 @@ async def step(
         if run.conductor is None:
             stored = await step_on_own_loop(name, call, options)
         else:
-            # The call has no arguments and no declared result type.
+            # `()` and `{}` are the arguments for `call`. `UNSET` means that it has no result type.
             stored = await step_in_branch(name, call, (), {}, UNSET, options)
     finally:
         # Record how far the replay has progressed. `names.py` uses that to identify agent runs.
@@ -93,6 +96,7 @@ def write_note(agent_run: AgentRun, subject: str, value: Data) -> None:
     run = current_execution().run
     name = _note_name(agent_run, subject)
     exists = name in agent_run.notes or name in run.history.steps
+    # A halted run is being suspended or has ended, and must store nothing more.
     if not exists and not run.is_halted:
         agent_run.notes.add(name)
         packed = _packed(run, f"{agent_run.label}: {subject}", value, parts={})
@@ -130,6 +134,7 @@ def _packed(run: Run, name: str, value: Data, parts: dict[str, str]) -> Data:
             return value
     text = base64.b64encode(zlib.compress(text.encode(), level=1)).decode()
     suffix = run.host.new_uuid().hex[:8]
+    # The first `_PART_SIZE` characters stay in the step itself, so the parts begin after them.
     for start in range(_PART_SIZE, len(text), _PART_SIZE):
         part_name = valid_name(f"{name}, part {start // _PART_SIZE} {suffix}")
         parts[part_name] = text[start : start + _PART_SIZE]
@@ -166,13 +171,14 @@ class ResultCodec(DurabilityCodec):
 
     def dump(self, tp: Any, value: Any) -> Any:
         if tp is DynamicToolsResult:
+            # The tools' options may hold exception classes and durations, which JSON cannot encode.
             tools = {
                 name: replace(tool, tool_def=storable(tool.tool_def))
                 for name, tool in value.tools.items()
             }
             value = replace(value, tools=tools)
         if tp is not CallToolResult or not hasattr(value, "result"):
-            return JSON_CODEC.dump(tp, value)
+            return JSON_CODEC.dump(tp, value)  # anything other than a tool's return value
         data = _for_models().dump_python(value, mode="json", by_alias=True)
         if isinstance(value.result, ToolReturn):
             # The metadata is never sent to the model, so it uses the ordinary codec.
