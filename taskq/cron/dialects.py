@@ -1,7 +1,7 @@
 """Translates the cron syntax of other tools, such as Quartz and AWS, into taskq's syntax.
 
-The output uses only syntax that every version of taskq understands. A line that version 0.2.0
-accepts is never changed. If a line cannot be translated, a ValueError says what to write instead.
+The output uses only syntax that every version of taskq understands. A line that is already in that
+syntax is never changed. If a line cannot be translated, a ValueError says what to write instead.
 """
 
 from __future__ import annotations
@@ -67,8 +67,9 @@ _WEEKDAY_INDEX = 5
 _DASHES = dict.fromkeys(map(ord, "\u2010\u2011\u2012\u2013\u2014\u2212"), "-")
 # A time zone before the expression, as in "CRON_TZ=Europe/Berlin 0 9 * * *".
 _ZONE_FIRST = re.compile(r"(?:CRON_)?TZ ?= ?(\S+) (.+)", re.IGNORECASE)
-# A time zone after the expression, as in "0 9 * * * UTC". It may also be an abbreviation that ends
-# in "T" (except the weekday "SAT"), or a name such as "Europe/Berlin".
+# A time zone after the expression, as in "0 9 * * * UTC". The zone may also be a name such as
+# "Europe/Berlin", or an abbreviation that ends in "T", such as "CET". "SAT" is a weekday, not a
+# zone.
 _ZONE_LAST = re.compile(r"(.+) (UTC|(?!SAT)[A-Z]{2,3}T|[A-Za-z]{2,}(?:/[A-Za-z][A-Za-z0-9_+-]*)+)")
 # An interval, as in "@every 5m" or "rate(5 minutes)".
 _INTERVAL = re.compile(r"@every (.+)|rate ?\((.+)\)", re.IGNORECASE)
@@ -98,7 +99,8 @@ class CronLine(NamedTuple):
     every: str
     # The time zone that the line specifies, or "".
     timezone: str
-    # The lowest weekday number, if the line was read with Quartz's numbering, where 1 is Sunday.
+    # Set if the line's weekday numbers were read as in Quartz, where 1 is Sunday. It holds the
+    # lowest of those numbers, which a warning to the user quotes as an example.
     quartz_weekday: int | None = None
 
     @property
@@ -119,6 +121,7 @@ def translate(written: str) -> CronLine:
 
     The result is not fully validated. `Expression` does that.
     """
+    # `plain` removes surrounding quotes and invisible characters.
     text = plain(written).translate(_DASHES)
     text = " ".join(text.split())
     zone = ""
@@ -134,6 +137,7 @@ def translate(written: str) -> CronLine:
             cron=_expression(text),
             every="",
             timezone=zone,
+            # A weekday 0 becomes None, because such a line does not use Quartz's numbering.
             quartz_weekday=_quartz_weekday(text) or None,
         )
     except ValueError as error:
@@ -142,7 +146,7 @@ def translate(written: str) -> CronLine:
 
 def _expression(text: str) -> str:
     """Translates an expression from which the time zone has been removed."""
-    if text.lower() in WORDS:
+    if text.lower() in WORDS:  # a supported shorthand, such as "@daily"
         return text
     if text[:1] == "@" and text[1:].lower() in _OTHER_WORDS:
         return _OTHER_WORDS[text[1:].lower()]
@@ -152,25 +156,29 @@ def _expression(text: str) -> str:
         advice = _advice(text)
         if advice:
             raise ValueError(advice)
-    # Both AWS and Quartz have six-field lines, and allow "?" only for the day or the weekday. AWS
-    # starts with the minute and ends with the year, so a "?" at index 2 or 4 identifies AWS.
+    # Both AWS and Quartz have six-field lines, and allow "?" only for the day or the weekday:
+    # - AWS: minute, hour, day, month, weekday, year
+    # - Quartz: second, minute, hour, day, month, weekday
+    # A "?" at index 2 or 4 therefore identifies AWS.
     if len(fields) == 6 and (aws or "?" in (fields[2], fields[4])):
         fields = _without_year(fields)
         fields[-1] = _from_sunday_as_1(fields[-1])
     elif len(fields) == 7:
         fields = _without_year(fields)
-        # Seven fields mean Quartz. But Quartz has no weekday 0, so a 0 implies cron's numbering.
+        # Seven fields are Quartz's six and a year. Quartz numbers the weekdays from 1 to 7. If the
+        # line has a weekday 0, it must already use cron's numbering, and is not converted.
         if _quartz_weekday(text) != 0:
             weekdays = _from_sunday_as_1(fields[_WEEKDAY_INDEX])
             fields[_WEEKDAY_INDEX] = weekdays
-            # "FRIL" (the last Friday) is stored as "5L". A weekday number in a six-field line
-            # causes a warning about Quartz, so drop the seconds field if it is redundant.
+            # "FRIL" (the last Friday) will be translated to "5L". In a six-field line, that number
+            # would cause a needless warning about ambiguous weekday numbers. Avoid the warning by
+            # dropping the seconds field if it is "0", which is the default.
             if len(fields) == 6 and fields[0] == "0" and weekdays.upper().endswith("L"):
                 del fields[0]
     if len(fields) > 6:
         raise ValueError("has too many fields. Write only the times, without a user or a command")
     if len(fields) < 5:
-        return text
+        return text  # The line is invalid, which `Expression` will report.
     if any(field.endswith(",") or field.startswith(",") for field in fields):
         raise ValueError("has a space in a list. Remove the space beside the comma")
     if len(fields) == 6 and _ends_with_second(fields):
@@ -178,6 +186,7 @@ def _expression(text: str) -> str:
         moved = " ".join([fields[-1], *fields[:-1]])
         raise ValueError(f"does not end with a weekday. The second comes first: {moved!r}")
     translated = []
+    # The slice leaves out the seconds if the line has only five fields.
     for field, field_text in zip(FIELDS[-len(fields) :], fields, strict=True):
         terms = [_term(field, term) for term in field_text.split(",")]
         translated.append(",".join(terms))
@@ -207,7 +216,8 @@ def _advice(text: str) -> str:
         parts = (match[name] or "*" for name in ("minute", "hour", "day", "month", "weekday"))
         # Remove leading zeros, and replace systemd's ranges such as "1..5" with "1-5".
         line = re.sub(r"\b0([0-9])", r"\1", " ".join(parts)).replace("..", "-").upper()
-        # systemd requires both the day and the weekday to match, whereas cron accepts either.
+        # If a line has both a day and a weekday, systemd requires both to match, whereas cron
+        # accepts either. Such a line has no equivalent to suggest.
         has_day_and_weekday = match["weekday"] and match["day"] not in (None, "*")
         if not has_day_and_weekday:
             return f"is a calendar event, as in systemd. Write {line!r}"
@@ -220,7 +230,7 @@ def _advice(text: str) -> str:
 
 
 def _without_year(fields: list[str]) -> list[str]:
-    """Removes the last field if it is a wildcard. Raises ValueError if it is a specific year."""
+    """Removes the last field, the year, if it is a wildcard. Raises ValueError for a real year."""
     if fields[-1] in ("*", "?"):
         return fields[:-1]
     if re.match("[0-9]{4}", fields[-1]):
@@ -230,11 +240,12 @@ def _without_year(fields: list[str]) -> list[str]:
 
 def _from_sunday_as_1(weekdays: str) -> str:
     """Translates a weekday field of AWS or Quartz, where 1 is Sunday, into weekday names."""
-    # Replace a name before a step by its number: "MON/2" becomes "2/2".
+    # Replace a name before a step by its number: "MON/2" becomes "2/2". In these patterns,
+    # `(?<![^,])` matches at the start of the field or after a comma.
     for day in range(7):
         weekdays = re.sub(rf"(?i)(?<![^,]){_weekday_name(day)}(?=/)", str(day + 1), weekdays)
-    # Expand steps into lists: "2/2" becomes "2,4,6". In cron, "MON/2" could also match Sunday,
-    # because cron numbers it as both 0 and 7.
+    # Expand steps into lists: "2/2" becomes "2,4,6". The step cannot be kept, because cron would
+    # read "MON/2" as 1, 3, 5 and 7, and its 7 is Sunday.
     weekdays = re.sub(
         r"(?<![^,])([1-7])/([1-9][0-9]*)",
         lambda match: ",".join(map(str, range(int(match[1]), 8, int(match[2])))),
@@ -310,6 +321,7 @@ def _unwrap_range(field: Field, term: str) -> str:
     if first <= last:
         return term
     if not is_weekday and not step_text:
+        # For example, the hours "22-2" become "22-23,0-2".
         return f"{first}-{field.values[-1]},{field.values[0]}-{last}"
     step = int(step_text or 1)
     values = [*range(first, field.values.stop), *range(field.values.start, last + 1)]

@@ -3,13 +3,16 @@
 `Timing` uses Unix time in milliseconds. The private functions use Unix time in seconds, and naive
 datetimes for local times.
 
-The results depend on the time zone database, which may differ between nodes. The replicated state
-machine therefore never calculates them while applying an entry. The leader calculates them and
-writes them into the log.
+The results depend on the time zone database, which may differ between the nodes of a cluster. Only
+the leader therefore calculates due times. The other nodes receive them through the replicated log.
 
 Daylight saving time follows the rules of Debian's cron. An expression with a fixed hour and minute
-is due exactly once. If its time is skipped, it is due right after the change. If its time repeats,
-it is due at the first occurrence. Any other expression is due whenever the local time matches.
+is due exactly once on the day of a clock change. If the change skips that time, the expression is
+due right after the change. If the time occurs twice, the expression is due at the first occurrence.
+Any other expression is due whenever the local time matches.
+
+Searches count their work in an `Effort` object, in units called steps, so that callers can limit
+it.
 """
 
 from __future__ import annotations
@@ -60,7 +63,7 @@ class Timing(NamedTuple):
         """Returns the first due time later than `after`, or 0 if there is none."""
         start = self.start or 1
         end = self.end or WALL_MS_MAX
-        after = max(after, start - 1)
+        after = max(after, start - 1)  # Subtracting 1 allows `start` itself to be a due time.
         if after >= end:
             return 0
         if self.every_ms is None:
@@ -98,12 +101,14 @@ class Timing(NamedTuple):
 
         A schedule whose `end` has merely passed is not an error.
         """
-        first = max(self.start or 1, now) - 1
+        # `following` excludes the time that it is given, so the searches begin 1 ms early.
+        after = max(self.start or 1, now) - 1
         if self.start and self.end and self.following(self.start - 1, effort):
             return ""
-        # Find the cause by searching without the end, and then also without the time zone.
-        if not self._replace(end=None).following(first, effort):
-            if not self._replace(timezone="UTC", end=None).following(first):
+        # Search without the end. If that finds nothing, search in UTC, which has no clock changes,
+        # to learn whether the expression or the time zone is the cause.
+        if not self._replace(end=None).following(after, effort):
+            if not self._replace(timezone="UTC", end=None).following(after):
                 return f"cron: {self.cron!r} matches no date"
             return (
                 f"cron: {self.cron!r} is never due: it matches only times that the clocks of"
@@ -116,7 +121,8 @@ class Timing(NamedTuple):
     def offset_ms(self, moment: int) -> int:
         """Returns the time zone's UTC offset at `moment`.
 
-        Returns 0 unless the schedule has a cron expression with a fixed hour and minute.
+        Returns 0 unless the schedule has a cron expression with a fixed hour and minute. The leader
+        uses the offset to keep such a schedule at its local time if the zone's rules change.
         """
         if self.timezone == "UTC" or not self.cron or not expression_of(self.cron).is_fixed:
             return 0
@@ -159,13 +165,15 @@ def _next_match(cron: str, timezone: str, after: int) -> tuple[int, int]:
     zone = zone_of(timezone)
     expression = expression_of(cron)
     effort = Effort()
-    effort.steps = len(cron) // 2  # This is the cost of parsing, in case it was not cached.
+    effort.steps = len(cron) // 2  # Parsing costs about one step for every two characters.
     try:
         local = _local_time(after, zone)
         starts = [local]
         _, last_occurrence = _occurrences(local, zone)
         if last_occurrence > after and not expression.is_fixed:
-            # The clocks are about to go back, so also search from the start of the repeated hour.
+            # The clocks are about to go back, so earlier local times will occur again. Also search
+            # from the start of the repeated hour. A search excludes its starting point, so begin
+            # one second early.
             effort.steps += _CHANGE_STEPS
             change = _change_between(after, last_occurrence, zone)
             starts.append(_local_time(change, zone) - _SECOND)
@@ -186,6 +194,7 @@ def _first_match(
     while match := expression.following(local, last_year, effort):
         effort.steps += _MATCH_STEPS
         local = match
+        # A local time that a clock change skips has its two values in reverse order.
         first, last = _occurrences(match, zone)
         is_skipped = first > last
         is_repeated = first < last
@@ -194,6 +203,7 @@ def _first_match(
             change = _change_between(last, first, zone)
             if expression.is_fixed:
                 return change
+            # Continue the search at the first local time after the skipped period.
             local = _local_time(change, zone) - _SECOND
         elif first > after:
             return first
@@ -202,6 +212,7 @@ def _first_match(
         elif is_repeated and expression.is_fixed:
             # Skip the rest of the repeated hour. Its matches were due at their first occurrence.
             effort.steps += _CHANGE_STEPS
+            # `last - first` is the length of the repeated period.
             end_of_repeat = _change_between(first, last, zone) + (last - first)
             local = _local_time(end_of_repeat, zone) - _SECOND
     return 0

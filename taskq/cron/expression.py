@@ -26,7 +26,7 @@ WORDS = {
 }
 # A mask of five days that are a week apart. Shifting it left by N makes day N the first of them.
 _WEEKLY = sum(1 << (7 * week) for week in range(5))
-# The week number of a weekday that matches in every week of the month.
+# "MON#2" means the Monday in week 2 of a month. A plain "MON" gets this week number instead.
 _EVERY_WEEK = 0
 
 
@@ -55,7 +55,7 @@ class Expression:
                 " weekday, such as '30 2 * * MON-FRI'"
             ) from None
         # True for fixed times of day, like "30 2 * * *". False for patterns like "*/5 * * * *".
-        minute_and_hour = fields[-5:-3]
+        minute_and_hour = fields[-5:-3]  # Counted from the end, because the seconds are optional.
         self.is_fixed = not any(field.startswith("*") for field in minute_and_hour)
         # The allowed values in ascending order. They are stored as bytes to save memory.
         self._hours = bytes(sorted(parsed.hours))
@@ -64,12 +64,14 @@ class Expression:
         self._months = bytes(sorted(parsed.months))
         # Whether a date must match both the day field and the weekday field, or just one of them.
         self._needs_both = parsed.day_and
-        # The mask of the numbered days in the day field.
+        # The mask of the numbered days in the day field. cronsim uses negative numbers for "L" (the
+        # last day of the month) and "LW" (the last working day).
         self._days = sum(1 << day for day in parsed.days if day > 0)
         # Whether the day field contains "L" and "LW", respectively.
         self._last_day = CronSim.LAST in parsed.days
         self._last_working_day = CronSim.LAST_WEEKDAY in parsed.days
-        # Pairs of a weekday and a week of the month. A negative week means the last one.
+        # Pairs of a weekday and a week of the month. A negative week means the month's last such
+        # day.
         self._weekdays = [
             day if isinstance(day, tuple) else (day, _EVERY_WEEK) for day in parsed.weekdays
         ]
@@ -93,8 +95,10 @@ class Expression:
                         same_day = self._match_on_same_day(start)
                         if same_day is not None:
                             return same_day
+                    # No match is left on the starting day, so keep only the later days.
                     days &= ~_days_through(start.day)
                 if days:
+                    # The lowest set bit is the earliest matching day.
                     lowest_bit = days & -days
                     day = lowest_bit.bit_length() - 1
                     return datetime(  # noqa: DTZ001 - local times are naive
@@ -143,13 +147,15 @@ class Expression:
         """Returns the mask of the days that match the weekday field."""
         days = 0
         for weekday, week in self._weekdays:
-            # Find the first day with this weekday. Monday is 1 in cron, but 0 in `calendar`.
-            first = (weekday - 1 - first_weekday) % 7 + 1
+            # Monday is 1 in cron, but 0 in `calendar`, where `first_weekday` comes from.
+            calendar_weekday = weekday - 1
+            # The first day of the month that has this weekday. Days are numbered from 1.
+            first = (calendar_weekday - first_weekday) % 7 + 1
             if week == _EVERY_WEEK:
                 days |= _WEEKLY << first
             elif week > 0:
                 days |= 1 << (first + 7 * (week - 1))
-            else:
+            else:  # the last such weekday of the month
                 remaining_weeks = (length - first) // 7
                 days |= 1 << (first + 7 * remaining_weeks)
         return days

@@ -1,7 +1,7 @@
 """Interprets the timing in a `PutSchedule`, the command that creates or updates a schedule.
 
-Clients and the leader both use this module, so that they agree. It also produces warnings for
-timings that are valid, but probably do not mean what the user intended.
+Clients and the cluster's leader both use this module, so that they read a timing in the same way.
+The module also warns about timings that are valid, but probably not what the user intended.
 """
 
 from __future__ import annotations
@@ -40,6 +40,7 @@ def canonical(put: PutSchedule) -> PutSchedule:
         raise ValueError("cron, every: specify exactly one of them")
     if line.every_ms is not None and line.every_ms < EVERY_MS_MIN:
         raise ValueError(f"cron: the interval must be at least {EVERY_MS_MIN} ms, not {line.every}")
+    # "UTC" is the default of `put.timezone`, so a zone in the cron line may override it.
     if line.timezone and put.timezone.lower() not in ("utc", line.timezone.lower()):
         text = (
             f"cron specifies {line.timezone}, and timezone is {put.timezone}. Specify only one of"
@@ -51,6 +52,7 @@ def canonical(put: PutSchedule) -> PutSchedule:
     if timezone == "UTC" and line.timezone:
         timezone = line.timezone
     translated = put._replace(cron=line.cron, every_ms=every_ms, timezone=timezone)
+    # `_replace` checks nothing, so pass the new fields through the protocol's parser.
     validated: PutSchedule = MESSAGE_OF[PutSchedule].parse(list(translated))
     return validated
 
@@ -79,7 +81,7 @@ def put_warnings(written: PutSchedule) -> list[str]:
         warnings.append(warning)
     if line.quartz_weekday:
         warnings.append(_quartz_warning(line.quartz_weekday))
-    timing = timing_of(canonical(written), now=0)
+    timing = timing_of(canonical(written), now=0)  # The warnings do not depend on `now`.
     return warnings + timing_warnings(timing)
 
 
@@ -88,11 +90,14 @@ def cron_warnings(cron: str) -> Iterator[str]:
     texts = cron.split()
     if len(texts) not in (5, 6):
         return
+    # The slice leaves out the seconds if the expression has only five fields.
     for field, text in zip(FIELDS[-len(texts) :], texts, strict=True):
         if warning := _step_warning(field, text):
             yield warning
     if len(texts) == 6:
-        # Look for a number in the weekday field, except in forms such as "MON#2" and "MON/2".
+        # With six fields, a weekday number is ambiguous. The Quartz scheduler numbers weekdays
+        # differently, and some tools put the seconds last. The 2 in "MON#2" or "MON/2" is no
+        # weekday, so the pattern skips it.
         number = re.search(r"(?<![#0-9])(?<![A-Za-z]/)[0-9]+", texts[-1])
         if number:
             yield _six_fields_warning(texts, int(number[0]))
@@ -112,7 +117,8 @@ def _step_warning(field: Field, text: str) -> str:
     size = len(field.values)
     # "*/60" really is every 60 minutes. But "*/31" is not every 31 days, because months vary.
     is_exact = step == size and field.unit != "day"
-    # With weekdays or an explicit range, a large step is a deliberate way to select values.
+    # A step above half of the field's size gives uneven gaps, and is usually a mistake. With
+    # weekdays or an explicit range, it is probably deliberate, so the full size is allowed.
     selects_values = field.unit == "weekday" or range_end is not None
     step_max = size if selects_values else size // 2
     if is_exact or step <= step_max:
@@ -134,6 +140,7 @@ def _six_fields_warning(texts: list[str], number: int) -> str:
     *other_fields, weekday = texts
     note = "With six fields, the first is the second and the last is the weekday"
     if 1 <= number <= 7 and "*" not in weekday:
+        # Sunday is 0 or 7 in taskq, and 1 in Quartz. `WEEKDAYS` begins with Sunday.
         taskq_day = WEEKDAYS[number % 7].title()
         quartz_day = WEEKDAYS[number - 1].title()
         note += f": {number} is {taskq_day}, not {quartz_day} as in Quartz"
@@ -144,7 +151,8 @@ def _six_fields_warning(texts: list[str], number: int) -> str:
 def _quartz_warning(number: int) -> str:
     """Returns the warning for a seven-field expression with `number` in its weekday field.
 
-    Version 0.3.0 read the number differently, so an existing schedule may move to another day.
+    The number is read as in Quartz, where 1 is Sunday. taskq 0.3.0 read 1 as Monday, so an upgrade
+    may move an existing schedule to another day.
     """
     quartz = WEEKDAYS[(number - 1) % 7].title()
     cron = WEEKDAYS[number % 7].title()
@@ -157,9 +165,9 @@ def _quartz_warning(number: int) -> str:
 def _interval_warnings(every_ms: int, timezone: str, *, has_dates: bool) -> Iterator[str]:
     """Yields a warning if an interval schedule has a time zone, which intervals ignore.
 
-    `has_dates` is true if the schedule has a start or an end. The time zone is then useful for
-    displaying those dates. In that case, an interval that divides an hour evenly gets no warning,
-    because clock changes do not affect it.
+    `has_dates` is true if the schedule has a start or an end. The user may then have set the time
+    zone only for those dates. The warning is omitted in that case if the interval divides an hour
+    evenly, because a clock change does not move such a schedule's times of day.
     """
     if timezone != "UTC" and not (has_dates and _HOUR_MS % every_ms == 0):
         yield (
