@@ -119,8 +119,9 @@ class RunState:
         self.key: Key | None = None
         # Whether workflow code has read `attempt` or `retries_left` outside a step.
         self.uses_attempt = False
-        # The value of `KEY_HEADER`, in hex. The task's idempotency key is its id XOR this value.
-        # A workflow sets the header in order to choose the key of a child. Empty for other tasks.
+        # The hex value of the task's header `KEY_HEADER`, or "". The task's idempotency key is its
+        # id XOR this value. A workflow sets the header on a child task to give that child a
+        # specific key.
         self.key_header = ""
 
     @property
@@ -141,7 +142,7 @@ class TaskContext:
 
     - `name`, `queue`, `headers`: the task's name, queue and headers.
     - `args`, `kwargs`: the arguments of the task's function.
-    - `token`: the fencing token of this run. It increases with every claim.
+    - `token`: the fencing token of this run. Each later run of the task has a higher token.
     - `batch`: in a batch function, one `TaskContext` for each item of the list. The other
       attributes then describe the first task.
 
@@ -199,6 +200,7 @@ class TaskContext:
         self.name = name
         self._attempt = attempt
         self._retries_left = retries_left
+        # This header is internal, so hide it from the task's function.
         if KEY_HEADER in headers:
             headers = dict(headers)
             self._state.key_header = headers.pop(KEY_HEADER)
@@ -220,9 +222,11 @@ class TaskContext:
         self.gets_extra_slot = False
         # The test broker sets this if the current wait can never end.
         self.is_wait_hopeless = False
-        # Whether the run timed out waiting to submit a task that shares its lane or a limit.
+        # Whether the run has timed out waiting for queue capacity, while submitting a task that is
+        # under the same concurrency or rate limit as this run. See `holds_up`.
         self._has_starved = False
-        # The Unix time until which a submit may wait for queue capacity: halfway to the deadline.
+        # A submit to a full queue waits for capacity, but only until this Unix time. The time is
+        # halfway to the deadline, so that the run can still finish.
         self.room_until = math.inf
         if deadline_wall is not None:
             self.room_until = (time.time() + deadline_wall) / 2
@@ -274,6 +278,7 @@ class TaskContext:
             retries_left = step.retries_left
         else:
             retries_left = self.retries_left
+        # Without a host, the function is not running in a worker, so no node is to blame.
         if retries_left is None and self._state.host is not None:
             warn_once(_log, "is_last_try does not count retries on nodes before taskq 0.4.0.")
         return retries_left == 0
@@ -337,8 +342,8 @@ class TaskContext:
 
     def cancel(self, reason: str = "cancelled") -> None:
         """Makes `is_cancelled` true. The worker may call this from any thread."""
-        # A cancellation does not replace an earlier reason. A run that timed out must count as
-        # failed, even if it then loses its lease.
+        # `CANCELLED_REASON` does not replace an earlier reason. For example, a run that timed out
+        # must count as failed, even if it is then cancelled because its lease has ended.
         if not (self.stop_reason and reason == CANCELLED_REASON):
             self.stop_reason = reason
 
@@ -385,7 +390,7 @@ class TaskContext:
         """Appends `text` like `write`, but waits if the cluster cannot keep up.
 
         A coroutine that uses `write` instead loses its oldest output once 16 MiB are pending.
-        Readers then get a `Gap`.
+        Readers of the output then receive a `Gap` object in place of the lost text.
         """
         step = self._writing_step()
         for output in self._outputs():
@@ -421,6 +426,7 @@ class TaskContext:
 
     def _writing_step(self) -> str:
         """Returns the name of the step that is calling `write`, or "" outside a workflow."""
+        # `current_workflow` is set only in workflow code outside a step. `final` prevents a retry.
         run = current_workflow.get(None)
         if run is not None:
             raise run.final(RuntimeError(_ONLY_IN_STEPS))
@@ -431,7 +437,8 @@ class TaskContext:
             if self._state.steps.get(step.name) is not step:
                 raise RuntimeError(f"write() cannot be called after the step {step.name!r} ended")
             return step.name
-        # The caller is a hook, or a thread that did not inherit the context variables.
+        # The caller is a hook, or a thread that did not inherit the context variables. The output
+        # can be attributed only if exactly one step is running.
         names = list(self._state.steps)
         if len(names) > 1:
             raise RuntimeError(
@@ -457,6 +464,8 @@ class TaskContext:
     def wait_ends(self, *, for_room: bool = False, awaited: WaitTarget | None = None) -> None:
         """Tells the worker that a wait has ended. Pass the same arguments as to `wait_begins`."""
         awaited = awaited or _unknown_target(for_room=for_room)
+        # Waiting for another task's output (`UPDATE`) takes many polls. The end of one poll does
+        # not show that the run can continue.
         if awaited.kind is not WaitTargetKind.UPDATE:
             self.is_stuck = False
         if self._waits is not None:
@@ -494,19 +503,25 @@ class TaskContext:
         - `queue`: the new task's queue.
         - `terms`: the new task's options. They include its named limits and its lane, which is a
           group of tasks in the queue that may have a concurrency limit.
-        - `is_last`: whether the run's wait for capacity has timed out.
+        - `is_last`: whether this is the final check, made because the wait for capacity has timed
+        out.
         """
         is_own_lane = queue == self.queue and terms.get("lane") == self.headers.get(LANE_HEADER)
         concurrency = terms.get("lane_concurrency") if is_own_lane else None
         own_limits = self.headers.get(LIMITS_HEADER, "")
         new_limits = terms.get("limits", "")
-        shares_limit = True  # A shared lane with a concurrency limit counts as a shared limit.
+        # If `concurrency` is set, both tasks share their lane's limit. Otherwise, compare their
+        # named limits.
+        shares_limit = True
         if not concurrency:
             shares_limit = not set(limit_names(own_limits)).isdisjoint(limit_names(new_limits))
-        # A shared limit may allow both tasks to run, so it counts only after a timeout.
+        # A shared limit may be high enough for both tasks to run. Assume that it blocks the new
+        # task only once a wait has timed out.
         if shares_limit and is_last:
             self._has_starved = True
+        # The new task may need this worker, whose slots have all been taken by waiting runs.
         needs_stuck_worker = self._was_stuck and queue in self.served_queues
+        # The lane runs one task at a time, and this run is that task.
         needs_own_lane_slot = concurrency == "1"
         return needs_stuck_worker or needs_own_lane_slot or (shares_limit and self._has_starved)
 
@@ -553,8 +568,9 @@ def state_of(context: TaskContext) -> RunState:
 def restore_retry(context: TaskContext) -> None:
     """Updates `retries_left` after a workflow has stored a step's result.
 
-    Storing a result gives the task all its retries back, but their number is unknown until the
-    cluster replies. If this is not the first attempt, the number must be at least 1.
+    Storing a result gives the task all its retries back. The worker does not know how many those
+    are until the cluster replies. But a task that is past its first attempt has been retried, so it
+    is assumed to allow at least one retry.
     """
     if context._retries_left == 0 and context._attempt > 1:
         context._retries_left = 1
@@ -563,7 +579,8 @@ def restore_retry(context: TaskContext) -> None:
 def with_retry_left(context: TaskContext) -> TaskContext:
     """Returns the context, or a copy of it, whose `retries_left` is not zero.
 
-    `on_failure` hooks receive it when a step will be retried, even if the task has no retries left.
+    A step can have retries left when its task has none. `on_failure` hooks then receive this
+    context, so that they do not mistake the step's failure for a final one.
     """
     if context._retries_left != 0:
         return context
@@ -603,7 +620,8 @@ def current_task() -> TaskContext:
     """
     run = current_workflow.get(None) or getattr(current_step.get(None), "run", None)
     if run is not None and run.is_direct:
-        # The workflow was called as an ordinary function, possibly from inside another task.
+        # The workflow was called as an ordinary function. If another task called it, return that
+        # task's context, and otherwise the workflow's own.
         return cast("TaskContext", current_run.get(run.context))
     try:
         return cast("TaskContext", current_run.get(None) or direct_child.get())

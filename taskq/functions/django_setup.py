@@ -34,12 +34,16 @@ def pass_script_on(module: str) -> None:
     """Makes subprocesses rerun the current script before they import `module`."""
     if file := main_file():
         spec = sys.modules["__main__"].__spec__
+        # The script has a module name only if it was started with `python -m`.
         name = spec.name if spec is not None and spec.name != "__main__" else ""
         os.environ[_SCRIPT_VARIABLE] = json.dumps([module, name, file, *_as_started()])
 
 
 def _as_started() -> tuple[list[str], str]:
-    """Returns the script's original `sys.argv` and working directory, which it may have changed."""
+    """Returns `sys.argv` and the working directory as they were when the script started.
+
+    The script may have changed both. If an original value is unknown, the current one is returned.
+    """
     arguments = sys.orig_argv[1:]
     # Skip the interpreter's own options.
     while arguments and arguments[0].startswith("-") and not arguments[0].startswith(("-m", "-c")):
@@ -55,7 +59,7 @@ def _as_started() -> tuple[list[str], str]:
     path = getattr(sys.modules["__main__"], "__file__", "")
     if path.endswith(os.sep + first):
         return arguments, path.removesuffix(first)
-    if first == path:
+    if first == path:  # The path was absolute, so it does not reveal the original directory.
         return arguments, os.getcwd()
     return sys.argv, os.getcwd()
 
@@ -65,6 +69,7 @@ def prepare_django(module: str = "") -> None:
 
     Django's models cannot be imported until the setup has run.
     """
+    # If the variable is not set, `script_target` is None and `script` is empty.
     script_target, *script = json.loads(os.environ.get(_SCRIPT_VARIABLE, "[null]"))
     if script_target != module and "DJANGO_SETTINGS_MODULE" not in os.environ:
         return
@@ -77,6 +82,7 @@ def prepare_django(module: str = "") -> None:
     if script_target == module:
         _run_until_setup(django, *script)
     elif "DJANGO_CONFIGURATION" in os.environ and importlib.util.find_spec("configurations"):
+        # The project uses the package django-configurations, which has its own setup function.
         importlib.import_module("configurations").setup()
     else:
         django.setup()

@@ -1,11 +1,12 @@
 """Encrypts ("seals") and decrypts ("opens") the data of tasks with an app's keys.
 
 `taskq/messages/sealed.py` defines the format. The cipher is AES-SIV (RFC 5297), which tolerates
-repeated nonces. Schedules and child tasks rely on that. The cluster compares their payloads, so the
-same arguments must produce the same bytes.
+repeated nonces. Schedules and the child tasks of workflows reuse nonces on purpose. The cluster
+compares their payloads to detect changes, so the same arguments must produce the same bytes.
 
 Each value is bound to its "place", which is passed to the cipher as associated data. A value that
-is copied to another place cannot be decrypted. A place is a purpose, followed by these details:
+is copied to another place cannot be decrypted. A place consists of the value's purpose (left
+column) and some details (right column):
 
     payload       the task's name and content type
     result        the task's id
@@ -14,8 +15,8 @@ is copied to another place cannot be decrypted. A place is a purpose, followed b
     output, log   the task's id
     value         the task's id and the value's name
 
-A payload is not bound to a task id. The id is unknown when the payload is encrypted, and debouncing
-can move the payload to another task.
+A payload is not bound to a task id. The id is unknown when the payload is encrypted, and a
+debounced submit can replace the payload of an existing task that has another id.
 
 A task encrypts everything it stores with the same key as its payload. The submitter can therefore
 read the results even during a key rotation.
@@ -50,6 +51,7 @@ _KEY_SIZE = 32
 # Matches a key from `create_key`, or 32 bytes in Base64, as printed by `openssl rand -base64 32`.
 _KEY = re.compile(rf"{KEY_PREFIX}([A-Za-z0-9_-]{{43}})|([A-Za-z0-9_+/-]{{43}})=")
 _SIV_KEY_SIZE = 64
+# An encrypted value consists of a head that names its key, the nonce, and the encrypted body.
 _BODY_OFFSET = sealed.HEAD_SIZE + sealed.NONCE_SIZE
 _ADVICE = "make one with `taskq encryption create-key`"
 
@@ -124,8 +126,8 @@ class Encrypted:
 
     - `keys`: the app's keys. The first one encrypts new tasks, and all of them can decrypt.
     - `codec`: how values are serialized before encryption: "json" or "msgpack".
-    - `accept_clear`: whether to also accept unencrypted tasks, signals and results. An unencrypted
-      task stays unencrypted, unless it is a workflow that restarts.
+    - `accept_clear`: whether to also accept unencrypted tasks, signals and results. The data of an
+      unencrypted task stays unencrypted. A workflow becomes encrypted when it restarts.
 
     Raises TypeError or ValueError if a key is invalid, and ImportError if the `cryptography`
     package is not installed.
@@ -149,7 +151,7 @@ class Encrypted:
         return f"<Encrypted with the keys {', '.join(self._keys)}>"
 
     def __deepcopy__(self, _: object) -> Encrypted:
-        """Returns this object, which never changes. Settings that hold it may be deep-copied."""
+        """Returns this immutable object itself, so that settings which hold it can be copied."""
         return self
 
     @property
@@ -221,7 +223,7 @@ def lacked_key(encryption: Encrypted | None, data: bytes | None) -> str:
 
 
 def lacks(encryption: Encrypted | None, key_id: str) -> str:
-    """Returns an error message about a missing key. The caller prepends the value's name."""
+    """Returns the end of a sentence about a missing key, to follow a subject like "The result"."""
     own = "none" if encryption is None else ", ".join(encryption.key_ids)
     return f"is encrypted with the key {key_id}, which the app does not have (it has {own})"
 
@@ -243,6 +245,7 @@ def decrypted(encryption: Encrypted | None, data: bytes, *place: bytes) -> bytes
     key = find_key(encryption, key_id)
     if key is not None:
         return key.open(data, *place)
+    # `problem` completes a sentence that begins with the purpose, such as "The result".
     problem = lacks(encryption, key_id) if key_id else "of an encrypted task is not encrypted"
     raise DecryptionError(f"The {place[0].decode()} {problem}.", key_id)
 
@@ -252,8 +255,9 @@ def opened_output(
 ) -> bytes | None:
     """Decrypts output or a log line, like `opened`. `content_type` is that of the task.
 
-    A workflow may switch keys when it restarts. If the app has the task's current key, but can no
-    longer read data from before the restart, this returns None instead of raising an error.
+    A workflow may switch keys when it restarts, so its older output may need a key that the app no
+    longer has. For such output, this function returns None instead of raising an error, provided
+    that the app has the task's current key.
     """
     key_id = sealed.key_id_of(data)
     current_key_id = sealed.task_key_id({CONTENT_TYPE_HEADER: content_type})
@@ -272,7 +276,7 @@ def check_clear(encryption: Encrypted | None, purpose: bytes) -> None:
 
 
 def place_of_payload(name: str, headers: Mapping[str, str] | None) -> tuple[bytes, ...]:
-    """Returns the place of a payload: its purpose, the task's name and the inner content type."""
+    """Returns a payload's place: its purpose, the task's name and the decrypted content type."""
     clear_type = sealed.clear_type(headers or {}) or CONTENT_TYPE_JSON
     return sealed.PAYLOAD, name.encode(), clear_type.encode()
 
@@ -281,7 +285,8 @@ def seal_spec(spec: TaskSpec[Any], key: Key, nonce: bytes | None = None) -> None
     """Modifies a task spec by encrypting its payload and updating its content type."""
     place = place_of_payload(spec.name, spec.headers)
     spec.payload = key.seal(spec.payload, *place, nonce=nonce)
-    content_type = sealed.content_type(key.id, place[-1].decode())
+    clear_type = place[-1].decode()
+    content_type = sealed.content_type(key.id, clear_type)
     spec.headers = {**(spec.headers or {}), CONTENT_TYPE_HEADER: content_type}
 
 
@@ -295,7 +300,7 @@ def opened_spec(encryption: Encrypted | None, spec: TaskSpec[Any]) -> TaskSpec[A
     if content_type == CONTENT_TYPE_JSON:  # JSON is the default, so it needs no header.
         del headers[CONTENT_TYPE_HEADER]
     clear.headers = headers
-    set_maker(clear, maker_of(spec))
+    set_maker(clear, maker_of(spec))  # Keep the link to the app's task that created the spec.
     return clear
 
 

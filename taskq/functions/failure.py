@@ -1,7 +1,7 @@
 """Formats an exception as the error text that is stored with a failed task.
 
 The text starts with a headline, which is the exception's type and message. Any chained exceptions
-come next, followed by the traceback:
+come next, followed by the traceback. In this example, the message has two lines:
 
     shop.OutOfStock: no tea left
     until Monday
@@ -35,7 +35,8 @@ _PACKAGE = Path(__file__).parents[1]
 _INTERNAL_FOLDERS = tuple(
     str(_PACKAGE / name) for name in ("app", "functions", "worker", "workflows")
 )
-# taskq's client counts as a library, even when it runs from a source checkout.
+# To locate an error, frames of the user's code are preferred to those of libraries. taskq's client
+# counts as a library, even if it is not installed in site-packages.
 _CLIENT = str(_PACKAGE / "client")
 _STANDARD_LIBRARY = str(Path(traceback.__file__).parent)
 # The tracebacks of import errors omit frames whose paths start with these prefixes.
@@ -68,6 +69,7 @@ def describe(error: BaseException) -> str:
         summary = f"{summary} ({_location(error.__traceback__)})"
         parts.append(f"{_TRACEBACK}\n{frames}\n{summary}")
     elif headline != summary or len(parts) > 1:
+        # The text must end with the summary, unless the whole text already equals it.
         parts.append(summary)
     return cut_middle("\n\n".join(parts))
 
@@ -88,8 +90,8 @@ def describe_import(error: BaseException) -> str:
 def _summary(headline: str, error: BaseException) -> str:
     """Returns the headline as one line.
 
-    Notes that name the failed workflow step or child task are kept, even if the message is
-    truncated.
+    taskq adds exception notes that name the failed workflow step or child task. Those notes are
+    kept even if the message is truncated.
     """
     line = _one_line(headline.strip())
     origins = [note for note in _notes(error) if is_origin(note) and note not in line]
@@ -111,6 +113,7 @@ def first_line(error: str) -> str:
     if text.startswith("Traceback"):
         # Workers of version 0.1 stored ordinary tracebacks, which end with the message.
         return text.rpartition("\n")[2]
+    # `stack_summary` handles the stack traces of Node.js and the JVM, and otherwise returns "".
     return stack_summary(text) or _one_line(text)
 
 
@@ -132,7 +135,8 @@ def _headline(error: BaseException) -> str:
     except Exception as broken:  # noqa: BLE001 - a faulty __str__ must not hide the task's failure
         return f"{name} (its text cannot be shown: {type(broken).__name__})"
     if kind is TaskFailed:
-        # Avoid repeating the prefix for each parent workflow that the failure has passed through.
+        # When a failure passes through nested workflows, the message already begins with this class
+        # name. Remove the name, so that it appears only once.
         message = message.removeprefix(f"{name}: ")
     title = f"{name}: {message}" if message else name
     return "\n".join([title, *_notes(error)]).rstrip()
@@ -214,6 +218,7 @@ def _is_library(file: str) -> bool:
     if package and package[0] in _own_packages:
         return False
     installed = "site-packages" in file or "dist-packages" in file
+    # Code without a source file has a name such as "<frozen importlib._bootstrap>".
     return installed or file.startswith((_STANDARD_LIBRARY, _CLIENT, "<"))
 
 

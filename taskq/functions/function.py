@@ -60,8 +60,8 @@ from taskq.warning import warn_once
 # A larger result would not fit into a protocol frame, regardless of the broker's `result_size_max`.
 RESULT_SIZE_MAX = FRAME_SIZE_MAX - FRAME_MARGIN
 
-# The polling interval of a waiting thread. A blocked thread cannot receive RunStopped, so it must
-# wake up regularly.
+# The polling interval of a waiting thread. The worker stops a task by raising RunStopped in its
+# thread. A blocked thread cannot receive that exception, so it must wake up regularly.
 LOOK_SECS = 0.05
 
 _RAW_MARK = "__taskq_raw__"
@@ -85,9 +85,9 @@ class Ended(NamedTuple):
     limit: str = ""
     # If set, this delay before the retry replaces the task's backoff.
     retry_ms: int | None = None
-    # Set if a workflow's run ends with a special command, for example to suspend the workflow. It
-    # holds the command's message code and its fields. `ok` and `error` are then used only for
-    # telemetry, and say whether a step failed during the run.
+    # Set if a workflow's run ends with a special command to the cluster, for example to suspend the
+    # workflow. The value is the command's message code and fields. `ok` and `error` then only tell
+    # telemetry whether a step failed during the run.
     report: Sequence[Any] | None = None
 
 
@@ -181,6 +181,7 @@ class FunctionCall:
         self.headers = headers
         self.rules = rules
         run = run or _current()
+        # Outside a worker there is no current task, so use a placeholder context.
         self.run = run or TaskContext(
             task_id=bytes(16), token=0, queue="", name="", attempt=1, headers=headers
         )
@@ -207,6 +208,7 @@ class FunctionCall:
         decoded = arguments(self.function, payload, self.headers)
         if payload and not is_raw(self.function):
             try:
+                # The "shape" validates the arguments, and converts them to their annotated types.
                 decoded = self.rules.types.shape(self._codec.key_types).read(*decoded)
             except Mismatch as mismatch:
                 raise PayloadError(f"TypeError: argument {mismatch}") from None
@@ -216,8 +218,8 @@ class FunctionCall:
     def _decrypted_payload(self) -> bytes:
         """Returns the payload, decrypted if the content type says that it is encrypted.
 
-        The content type also decides whether the result is encrypted. Using it for both ensures
-        that a decrypted payload never produces an unencrypted result.
+        The content type also decides whether the result is encrypted. A task whose payload was
+        decrypted therefore never stores an unencrypted result.
         """
         try:
             if not self._is_encrypted:
@@ -248,7 +250,7 @@ class FunctionCall:
             return Ended(ok=True)
         elif isinstance(value, bytes | bytearray | memoryview):
             packed = bytes(value)
-        elif isinstance(value, str):  # This is tolerated, because the work is already done.
+        elif isinstance(value, str):  # Accept text, rather than fail a task that has done its work.
             warn_once(log, "A raw function has returned text, which is stored as UTF-8.")
             packed = value.encode(errors="backslashreplace")
         else:
@@ -266,6 +268,8 @@ class FunctionCall:
         """Encodes a result, after converting it to plain data if that is necessary."""
         codec = self._codec
         shape = self.rules.types.shape(codec.key_types)
+        # Conversion is needed if the return annotation requires it, or if the codec finds a part
+        # that it cannot encode (a "flaw").
         if shape.result.converts or codec.flaw(value, ""):
             try:
                 value = shape.write_result(value, codec.flaw)
@@ -276,10 +280,14 @@ class FunctionCall:
         return codec.encode_result(value)
 
     def raised(self, error: BaseException) -> Ended:
-        """Returns the outcome for an exception, and queues real failures for the hooks."""
+        """Returns the outcome for an exception, and queues it for the `on_failure` hooks.
+
+        The hooks are skipped if the run was cancelled, was stopped by a shutdown, or asked to run
+        again without using up a retry.
+        """
         ended = failed(error, self.rules)
         if not ended.retry:
-            self.run.retries_left = 0
+            self.run.retries_left = 0  # This shows the hooks that the failure is final.
         was_stopped = self.run.stop_reason in (CANCELLED_REASON, STOPPING_REASON)
         if ended.again_ms is None and not was_stopped:
             self.failures.append((self.run, error))
@@ -308,6 +316,8 @@ def run(
     """
     call = kind(function, payload, headers, rules)
     call.run._state.interruption = interruption
+    # `running` records telemetry, and `observed` adds the outcome to it. `own_scope` isolates the
+    # run's Sentry data. `connections_of_run` renews Django's database connections.
     with running(_current(), rules.workflow is not None) as observed, own_scope():
         try:
             with connections_of_run():
@@ -331,7 +341,7 @@ def _call(call: FunctionCall, interruption: Interruption | None) -> object:
     args, kwargs = call.arguments()
     if not (limit_ms or hooks.around_run):
         value = call.function(*args, **kwargs)
-        if type(value) is CoroutineType:
+        if type(value) is CoroutineType:  # A synchronous decorator wraps an async function.
             return finish(value, call.run, limit_ms=0, loop=hooks.loop())
         return value
 
@@ -358,10 +368,12 @@ def _prepare_run(call: FunctionCall) -> int:
         is_secret.set(True)  # Error texts are not encrypted, so they must not reveal values.
     limit_ms = call.rules.soft_timeout_ms
     if call.headers:
+        # Restore the context variables that the submitter has sent in the headers.
         call.rules.hooks.carry.restore(call.headers)
         limit_ms = soft_limit_ms(call.headers, limit_ms)
     if limit_ms:
-        # The run may wait for queue capacity only during the first half of its time.
+        # If the function submits a task to a full queue, it waits for capacity. End that wait
+        # halfway to the soft timeout, so that the function can still finish.
         halfway = time.time() + limit_ms / 1000 / 2
         call.run.room_until = min(call.run.room_until, halfway)
     return limit_ms
@@ -377,7 +389,8 @@ async def run_coroutine(
 ) -> Ended:
     """Runs an async task function, and returns its outcome. See `run`.
 
-    `stop_reason()` returns the reason why the worker cancelled the run, or "" if it did not.
+    `stop_reason()` returns the reason why the worker cancelled the run, or "" if it did not. The
+    default, `str`, always returns "".
     """
     call = kind(function, payload, headers, rules)
     with running(_current(), rules.workflow is not None) as observed, own_scope():
@@ -424,7 +437,7 @@ async def _awaited(coroutine: Awaitable[object]) -> object:
 def failed(error: BaseException, rules: Rules = Rules()) -> Ended:  # noqa: B008 - immutable
     """Converts an exception from a task's function into an outcome, following the retry rules."""
     if isinstance(error, Retry):
-        if error.counts:
+        if error.counts:  # The next run uses up one of the task's retries.
             return Ended(ok=False, error=describe(error), retry_ms=error.after_ms)
         limit = error.limit if isinstance(error, Pause) else ""
         return Ended(ok=False, error=describe(error), again_ms=error.after_ms, limit=limit)
@@ -441,8 +454,9 @@ def finish(
 ) -> Any:
     """Runs a coroutine that a synchronous function has returned, and blocks until it is done.
 
-    This happens when a synchronous decorator wraps an async task. It cannot be detected before the
-    call, because some such decorators run the coroutine themselves.
+    This happens when a synchronous decorator wraps an async task. Such a task cannot simply be
+    treated as async, because some of these decorators run the coroutine themselves and return its
+    result.
 
     The coroutine runs on `loop`, with a soft timeout of `limit_ms` unless that is 0. If the run is
     stopped, this function cancels the coroutine and waits for its cleanup.
@@ -450,7 +464,8 @@ def finish(
     # The loop's thread appends one item to each of these lists.
     tasks: list[Any] = []
     outcomes: list[CallOutcome] = []
-    # A Future is not safe here. RunStopped could interrupt its Python code while it holds a lock.
+    # Wakes this thread when the coroutine ends. A Future would not be safe, because RunStopped
+    # could be raised inside one of its methods while the Future's lock is held.
     ended: queue.SimpleQueue[None] = queue.SimpleQueue()
 
     async def body() -> None:
@@ -463,10 +478,12 @@ def finish(
     while not outcomes:
         try:
             if run.is_cancelled and tasks:
+                # `pop` empties the list, so the coroutine is cancelled only once.
                 loop.call_soon_threadsafe(tasks.pop().cancel)
             with contextlib.suppress(queue.Empty):
                 ended.get(timeout=LOOK_SECS)
         except RunStopped as stopped:
+            # Keep waiting. The next iteration cancels the coroutine, which can then clean up.
             run.cancel(run.stop_reason or str(stopped))
     (outcome,) = outcomes
     if isinstance(outcome.error, asyncio.CancelledError) and run.is_cancelled:

@@ -1,14 +1,14 @@
 """Interrupts a running task function by raising an exception inside it.
 
-Unlike killing the process, this lets the function's `finally` blocks run. Two classes are used:
+Unlike killing the process, this lets the function's `finally` blocks run. There are two exceptions:
 
 - `RunStopped` tells the function that it must end. It is raised at most once.
 - `SoftTimeout` tells the function that its soft timeout has passed. The function may catch it and
   continue. The worker enforces this timeout on its own, without the cluster.
 
-A function may finish at the very moment at which it is stopped. `RunStopped` is therefore either
-raised before `Interruption.close` returns, or not at all. It can never interrupt the code that
-reports the outcome.
+A function may finish at the very moment at which it is stopped. Its caller therefore calls
+`Interruption.close` before reporting the outcome. Once `close` has returned, `RunStopped` can no
+longer be raised.
 """
 
 from __future__ import annotations
@@ -91,7 +91,8 @@ class MainThreadInterruption(Interruption):
     def __init__(self) -> None:
         super().__init__()
         self._warning: Exception | None = None
-        # Read the id before the app is imported. After gevent's patching, it would be a greenlet's.
+        # Read the thread's id now, before the user's app is imported. The app may apply gevent's
+        # patches, after which `get_ident` returns the id of a greenlet.
         self._thread_id = threading.get_ident()
 
     def reopen(self) -> None:
@@ -172,7 +173,8 @@ class ThreadInterruption(Interruption):
 def _with_text(kind: type[BaseException], text: str) -> type[BaseException]:
     """Returns a subclass of `kind` whose message is always `text`.
 
-    Python can only raise an exception class in another thread, not an instance with arguments.
+    Python's API for raising an exception in another thread takes a class, so it cannot pass a
+    message.
     """
     return type(kind.__name__, (kind,), {"__module__": kind.__module__, "__str__": lambda _: text})
 
@@ -201,8 +203,8 @@ class SoftTimeout(Exception):
 class _Cancelling(SoftTimeout, asyncio.CancelledError):
     """The SoftTimeout that is raised in coroutines.
 
-    It is also a CancelledError, because asyncio's locks and task groups clean up only after that
-    exception.
+    It is also a CancelledError, because asyncio's locks and task groups clean up an interrupted
+    wait correctly only if they see a CancelledError.
     """
 
 
@@ -214,8 +216,9 @@ def soft_limit_ms(headers: Mapping[str, str], default_ms: int) -> int:
 
 def call_within(limit_ms: int, call: Callable[[], T], interruption: Interruption) -> T:
     """Calls a synchronous function, and raises SoftTimeout in it if it exceeds `limit_ms`."""
-    # The watcher gets one item when the call starts, and another when it ends. `threading.Timer`
-    # is not safe here, because the exception could interrupt its Python code while it holds a lock.
+    # A watcher thread reads this queue. It gets one item when the call starts, and another when the
+    # call ends. `threading.Timer` would not be safe, because SoftTimeout could be raised inside one
+    # of its methods while the timer's lock is held.
     events: queue.SimpleQueue[None] = queue.SimpleQueue()
 
     def watch() -> None:
@@ -238,8 +241,8 @@ def call_within(limit_ms: int, call: Callable[[], T], interruption: Interruption
 async def await_within(limit_ms: int, coroutine: Coroutine[Any, Any, T]) -> T:
     """Awaits a coroutine, and raises SoftTimeout in it if it exceeds `limit_ms`.
 
-    A timer cancels the current asyncio task. The resulting CancelledError is then replaced before
-    it reaches the coroutine.
+    A timer cancels the current asyncio task. The resulting CancelledError is replaced with a
+    SoftTimeout before it reaches the coroutine.
     """
     task = asyncio.current_task()
     assert task is not None, "a coroutine runs in a task"
@@ -256,13 +259,15 @@ async def await_within(limit_ms: int, coroutine: Coroutine[Any, Any, T]) -> T:
         if not (is_expired and isinstance(error, asyncio.CancelledError)):
             return error
         is_expired = False
-        # If other code has also cancelled the task, that cancellation takes precedence.
+        # `uncancel` withdraws the timer's cancellation, and returns how many others remain. A
+        # cancellation by other code takes precedence over the timeout.
         return error if task.uncancel() else _Cancelling(_timeout_message(limit_ms))
 
     timer = task.get_loop().call_later(limit_ms / 1000, expire)
     try:
         return await _replacing(coroutine, replace)
     except _Cancelling as error:
+        # Raise a plain SoftTimeout, so that the caller does not mistake it for a cancellation.
         raise SoftTimeout(*error.args).with_traceback(error.__traceback__) from None
     finally:
         timer.cancel()
