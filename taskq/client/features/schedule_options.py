@@ -61,9 +61,11 @@ def put_command(name: str, spec: TaskSpec, options: ScheduleOptions) -> PutSched
     """
     try:
         requested = _with_options(_with_task(name, spec), options)
-        requested = PutSchedule(*all_exact(list(requested)))  # Converts subclasses of str and int.
+        # Replace instances of subclasses, such as enum members, by plain strings and integers.
+        requested = PutSchedule(*all_exact(list(requested)))
         MESSAGE_OF[PutSchedule].parse(list(requested))  # Validates the fields.
-        command = canonical(requested)
+        command = canonical(requested)  # Translates the cron syntax of other tools.
+        # Normalize the time zone again, because it may now come from the cron expression.
         command = command._replace(timezone=zone_name(command.timezone))
         check_schedule(command)
         check_cron(command.cron, command.timezone)
@@ -88,7 +90,9 @@ def _with_task(name: str, spec: TaskSpec) -> PutSchedule:
     if any(getattr(spec, option) for option in SET_BY_SCHEDULE):
         raise ValueError("its task cannot have a delay, a date or an id: the schedule sets these")
     submit = spec.command()._asdict()
+    # Copy the fields that a submit and a schedule have in common, such as the queue.
     fields = {field: submit[field] for field in submit.keys() & PutSchedule._fields}
+    # In a schedule, `name` is the schedule's own name, and `task` is the name of the task.
     fields["name"] = name
     fields["task"] = spec.name
     return PutSchedule(**fields)

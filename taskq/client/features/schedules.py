@@ -71,12 +71,13 @@ class ScheduleStatus:
 
     - `app`: the app whose code defines the schedule, or None if it was created at run time.
     - `next`: the next due times.
-    - `late`: by how long the first of those times is overdue.
+    - `late`: how many seconds the first time in `next` is overdue.
     - `waits`: why no task was submitted for the last due time. It is empty if a task was submitted.
     - `runs`: the number of tasks that the schedule has submitted.
-    - `skipped`: the number of due times that were left out because of `overlap` or a refused
-      submit.
-    - `missed`: the number of due times that were left out because of `catch_up`.
+    - `skipped`: the number of due times that got no task, because the previous task had not ended
+      (see `overlap` in `Schedules.put`) or because the submit was refused.
+    - `missed`: the number of due times that got no task, because they were too long overdue (see
+      `catch_up` in `Schedules.put`).
     - `recent`: the last ten tasks, newest first.
     - `warnings`: explanations of timing options that are easy to misunderstand.
     """
@@ -144,8 +145,9 @@ class AsyncSchedule(ClientPart):
         """Submits the schedule's task now; see `Schedule.trigger`."""
         task_id = new_task_id()
         reply = await self._client.call(TriggerSchedule(self.name, task_id))
-        # A different id means that an existing task has the same unique key. `reply.made` cannot
-        # show that, because it is also false if this request was retried.
+        # If an existing task has the same unique key, the cluster creates no task and returns the
+        # existing task's id. The handle then counts as `joined`.
+        # The flag `reply.made` is not used, because it is also false after a retried request.
         return AsyncTaskHandle(self._client, reply.task_id, joined=reply.task_id != task_id)
 
     async def backfill(
@@ -194,7 +196,7 @@ class AsyncSchedule(ClientPart):
                 raise ValueError(f"limit: {text}. Choose a later date, or raise the limit")
             if len(found) < TIME_COUNT_MAX:
                 return times
-            first_ms = found[-1] + 1
+            first_ms = found[-1] + 1  # The next page starts just after the last time found.
 
 
 class AsyncSchedules(ClientPart):

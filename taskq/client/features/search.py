@@ -67,7 +67,7 @@ def filter_fields(where: TaskFilter) -> dict[str, Any]:
             allowed = "signal:NAME, child, sleep, answer or other"
             raise ValueError(f"{name}: must be {allowed}, not {value!r}")
         elif value == "" and name != "queue":
-            # An empty string is valid, because a task may have no name, error type or message.
+            # Match tasks without a name, error type or message. `as_text` would reject "".
             fields[name] = exact(value)
         else:
             fields[name] = as_text(value, name)
@@ -167,7 +167,8 @@ async def search(
     - `tag`: one of the task's tags, such as "order_id:4711".
     - `since`: the task was submitted at or after this date.
     - `until`: the task was submitted before this date.
-    - `error`, `message`: the task is dead or retrying, and belongs to this group from `failures`.
+    - `error`, `message`: the task is dead or retrying, and its last error has this type and
+      message. Pass the values as `Client.failures` returns them.
     - `text`: the task's tags, arguments or errors contain this text, ignoring case. Hidden
       arguments are not searched.
     - `waits_for`: the task is a suspended workflow that waits for "signal:NAME", "child", "sleep",
@@ -274,7 +275,9 @@ class TaskNames:
 async def task_names(
     self: Core, *, queue: str | None = None, timeout: Duration | None = None
 ) -> TaskNames:
-    """Returns counts, failures and run times for each task name. It needs feature level 3.
+    """Returns counts, failures and run times for each task name.
+
+    The cluster must have been upgraded to feature level 3 or higher.
 
     - `queue`: only tasks in this queue.
     - `timeout`: the time limit for each page of names.
@@ -286,7 +289,7 @@ async def task_names(
     while True:
         page = await self.call(command, timeout)
         names += map(_status, page.names)
-        unlisted = max(unlisted, page.unlisted)
+        unlisted = max(unlisted, page.unlisted)  # Each page reports the total for all pages.
         counting = counting or page.counting
         if page.after is None:
             return TaskNames(tuple(names), unlisted, counting)

@@ -48,15 +48,15 @@ class StepStatus:
 
     - `kind`: the source of the step's result. It is `child`, `timer`, `signal`, `cancel`, or a kind
       that the worker has chosen, such as `step`.
-    - `made`: the sequence number of the step's creation among the workflow's events.
-    - `number`: the sequence number of its result, or 0 while the step is open.
+    - `made`: the position of the step's creation in the workflow's numbered sequence of events.
+    - `number`: the position of the step's result in that sequence, or 0 while the step is open.
     - `outcome`: `ok`, `failed`, `cancelled`, `expired`, `refused` or `too_large`. It is empty while
       the step is open.
     - `value`: the beginning of the encoded value, or None if it is hidden.
     - `size`: the value's full size in bytes.
     - `due_at`: when an open timer fires.
-    - `dropped`: whether this step made the workflow fail permanently. It runs again after a
-      redrive.
+    - `dropped`: whether the step's result was discarded because it made the workflow fail
+      permanently. Such a step runs again after a redrive.
     - `child_state`: the child's current state, or None if the child is no longer stored.
     - `content_type`: the encoding of `value`. It is empty for JSON.
     - `asked`: whether this is a signal whose sender waits for an answer.
@@ -92,10 +92,10 @@ class TaskSteps:
     - `size`: their total size in bytes.
     - `complete`: false if `limit` has left out some steps.
     - `hidden`: whether the values are withheld because the task has `hide_args`.
-    - `generation`: a number that increases whenever steps are dropped.
+    - `generation`: a number that increases whenever steps are discarded, as in a redrive.
     - `time`: the cluster's time when it answered.
-    - `unread`: the `number` of each signal that the workflow has not read. It is empty below
-      feature level 4.
+    - `unread`: the `number` of each signal that the workflow has not read. It is always empty if
+      the cluster has not been upgraded to feature level 4.
     """
 
     id: UUID
@@ -131,6 +131,8 @@ async def read_pages(
 
     Internal records that a worker needs only to replay the workflow are left out.
     """
+    # A step that changes during the listing appears again in a later page. This dictionary keeps
+    # only the latest copy.
     steps_by_key: dict[tuple[bool, str], Step] = {}
     unread: list[int] = []
     after = 0
@@ -140,14 +142,16 @@ async def read_pages(
         page = await read_page(ask, first._replace(after=after, limit=count))
         version = (page.origin, page.generation)
         if previous_version is not None and version != previous_version:
-            # Steps were dropped between two pages, so start over.
+            # Since the previous page, a new task has taken over the id (`origin`), or steps were
+            # discarded (`generation`). Start over.
             steps_by_key = {}
             unread = []
             after = 0
             previous_version = None
             continue
         for step in page.steps:
-            if not is_turn_note(step.kind, step.name):
+            is_internal = is_turn_note(step.kind, step.name)
+            if not is_internal:
                 key = (step.kind in _SEPARATE_NAMESPACE, step.name)
                 steps_by_key[key] = step
         unread += page.unread
@@ -173,7 +177,7 @@ async def read_pages(
 
 def _step_status(step: Step) -> StepStatus:
     fields = converted(step, PYTHON)
-    del fields["digest"]  # Only a replay can use it.
+    del fields["digest"]  # This field is only for workers that replay the workflow.
     return StepStatus(**fields)
 
 
@@ -226,7 +230,7 @@ class AsyncSteps(ClientPart):
         key = new_signal_key() if key is None else key
         command = Signal(task_id_bytes(task_id), name, key, as_bytes(value, "value"))
         reply = await self._client.call(command, timeout)
-        return not reply.known
+        return not reply.known  # `known` means that the workflow already had this signal.
 
     async def holder(self, queue: str, unique: str, *, timeout: Duration | None = None) -> UUID:
         """Returns the id of the unfinished task that holds a unique key.
@@ -256,6 +260,7 @@ class AsyncSteps(ClientPart):
         The task must be dead, or be a cancelled task with `keep_args`. Otherwise this raises
         RequestRefused (`WRONG_STATE`). Raises NotFound if there is no such task.
         """
+        # The new id identifies this request, so that the cluster can recognize a retry.
         command = RedriveFrom(task_id_bytes(task_id), from_step, new_task_id())
         await self._client.call(command, timeout)
 

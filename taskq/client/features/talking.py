@@ -61,8 +61,9 @@ class TimeLimit:
         """
         wait = min(self.left, core.channel.wait_seconds(poll_seconds, query.task_id))
         poll = query._replace(wait_ms=math.ceil(wait * 1000))
+        # If the caller is itself a task, its worker must be told about the wait. For an answer,
+        # `wait_for_answer` has already done that.
         if isinstance(query, ReadAnswer):
-            # `wait_for_answer` has already told the worker that the current task is waiting.
             return await core.call(poll, self.for_request(core, wait))
         with waiting_for(awaited_task(WaitTargetKind.UPDATE, query.task_id, self.seconds)):
             return await core.call(poll, self.for_request(core, wait))
@@ -78,7 +79,7 @@ async def wait_for_answer(core: Core, query: ReadAnswer, limit: TimeLimit) -> An
     - NotFound if the receiver does not exist.
     - OutcomeUnknown if the receiver has failed permanently, or the cluster becomes unreachable.
     """
-    run = current_run.get(None)
+    run = current_run.get(None)  # Set if the caller is itself a running task.
     if run is None or not limit.seconds:
         return await _read_answer(core, query, limit, run=None)
 
@@ -86,7 +87,8 @@ async def wait_for_answer(core: Core, query: ReadAnswer, limit: TimeLimit) -> An
         with RunWait(loop_core, run, query.task_id, limit.seconds) as run_wait:
             return await _read_answer(loop_core, query, limit, run_wait)
 
-    # `RunWait` uses asyncio, so this wait must run on the client's event loop.
+    # `RunWait` reports the wait to the caller's worker. It uses asyncio, so switch to the client's
+    # event loop.
     coroutine = in_run(for_caller(core, Caller.OWN_LOOP))
     return await switch(core, coroutine, stall_of_wait(core, limit.seconds))
 
@@ -96,8 +98,8 @@ async def _read_answer(
 ) -> Answer:
     """Polls until the signal is answered.
 
-    If the caller is itself a task, it occupies a worker slot that the receiver may need. `run`
-    detects such a deadlock.
+    If the caller is itself a task, it may occupy the only worker slot in which the receiver could
+    run. `run` detects that deadlock, and is None for other callers.
     """
     poll_seconds = WAIT_SECONDS if run is None else DEADLOCK_CHECK_SECONDS
     while True:
@@ -115,15 +117,16 @@ async def _read_answer(
                 f"task {UUID(bytes=answer.task_id)} has died before answering the signal "
                 f"{query.name!r} with the key {query.key!r}, and may answer after a redrive"
             )
-        if answer.outcome:
+        if answer.outcome:  # The outcome is empty for as long as an answer may still come.
             raise not_answered(answer.task_id, query.name, answer.error)
+        # The cluster may have moved the signal to another task with the same unique key. The reply
+        # then names the new receiver, which is polled once even if no time is left.
         if not limit.left and answer.task_id == query.task_id:
             text = (
                 f"task {UUID(bytes=answer.task_id)} has the signal {query.name!r}, but has not "
                 f"answered within {limit.seconds:g} s; ask again with the key {query.key!r}"
             )
             raise await timed_out(core, answer.task_id, limit.seconds, text)
-        # The signal may have moved to another task, which the reply then names.
         query = query._replace(task_id=answer.task_id)
         if run is not None:
             run.follow(answer.task_id)

@@ -1,14 +1,14 @@
 """Decides when a worker sends claims, and how many tasks each claim asks for.
 
-A claim is a request for tasks. It takes a few milliseconds, and returns at most `max_batch_claim`
-tasks. A worker with short tasks therefore needs several claims in progress at once. There are two
-modes:
+A claim is a request for tasks. It takes a few milliseconds, and the broker limits the number of
+tasks in its reply. A worker with short tasks therefore needs several claims in progress at once.
+There are two modes:
 
 - Idle: a few claims wait at the broker until a task arrives.
 - Backlog: many claims are sent concurrently, and none of them waits.
 
-A reply is full if it has as many tasks as the claim could return. A full reply switches to backlog
-mode, and any other reply switches back to idle mode.
+A reply is full if it has as many tasks as the claim asked for, or as the broker allows. A full
+reply switches to backlog mode, and any other reply switches back to idle mode.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ WAIT_SECS = 20.0
 WAITING_MAX = 3
 # The maximum number of concurrent claims in backlog mode.
 CLAIMS_MAX = 48
-# Each consecutive full reply allows this many more concurrent claims. The number grows gradually,
-# because after a short burst most claims would find nothing.
+# Each consecutive full reply allows this many more concurrent claims. Starting with CLAIMS_MAX
+# would waste most of the claims if the backlog is short.
 CLAIMS_STEP = 8
-# A small claim asks for less than a full reply. By default, it is sent only while fewer than this
-# many claims are in progress.
+# A claim is small if it asks for fewer tasks than the broker allows. By default, such a claim is
+# sent only while fewer than this many claims are in progress.
 SMALL_CLAIMS_MAX = 4
 # The maximum number of tasks that one claim asks for.
 SIZE_MAX = 1_000
@@ -60,7 +60,7 @@ class Claims:
       small claim is worthwhile. `requested` is the number of tasks that claims in progress ask for.
     - `changed`: is set when the result of `room` or `hungry` may have changed.
     - `wait_secs`: how long a claim waits at the broker in idle mode.
-    - `size()`: returns the maximum number of tasks in one reply.
+    - `size()`: returns the broker's limit on the tasks in one reply, as far as it is known.
     - `plan(count, wait_secs)`: plans a claim for at most `count` tasks. A plan for 0 tasks is not
       sent.
     """
@@ -110,7 +110,7 @@ class Claims:
     def cancel(self) -> list[asyncio.Task[None]]:
         """Cancels all claims in progress, and returns their asyncio tasks.
 
-        If the cluster has already granted a claim, the worker's session releases its tasks.
+        If the broker has already assigned tasks to a cancelled claim, the client gives them back.
         """
         return [claim for claim in tuple(self._in_progress) if claim.cancel()]
 
@@ -126,6 +126,7 @@ class Claims:
             claims_max = WAITING_MAX if allows_several else 1
             if len(self._in_progress) >= claims_max:
                 return False
+            # While tasks keep arriving, limit the count so that capacity remains for other claims.
             count = min(capacity, 2 * size) if self._got_tasks else capacity
             return self._begin(count, self._wait_secs)
         # Backlog mode.
@@ -133,6 +134,7 @@ class Claims:
             return False
         if capacity < size and not self._hungry(self._requested_count):
             return False
+        # Occasionally ask for more than the known limit, to find out if the broker allows more.
         is_probe = self._started_count % PROBE_EVERY == 0
         count = 2 * size if is_probe else size
         return self._begin(min(capacity, count), wait_secs=0.0)
@@ -153,7 +155,7 @@ class Claims:
         self._in_progress[claim] = plan
         if wait_secs:
             self._waiting.append(claim)
-        # This callback also runs if the asyncio task is cancelled before it has started.
+        # `_run_claim` calls `_close` only on success. This covers errors and cancellations.
         claim.add_done_callback(self._close)
         return True
 

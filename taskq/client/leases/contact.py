@@ -20,7 +20,7 @@ Reply = TypeVar("Reply")
 
 # The errors that a request may raise. OSError includes TimeoutError.
 FAILURES = (TaskqError, OSError)
-# The pause before retrying a request. By then, the client's own retries have already failed.
+# The pause before a failed request is sent again.
 PAUSE_SECS = 0.5
 # The minimum time between two warnings about the same outage.
 WARNING_INTERVAL_SECS = 10.0
@@ -82,7 +82,8 @@ class Contact:
         """Records that a request has failed and will be retried. Logs a warning if one is due."""
         now = self.now()
         if isinstance(error, RequestRefused) and not isinstance(error, Unavailable):
-            self.answered_at = now  # A refusal also shows that the cluster is reachable.
+            # A refusal counts as an answer, unless it says that the cluster is unavailable.
+            self.answered_at = now
         if self._warned_at is None or now - self._warned_at >= WARNING_INTERVAL_SECS:
             self._warned_at = now
             self._warn(

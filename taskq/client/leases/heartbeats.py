@@ -55,13 +55,13 @@ class Heartbeats:
                 async with asyncio.timeout_at(self._held.heartbeat_due()):
                     await self.sooner.wait()
                 self.sooner.clear()
-                continue
+                continue  # The due time has changed, so wait again.
             except TimeoutError:
                 pass  # The heartbeat is due.
             deadline = contact.now() + HEARTBEAT_SECONDS
             await self.send_one()
-            # If `send_one` returned after its deadline, this process was stalled. That extra time
-            # does not count as silence from the cluster.
+            # `send_one` times out at `deadline`, and returns later only if this process was
+            # stalled. Time after the deadline therefore does not count as the cluster's silence.
             silent_secs = min(contact.now(), deadline) - contact.answered_at
             if silent_secs > silence_secs_max:
                 raise WorkerLost(

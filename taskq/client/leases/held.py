@@ -21,8 +21,9 @@ from taskq.client.worker_session import HEARTBEAT_SECONDS
 from taskq.limits import HEARTBEAT_TOKEN_COUNT_MAX
 from taskq.results import ClaimedTask
 
-# Only the cluster decides that a run has timed out. The worker checks this long after the timeout,
-# so that the time limit has also passed on the cluster's clock.
+# A run is one attempt at a task, and may have a time limit. The cluster enforces the limit by
+# ending the lease, and the worker learns of that from a heartbeat. An extra heartbeat is sent
+# this long after the limit, so that the limit has also passed on the cluster's clock.
 TIMEOUT_MARGIN_SECS = 0.25
 # At least this many heartbeats are sent within the length of a lease.
 _HEARTBEATS_PER_LEASE = 3
@@ -49,7 +50,7 @@ class Holding:
     was_repeated: bool = False
     # How long the run took, if the worker has measured it.
     run_secs: float = 0.0
-    # Whether the run has sent a request about its workflow steps.
+    # For a workflow: whether the run has sent any request about its stored steps.
     has_asked: bool = False
 
 
@@ -152,7 +153,8 @@ class Held(dict[int, Holding]):
         self._heartbeat_at = now + min(HEARTBEAT_SECONDS, self.interval_secs())
         for holding in self.values():
             if holding.timeout_at is not None and holding.timeout_at + TIMEOUT_MARGIN_SECS <= now:
-                # This heartbeat checks the run. Check again later if its lease is still valid.
+                # The reply will show whether this run has timed out. Schedule another check in
+                # case it has not.
                 holding.timeout_at = now + HEARTBEAT_SECONDS
 
     def heartbeat_answered(self, sent_at: float) -> None:
@@ -162,8 +164,8 @@ class Held(dict[int, Holding]):
     def lose(self, token: int) -> ClaimedTask | None:
         """Marks a lease as lost. Returns the task if its run must now be stopped, or else None."""
         holding = self.get(token)
-        # In the phase SENDING, the token may be invalid just because the report was accepted.
-        # The answer to the report will show what happened.
+        # Ignore a lease in the phase SENDING. An accepted report also makes the token invalid, so
+        # only the answer to the report can show whether the lease was lost.
         if holding is None or holding.phase is not LeasePhase.OPEN:
             return None
         holding.phase = LeasePhase.LOST

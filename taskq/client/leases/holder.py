@@ -54,5 +54,6 @@ class Holder(NamedTuple):
     # Chooses the order of the queues and the size of the next claim. The arguments are the maximum
     # number of tasks, and the seconds for which the claim will wait.
     plan: Callable[[int, float], ClaimPlan] | None = None
-    # Called just before `take` if a stall or an outage may have delayed the claimed tasks.
+    # Called just before `take` if contact with the cluster was interrupted during the claim. The
+    # tasks may then have been claimed a while ago.
     delayed: Callable[[], None] = lambda: None

@@ -72,13 +72,15 @@ class Keeper:
         self.changed = asyncio.Event()
         self._link = link
         self._holder = holder
+        # How long a claim waits at the broker if no task is ready.
         self._wait_secs = min(WAIT_SECS, silence_secs_max / 2)
         self._registering = asyncio.Lock()
         self._heartbeats = Heartbeats(link, holder, self.held, contact, self._dismiss)
         self._reports = Reports(link, holder, self.held, contact, self.changed, self.spawn, name)
         # For each list of queues, its claim loop and the asyncio task that runs the loop.
         self._claims: dict[Queues, tuple[Claims, asyncio.Task[None]]] = {}
-        # How many groups of cancelled claims the cluster may not know about yet.
+        # The number of unfinished `_confirm_withdrawal` calls. Each waits until the node has
+        # learned that some claims were cancelled.
         self._withdrawal_count = 0
         self._tasks: dict[asyncio.Task[None], None] = {}  # The background tasks, as an ordered set.
         self._is_closed = False
@@ -168,7 +170,7 @@ class Keeper:
                 order.rotate(-1)
             return ClaimPlan(list(order), count)
 
-        # A link that was written for version 0.1.0 has no such method.
+        # Users may pass their own link. Those written for version 0.1.0 lack `claim_size`.
         size = getattr(self._link, "claim_size", lambda: CLAIM_SIZE_DEFAULT)
         return Claims(
             claim=self._claim,
@@ -202,7 +204,7 @@ class Keeper:
                 raise
             self._dismiss()
             return []
-        if not tasks or began >= self._contact.resumed_at:
+        if not tasks or began >= self._contact.resumed_at:  # `resumed_at` ends the latest outage.
             return tasks
         # Contact was interrupted during the claim. The leases may have expired since, and the
         # tasks may have gone to other workers. Check them with a heartbeat.
@@ -252,8 +254,9 @@ class Keeper:
     def is_releasing(self) -> bool:
         """Whether claiming is on hold until the cluster has answered a report.
 
-        This applies to reports that pause a limit or return an unstarted task. A newly claimed
-        task must not overtake such a report.
+        Two kinds of report have this effect. One pauses a rate or concurrency limit, and no more
+        tasks of that limit should start. The other gives back an unstarted task, which should start
+        before any newer task.
         """
         return self._reports.barrier_count > 0
 
@@ -280,9 +283,9 @@ class Keeper:
     def _release_clashing(self, tasks: list[ClaimedTask]) -> None:
         """Handles claimed tasks whose tokens are already in use for other tasks.
 
-        This happens if a new cluster has replaced the old one, and numbers its tokens from the
-        start. The old lease is treated as lost. The new task is released, so that it gets another
-        token.
+        This happens if a new cluster has replaced the old cluster, and issues the same token
+        numbers again. The old task's lease is treated as lost. The new task is released, and gets a
+        different token when it is claimed again.
         """
         for task in tasks:
             if self.held[task.token].task.task_id != task.task_id:

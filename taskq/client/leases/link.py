@@ -18,8 +18,8 @@ from taskq.messages.flow import PauseRun, RetryAfter, ReturnTasks
 from taskq.messages.steps import Restart, Wait, without_children
 from taskq.results import ClaimedTask, HeartbeatReply, TaskState
 
-# The client retries a claim for this long, which is nearly as long as the cluster remembers it.
-# If a reply is lost in a failover, the retry therefore gets the same tasks.
+# The client retries a claim for this long. The cluster remembers its reply to a claim for a little
+# longer. So if a reply is lost in a failover, the retry gets the same tasks.
 CLAIM_TIMEOUT_SECS = 500.0
 
 
@@ -156,7 +156,8 @@ class SessionLink:
     async def heartbeat(
         self, tokens: list[int], cpu_permille: int, memory_size: int
     ) -> HeartbeatReply:
-        # Time out just before the keeper does, because the client's error explains the cause.
+        # The `Keeper` gives up after HEARTBEAT_SECONDS with a bare TimeoutError. Time out slightly
+        # earlier, because the client's own error says what went wrong.
         timeout_secs = HEARTBEAT_SECONDS - 0.1
         return await self.session.heartbeat(tokens, cpu_permille, memory_size, timeout_secs)
 
@@ -169,7 +170,7 @@ class SessionLink:
 
     async def release(self, releases: Sequence[Release]) -> list[TaskState]:
         tokens = [release.token for release in releases if isinstance(release, Unstarted)]
-        if tokens:
+        if tokens:  # Then all the releases are `Unstarted`, because callers never mix the kinds.
             await self._client.send(ReturnTasks(self.session.worker_id, tokens))
             return [TaskState.READY] * len(tokens)
         return [await self._release(release) for release in releases]
@@ -180,7 +181,8 @@ class SessionLink:
         except QueueFull:
             if not (isinstance(release, Wait) and release.children):
                 raise
-            # A workflow tried to submit children along with its wait, but their queue is full.
+            # A workflow tried to create child tasks and wait for them, but their queue is full.
+            # Suspend it briefly without the children. Its next run tries to create them again.
             return await self._release(without_children(release))
 
     def request(self, command: Any) -> asyncio.Future[Any]:

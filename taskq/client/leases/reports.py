@@ -50,8 +50,9 @@ class Reports:
         spawn: Callable[[Coroutine[Any, Any, None]], object],
         name: str,
     ) -> None:
-        # The number of unanswered barriers. A barrier is a report that pauses a limit or returns an
-        # unstarted task. The keeper claims nothing meanwhile, so that no task overtakes a barrier.
+        # The number of unanswered barriers. A barrier is a report that must take effect before the
+        # worker claims more tasks. There are two kinds: `PauseRun` pauses a rate or concurrency
+        # limit, and `Unstarted` gives back a task that should start before any newer task.
         self.barrier_count = 0
         self._link = link
         self._holder = holder
@@ -69,6 +70,8 @@ class Reports:
         if isinstance(report, Unstarted):
             self.barrier_count += 1
             self._unstarted.append(report)
+            # Each `_send_unstarted` call takes up to BATCH_COUNT_MAX reports from the list, so one
+            # call is spawned for the first report of each batch.
             starts_batch = len(self._unstarted) % BATCH_COUNT_MAX == 1
             if starts_batch:
                 self._spawn(self._send_unstarted())
@@ -88,6 +91,7 @@ class Reports:
             if not self._outcomes:
                 self._has_outcomes.clear()
                 await self._has_outcomes.wait()
+            # Send as many of the oldest outcomes as fit into one request.
             batch = outcome_batches(islice(self._outcomes, BATCH_COUNT_MAX))[0]
             for _ in batch:
                 self._outcomes.popleft()
@@ -98,6 +102,7 @@ class Reports:
         tasks = (self._held[outcome.token].task for outcome in batch)
         answers: list[Any]
         try:
+            # `settling` traces the request. `observed` records the answers, and returns them.
             with settling(tasks, self._name) as observed:
                 answers = observed(await self._link.send(batch))
             self._contact.answered()
@@ -142,8 +147,10 @@ class Reports:
         await self._lift_barriers(len(batch))
 
     async def _lift_barriers(self, count: int) -> None:
-        # Replies to earlier claims may have arrived together with this answer. They need one more
-        # iteration of the event loop, and must reach the holder while the barrier is still up.
+        """Lets the worker claim again after `count` barriers have been answered."""
+        # A claim that was sent before the barrier may have been answered at the same moment. Yield
+        # once, so that the holder gets those tasks while `barrier_count` is still positive. It can
+        # then give them back, too.
         await real_sleep_async(0)
         self.barrier_count -= count
         self._changed.set()

@@ -60,6 +60,7 @@ def parse_url(url: str) -> ClusterUrl:
         raise ValueError("url: the key before '@' is empty")
     if "://" in credential:
         raise ValueError("url: specify the key once, before the first host")
+    # If a file name in the query contains "@", the split above has mistaken the query for the key.
     if any(f"?{name}=" in credential or f"&{name}=" in credential for name in TlsFiles._fields):
         raise ValueError("url: write an '@' in a file name as %40")
     hosts, _, query = hosts.partition("?")

@@ -53,8 +53,9 @@ class Bypass:
     def take(self, call: Call, main: Connection) -> bool:
         """Takes over an urgent call if the main connection is busy. Returns whether it did."""
         if not main.carries_large_value:
-            # Close the bypass. It had to stay open until this heartbeat, because the node pushes
-            # cancellations to the connection that carried the latest heartbeat.
+            # The bypass is no longer needed, so close it. Closing it before this heartbeat would
+            # have been too early: the node sends task cancellations over the connection that
+            # carried the latest heartbeat.
             if self._connection is not None:
                 self._connection.drain()
             return False
@@ -80,7 +81,8 @@ class Bypass:
         await real_sleep_async(PATIENCE_SECONDS)
         self._connection = None
         if main.carries_large_value:
-            # The node may have too many connections. The next heartbeat then tries again.
+            # Connecting may fail, for example if the node has too many connections. The next
+            # heartbeat then tries again.
             with suppress(TaskqError):
                 self._connection = await self._connect(main, self._unsent)
         self.opening = None

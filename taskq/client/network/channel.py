@@ -154,7 +154,8 @@ class Channel:
         link = self._link
         read_count = 0 if link is None else link.read_count
         longest = min(read_count / RENEWAL_RATE, WAIT_MS_MAX / 1000)
-        fraction = 1 - zlib.crc32(subject) / 2**33  # Between 0.5 and 1.
+        # A CRC is below 2**32, so the fraction is between 0.5 and 1.
+        fraction = 1 - zlib.crc32(subject) / 2**33
         return max(least, longest * fraction)
 
     @property
@@ -172,19 +173,22 @@ class Channel:
     ) -> Any:
         """Sends a command, blocks until it is answered, and returns the reply.
 
-        It first tries the direct connection, which the calling thread uses without the event loop.
-        If that gives no final answer, the event loop takes over.
+        It first tries the direct connection. That is a second socket, which the calling thread uses
+        without the event loop. If this attempt gives no final answer, the link retries the command.
 
-        Do not use this for a worker's commands. A node pushes messages to the connection that
-        carried those commands, and the direct connection does not deliver such messages.
+        Do not use this for a worker's commands, such as heartbeats. The node would then send task
+        cancellations over the direct connection, where they would be ignored.
         """
         seconds = (self.timeout if timeout is None else timeout) + wait
         began = time.monotonic()
         cluster_id = self.cluster_id
         answer = self.ask_directly(command, seconds)
+        # `earlier` tells the link about the direct attempt. In both `Earlier` and `Refusal`,
+        # `unknown` means that the command may have been carried out.
         earlier: Earlier | None
         if type(answer) is Refusal:
             if not answer.unknown and not is_retryable(answer, retry_full=retry_full):
+                # `doubted` prepares a refusal for the caller. No attempt has an unknown outcome.
                 raise as_exception(doubted(answer, unknown=False, command=command))
             earlier = Earlier(began, cluster_id, answer.unknown)
         elif answer is Miss.LOST:
@@ -200,7 +204,7 @@ class Channel:
         try:
             return loop_thread().run(send(), StallTimeout(seconds))
         except ConnectionFailed as error:  # the client is closed, or its loop has stalled
-            row = MESSAGE_OF[type(command)]
+            row = MESSAGE_OF[type(command)]  # `Sort.COMMAND` marks the messages that change state.
             if earlier is not None and earlier.unknown and row.sort is Sort.COMMAND:
                 raise OutcomeUnknown(f"{row.name}: may have been carried out: {error}") from None
             raise
@@ -296,9 +300,12 @@ class Channel:
         if self._pid != os.getpid():
             _inherited.append(old)
             if old.loop is loop:
-                old.end()  # The child runs its parent's loop, and would read the parent's replies.
+                # The child still runs the inherited loop, so the old link would read replies that
+                # are meant for the parent.
+                old.end()
         elif is_shared(old.loop) and is_shared(loop):
-            # The background loop was replaced, because gevent or eventlet has patched the process.
+            # Both loops are background loops of the blocking clients. The old loop was replaced
+            # when gevent or eventlet patched the process.
             if not old.loop.is_closed():
                 old.loop.call_soon_threadsafe(old.end)
         elif old.loop.is_running():

@@ -12,6 +12,9 @@ An error, or a long silence of the node, closes the connection from any state.
 There are two kinds of request. An urgent request is answered immediately. A long poll is held
 ("parked") by the node until there is something to return. A long poll is either a worker's claim
 for tasks, or a read, such as a wait for a result.
+
+A long poll can be withdrawn, which makes the node answer it early. A call is one command of the
+program. Several calls may be joined into a batch, and sent as one request.
 """
 
 from __future__ import annotations
@@ -53,7 +56,8 @@ EARLY_COUNT = 64
 # The client's own limit on unanswered requests. The node may announce a lower limit.
 IN_FLIGHT_MAX = 10_000
 
-# The connection checks its health once per tick. A tick is the node's idle timeout / TICKS.
+# The connection checks its health once per tick. Nodes close connections that stay idle for a
+# certain time, and that time is divided into this many ticks.
 TICKS = 12
 # A ping is sent at least once in this many ticks, to keep the connection open.
 _KEEPALIVE_TICKS: Final = 3
@@ -75,8 +79,8 @@ FAST_PERIOD_SECONDS = 1.0
 # A draining connection keeps its long polls for this long, in case their replies are on the way.
 HAND_OVER_SECONDS = 0.5
 
-# A frame of this size counts as large. A ping has to wait behind it, and network buffers hide how
-# much of it has arrived.
+# A frame of this size counts as large. While it is being uploaded, a healthy node may seem silent,
+# because pings are queued behind the frame.
 LARGE_SIZE = 256 * KIB
 # The slowest expected upload, in bytes per second. A silent node does not count as dead while it
 # could still be receiving large requests at this rate.
@@ -158,7 +162,8 @@ class Connection(asyncio.Protocol):
         # Closing.
         self._draining = False
         self._hand_over_handle: asyncio.TimerHandle | None = None
-        self._hands_over = False  # Whether it has been draining for `HAND_OVER_SECONDS`.
+        # Set after `HAND_OVER_SECONDS` of draining. Long polls then no longer delay the closing.
+        self._hands_over = False
         self._ended = False
 
     # --- for the owner -----------------------------------------------------------------------
@@ -225,12 +230,14 @@ class Connection(asyncio.Protocol):
         self._track_request(request_id, [])
         self._withdrawals.append(frame)
         if call.changes_state:
-            self._write_withdrawals()  # Write now, before the claim can take a task.
+            # The poll is a claim. Withdraw it now, before the node can assign a task to it.
+            self._write_withdrawals()
         elif len(self._withdrawals) == 1:
+            # The first withdrawal schedules a write, which also sends those added in the meantime.
             self._loop.call_soon(self._write_withdrawals)
 
     def send_reads(self) -> None:
-        """Sends as many long-polling reads as the connection has capacity for."""
+        """Sends long-polling reads until long polls fill half of the connection's capacity."""
         self._send(self._unsent.reads, self._in_flight_max // 2)
 
     def abort(self, error: TaskqError) -> None:
@@ -254,7 +261,7 @@ class Connection(asyncio.Protocol):
     # --- from the loop -----------------------------------------------------------------------
 
     def connection_made(self, base: asyncio.BaseTransport) -> None:
-        # This is only a cast, because uvloop's transports do not inherit from asyncio's.
+        # An `isinstance` check would fail, because uvloop's transports do not subclass asyncio's.
         transport = cast("asyncio.Transport", base)
         self._transport = transport
         if self._ended:
@@ -294,6 +301,7 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._received_at = self._loop.time()
+        # The first bytes may reveal a wrong port: one that expects TLS, or serves HTTP or Redis.
         if self.hello is None and data.startswith(TLS_ALERT):
             self.abort(TlsRefused(WANTS_TLS))
             return
@@ -330,11 +338,13 @@ class Connection(asyncio.Protocol):
         calls = self._in_flight.get(request_id)
         if calls is None:
             raise ProtocolError(f"a reply to request {request_id}, which is not pending")
-        # If this raises, `abort` gives the calls back to the owner.
+        # Split the reply into one answer per call. Do this before removing the request, so that
+        # `abort` can still hand the calls back to the owner if the reply is malformed.
         answers = split(calls, value) if calls else []
         del self._in_flight[request_id]
         if self._large_sizes:
             self._large_sizes.pop(request_id, None)
+        # A request without calls is either a ping or a withdrawal.
         if not calls and type(value) is PingReply:
             self._owner.leader_seen(self, value.leader)
         elif not calls and type(value) is Refusal and value.code == ErrorCode.UNKNOWN_MESSAGE.value:
@@ -350,6 +360,7 @@ class Connection(asyncio.Protocol):
         call.connection = None
         self.has_answered = True
         if call.future.done():
+            # The call was cancelled or has timed out. It may have a callback for a late reply.
             if call.late is not None and value_type is not Refusal:
                 self._loop.call_soon(call.late, value)
         elif value_type is Refusal:
@@ -365,6 +376,8 @@ class Connection(asyncio.Protocol):
         """
         if isinstance(value, Refusal):
             calls = [call for batch in self._in_flight.values() for call in batch]
+            # An old node may close the connection over a command that it does not know. Fail such
+            # calls, because a retry would close the next connection, too.
             unsupported_types = unsupported_commands(value, [call.command for call in calls])
             for call in calls:
                 if type(call.command) in unsupported_types:
@@ -384,7 +397,8 @@ class Connection(asyncio.Protocol):
         if not isinstance(value, HelloReply):
             raise ProtocolError("the first reply must be the reply to Hello")
         self.hello = value
-        # Reserve capacity for one ping, because a node without a leader holds all other requests.
+        # Stay one request below the node's limit, so that a ping always fits. A node without a
+        # leader answers pings, but leaves all other requests in flight.
         self._in_flight_max = max(2, min(IN_FLIGHT_MAX, value.requests_in_flight_max - 1))
         self._pinged_at = self._loop.time()
         idle_timeout_seconds = max(value.idle_timeout_ms, 1_000) / 1000
@@ -466,7 +480,8 @@ class Connection(asyncio.Protocol):
         try:
             return self._request(batch, calls, now)
         except _UNPACKABLE:
-            # The calls now count as retries, which are sent alone. So only the bad call will fail.
+            # One of the calls cannot be encoded, so put them all back. `join` skips calls that have
+            # had an attempt. Each is therefore sent alone, and only the invalid call fails.
             waiting.extendleft(reversed(calls))
             return b""
 
@@ -505,7 +520,8 @@ class Connection(asyncio.Protocol):
         assert self._transport is not None
         now = self._loop.time()
         buffered = self._transport.get_write_buffer_size()
-        if buffered < self._buffered_size:  # the node is reading a large frame
+        if buffered < self._buffered_size:
+            # The write buffer has shrunk, so the node is reading. That counts as a sign of life.
             self._received_at = now
         self._buffered_size = buffered
         quiet = self._quiet_seconds(now)
@@ -557,7 +573,8 @@ class Connection(asyncio.Protocol):
 
     def _end_if_drained(self) -> None:
         """Closes the connection unless a call still needs it."""
-        # If a large reply has begun to arrive, let it finish instead of requesting it again.
+        # Long polls keep the connection open during the first `HAND_OVER_SECONDS` of draining. They
+        # also do while a large reply is arriving, which would otherwise have to be sent again.
         keeps_waiting_calls = not self._hands_over or self._wire.arriving_size >= LARGE_SIZE
         for calls in self._in_flight.values():
             for call in calls:

@@ -19,12 +19,13 @@ from taskq.text.encoding import NotText, decode
 from taskq.text.spelling import trimmed
 
 KEY_VARIABLE = "TASKQ_API_KEY"
-# `taskq up` generates a key for the outbox relay, which submits tasks from a database table. It
-# passes that key to its worker and its nodes in this variable.
+# The command `taskq up` uses this variable to pass a generated key to the processes that it starts.
+# The key is for the outbox relay, which submits tasks from a database table.
 RELAY_KEY_VARIABLE = "TASKQ_UP_RELAY_KEY"
 # The longest key that the protocol allows, in characters.
 KEY_LENGTH_MAX = 500
-# At most this many bytes of a key file are read. That is twice the longest key in UTF-32.
+# At most this many bytes of a key file are read. A character takes up to 4 bytes, and twice that
+# leaves space for surrounding whitespace.
 FILE_SIZE_MAX = 8 * KEY_LENGTH_MAX
 
 
@@ -60,7 +61,7 @@ class Credential:
             raise ConnectionFailed(str(error)) from None
 
     def _read(self) -> str:
-        # A file name that looks like a key may be a key with a stray "@", so do not show it.
+        # Keys begin with "tq_". Hide such a file name, because it may be a key with a stray "@".
         name = "tq_..." if self._file.startswith("tq_") else self._file
         label = f"{KEY_VARIABLE}: the file {name}"
         try:

@@ -125,8 +125,8 @@ class Dialer:
         """Returns the addresses that may lead to a different node than this connection does."""
         same_node = self.addresses_of(connection)
         others = [address for address in self.candidates() if address not in same_node]
-        # If the dialled host name is not a member's own address, it may be a load balancer. It is
-        # then included, because it may be the only way to reach the other nodes.
+        # The dialled host name may belong to a load balancer if no member lists it as its address.
+        # Add such a name, because the other nodes may be reachable only through the load balancer.
         dialled = connection.address
         is_alias = dialled in same_node and dialled not in self._members.values()
         if others and dialled is not None and is_alias and may_move(dialled.host):
@@ -147,13 +147,15 @@ class Dialer:
         seconds = doubled(CONNECT_SECONDS, number, CONNECT_SECONDS_MAX)
         try_all = partial(self.race, self.candidates(avoided), seconds, avoided)
         try:
-            # `_keep_trying` never gives up, so any error from `try_all` must end the race.
+            # While `try_all` waits for silent nodes, `_keep_trying` redials the configured
+            # addresses. It would do so forever, so any error from `try_all` must end the race.
             connection = await race([try_all, self._keep_trying], _discard, is_final=lambda _: True)
         except ConnectionFailed:
             now = asyncio.get_running_loop().time()
+            # No node of the client's cluster has answered. If nodes of another cluster have, for
+            # example after a restore from a backup, `move` may switch the client to that cluster.
             if not self._cluster.move(self._target.addresses, now):
                 raise
-            # The client has switched to a different cluster, whose nodes it rejected before.
             connection = await self.race(self.candidates(avoided), seconds, avoided)
         if connection.address in self._target.addresses:
             self._first_index = self._target.addresses.index(connection.address)
@@ -279,10 +281,10 @@ class Dialer:
     async def _await_handshake(self, connection: Connection, address: Address) -> None:
         """Waits for the handshake, and checks that the node is in the right cluster.
 
-        DNS may still return a member's former IP address, where a node of another cluster now runs.
-        Such a node is simply treated as unreachable, even if it rejects the API key. The client
-        never switches to its cluster. TLS rules this case out, because the certificate proves the
-        node's name.
+        A stale DNS record may lead to a member's former IP address, where a node of another cluster
+        now runs. If such a node rejects the API key or reports its own cluster id, the member is
+        merely treated as unreachable. With TLS this cannot happen, because the wrong node has no
+        certificate for the member's name.
         """
         may_be_stale = (
             self._tls is None and may_move(address.host) and address not in self._target.addresses
@@ -301,6 +303,7 @@ class Dialer:
             self._handshaking.discard(connection)
             if probe is not None:
                 probe.cancel()
+        # If the node lists the dialled address as its own, the DNS record was not stale.
         owns_address = dict(hello.members).get(hello.node_id) == str(address)
         if may_be_stale and not owns_address and self._cluster.is_other(hello.cluster_id):
             raise ConnectionFailed("a node of another cluster answered")

@@ -60,7 +60,8 @@ IDLE_SECONDS = 2.0
 # How long a caller waits for an answer before the link takes over. This is short, so that the link
 # notices a hung leader by the time the other nodes have elected a new one.
 ANSWER_SECONDS = 0.2
-# A call with a shorter timeout skips the socket. A miss would leave the link too little time.
+# A call with a shorter timeout than this skips the socket. If the socket gave no answer, the link
+# would have too little time left for a retry.
 DEADLINE_SECONDS_MIN = 1.0
 # The minimum time between two attempts to open the socket.
 REOPEN_SECONDS = 5.0
@@ -70,7 +71,8 @@ _select: Any = select
 
 # The largest request. It fits into a socket's empty send buffer, so sending never has to wait.
 FRAME_SIZE_MAX = 16 * KIB
-# This exceeds a TLS record, so no data stays in OpenSSL's buffer, where `poll` cannot see it.
+# The size of one read. It is larger than a TLS record, so each read empties OpenSSL's buffer. That
+# matters because `poll` does not report data that is left in this buffer.
 _READ_SIZE = 64 * KIB
 
 
@@ -106,7 +108,8 @@ class Direct:
         self._main: Connection | None = None  # The main connection when the socket was opened.
         self._was_used = False  # Whether a call has used the socket since the last idle check.
         self._call_count = 0  # The number of recent calls that found the socket closed.
-        # When that count began. A time in the future keeps the socket closed until then.
+        # The start of the period in which those calls are counted. After an attempt to open the
+        # socket, the next period starts only `REOPEN_SECONDS` later.
         self._counted_since = 0.0
         self._is_stopped = False
 
@@ -121,7 +124,7 @@ class Direct:
             raise
         finally:
             self._lock.release()
-            if self._is_stopped:
+            if self._is_stopped:  # `stop` cannot close the socket while a call holds the lock.
                 self._close_unless_used()
 
     def _ask(self, command: object, seconds: float) -> Any:
@@ -189,7 +192,9 @@ class Direct:
     def _schedule_idle_check(self, direct: DirectSocket) -> None:
         """Schedules the next check for idleness.
 
-        The socket sends no pings, so it must be closed before the node's idle timeout expires.
+        The socket sends no pings, so the client should close it before the node's idle timeout
+        expires. Noticing idleness can take two intervals, so an interval is at most a third of that
+        timeout.
         """
         self._was_used = False
         seconds = min(IDLE_SECONDS, direct.hello.idle_timeout_ms / 1000 / 3)
@@ -203,6 +208,7 @@ class Direct:
             self._schedule_idle_check(direct)
 
     def _close_unless_used(self) -> None:
+        """Closes the socket, unless another thread is using it at this moment."""
         if self._lock.acquire(blocking=False):
             try:
                 self._close()
@@ -220,8 +226,8 @@ class Direct:
 def _is_possible() -> bool:
     """Returns whether this process can use a direct connection.
 
-    Windows cannot, because it lacks `poll`. With gevent or eventlet, a socket belongs to one
-    thread, and switching is cheap anyway.
+    Windows cannot, because it lacks `poll`. Neither can a process that gevent or eventlet has
+    patched, because threads cannot share the sockets of those libraries.
     """
     return hasattr(select, "poll") and not has_green_sockets()
 
@@ -270,7 +276,10 @@ class DirectSocket:
         self._socket.close()
 
     def has_incoming_event(self) -> bool:
-        """Returns whether the node has closed the connection or announced a new leader."""
+        """Returns whether the socket is readable.
+
+        Between requests, that means that the node has closed it or has announced a new leader.
+        """
         return bool(self._poll.poll(0))
 
     def ask(self, command: object, deadline_seconds: float, wait_seconds: float) -> Any:
@@ -283,7 +292,7 @@ class DirectSocket:
             deadline_ms = min(int(deadline_seconds * 1000), DURATION_MS_MAX)
             request_id, frame = self._wire.request(command, deadline_ms)
         except (ProtocolError, TypeError, ValueError, OverflowError):
-            return Miss.NOT_SENT
+            return Miss.NOT_SENT  # The command cannot be encoded. The link will report the error.
         if len(frame) > FRAME_SIZE_MAX:
             return Miss.NOT_SENT
         try:
@@ -294,7 +303,9 @@ class DirectSocket:
             return Miss.LOST
         except OSError as error:
             if error.errno is None:
-                raise  # It came from a signal handler, which may raise TimeoutError, for example.
+                # Socket errors have a number. This error is the program's own, such as a
+                # TimeoutError that a signal handler has raised.
+                raise
             return Miss.LOST
         expected_types = (MESSAGE_OF[type(command)].reply, Refusal)
         return answer if type(answer) in expected_types else Miss.LOST
@@ -311,6 +322,7 @@ class DirectSocket:
                 if not data:
                     break
                 for event in self._wire.receive(data):
+                    # Skip announcements (`NO_REQUEST`), and give up at any unexpected message.
                     if type(event) is not Reply or event.request_id not in (request_id, NO_REQUEST):
                         return None
                     if event.request_id == request_id:

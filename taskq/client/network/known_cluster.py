@@ -4,8 +4,8 @@ An address does not identify a cluster. Another cluster may take over the port. 
 a new id when it is restored from a backup or restarted with empty disks.
 
 The client adopts the cluster of the first node that answers. It ignores other clusters for as long
-as any node of that cluster is reachable. If only another cluster answers, the client eventually
-switches to it and logs a warning.
+as any node of its own cluster is reachable. If only another cluster answers, the client eventually
+switches to that cluster and logs a warning.
 """
 
 from __future__ import annotations
@@ -74,8 +74,9 @@ class KnownCluster:
     def move(self, configured: Sequence[Address], now: float) -> bool:
         """Switches to another cluster if it is time to, and returns whether it did.
 
-        Call this when no node of the client's cluster answers. If other clusters answer at all
-        configured addresses, the switch is immediate. Otherwise it happens after `LOYAL_SECONDS`.
+        Call this when no node of the client's cluster answers. `configured` has the addresses from
+        the client's URL. If other clusters answer at all of them, the switch is immediate.
+        Otherwise it happens after `LOYAL_SECONDS`.
         """
         if self._others_since is None or not self._others:
             return False

@@ -6,11 +6,11 @@ rules:
 - If the connected node names another node as the leader, the link moves to that node.
 - If that leader is unreachable, the connected node is pinged again later.
 - If the connected node is silent, or knows no leader for a while, the other nodes are asked.
-- While long polls are waiting, the node is pinged regularly. It is normal for a long poll to go
-  unanswered, so only a ping can reveal a failure.
+- While long polls are waiting, the node is pinged regularly. A long poll is a request that the node
+  holds until it has something to return. Silence is then normal, so only a ping reveals a failure.
 
-Followers forward requests to the leader. Moving therefore only saves time, unless the connected
-node is cut off from the cluster.
+Followers forward requests to the leader, so a move is normally just an optimization. It is
+essential if the connected node is cut off from the cluster.
 """
 
 from __future__ import annotations
@@ -104,6 +104,7 @@ class LeaderSearch:
             return
         self.watch()
         connection = self._current()
+        # A ping is useful only if there are other nodes to move to.
         if connection is not None and connection.usable and self._dialer.others(connection):
             connection.ping()  # A reply leads to `seen`, and silence leads to `suspected`.
 
@@ -160,9 +161,10 @@ class LeaderSearch:
                 assert new_connection.hello is not None
                 self.seen(new_connection, new_connection.hello.leader)
                 if new_connection.hello.leader != new_connection.hello.node_id:
+                    # The new node is not the leader either, so the search must continue.
                     self._schedule_retry(new_connection)
             else:
-                new_connection.drain()
+                new_connection.drain()  # Close it, because the link has moved elsewhere meanwhile.
         except TaskqError as error:
             self._schedule_retry(connection)  # meanwhile the connected node forwards requests
             if isinstance(error, TlsRefused) and not self._has_warned:
@@ -261,12 +263,14 @@ class LeaderSearch:
             return False  # Both connections lead to the same node.
         if suspect.hello.node_id == other.hello.leader:
             return False  # The suspect node is still the leader.
+        # The Raft term is a number that increases with each election.
         if other.hello.term < suspect.hello.term:
             return False  # The other node has missed an election.
         if leaderless:
             is_still_leaderless = self._leaderless is not None
             return is_still_leaderless and bool(other.hello.leader)
         if other.hello.term > suspect.hello.term:
-            return True
-        # A large upload would start again after a switch, and make the other node seem silent, too.
+            return True  # There has been an election that the suspect node has not reported.
+        # Stay if the node may be silent only because it is receiving a large request. A switch
+        # would restart the upload, and the next node would seem just as silent.
         return not suspect.may_be_uploading

@@ -52,7 +52,8 @@ from taskq.errors import (
 from taskq.results import HelloReply
 
 # After all nodes have failed, the link pauses for a random time, so that the clients of a restarted
-# node do not all return at once. The upper bound of the pause doubles between these two values.
+# node do not all return at once. The longest possible pause starts at BACKOFF_SECONDS, and doubles
+# with each failure up to BACKOFF_SECONDS_MAX.
 BACKOFF_SECONDS = 0.05
 BACKOFF_SECONDS_MAX = 1.0
 # The longest client name that the handshake allows.
@@ -109,8 +110,8 @@ class Link:
         self._search = LeaderSearch(
             loop, self._dialer, lambda: self._connection, self._adopt, self._has_waiting_calls
         )
-        # The prefix marks the extra connections. A node at its connection limit closes these to
-        # admit other clients.
+        # Extra connections report the client's name with a prefix. A node at its connection limit
+        # closes connections with that prefix, to admit other clients.
         spare_name = (SPARE_PREFIX + client)[:CLIENT_NAME_LENGTH_MAX]
         self.overflow = Overflow(
             loop,
@@ -128,7 +129,7 @@ class Link:
         )
         self.direct = Direct(loop, lambda: self._connection, spare_name, key, tls)
         if reach is not None:
-            self.direct.stop()  # The node has no TCP port.
+            self.direct.stop()  # `reach` replaces TCP, and `Direct` works only over TCP.
         self._avoided: set[Address] = set()  # The previous node's addresses, which are tried last.
         self._reason = ""  # The last connection error, as a suffix for timeout messages.
         self._failures = 0  # How many consecutive connections closed without answering a call.
@@ -167,9 +168,11 @@ class Link:
     ) -> tuple[asyncio.Future[Any], Callable[[], None]]:
         """Sends a long poll. Returns a future for the reply, and a function to withdraw it.
 
-        If the command is unsent and no node can have carried it out, withdrawing cancels the
-        future. Otherwise the node stops waiting, and the future soon gets a reply or
-        DEADLINE_EXCEEDED. If that answer is lost, the command is still retried, but without a wait.
+        The effect of withdrawing depends on whether a node may have the command:
+
+        - If no node can have it, the future is cancelled.
+        - Otherwise the node is told to stop waiting, and the future soon gets a reply or the error
+          DEADLINE_EXCEEDED. If that answer is lost, the command is resent with a wait of 0.
         """
         call = self._start(command, timeout, retry_full=False, late=None, earlier=None)
         return call.future, lambda: _withdraw(call)
@@ -183,8 +186,8 @@ class Link:
         earlier: Earlier | None,
     ) -> Call:
         if current_workflow.get(None) is not None:
-            # Leave the workflow's context. A workflow has its own clock and timers, which must not
-            # affect the link, because other callers share it.
+            # The caller is a workflow, whose context replaces the loop's clock and timers. Other
+            # callers share the link, so start the call in an empty context.
             return Context().run(self._start, command, timeout, retry_full, late, earlier)
         if self.closed:
             raise ConnectionFailed("the client is closed")
@@ -194,8 +197,9 @@ class Link:
         future: asyncio.Future[Any] = loop.create_future()
         call = Call(command, deadline, future, retry_full=retry_full, late=late)
         if earlier is not None:
+            # Record the caller's own attempt as this call's first attempt.
             call.next_attempt(earlier.sent_at, earlier.cluster_id)
-            if earlier.unknown:
+            if earlier.unknown:  # The attempt may have been carried out.
                 call.lose()
         if call.is_long_poll:
             self._search.watch()
@@ -216,6 +220,7 @@ class Link:
 
     def _has_waiting_calls(self) -> bool:
         """Returns whether any long poll is in flight or waiting to be sent."""
+        # A long poll is either a read, or a worker's claim for tasks.
         if self.read_count or self._unsent.claims:
             return True
         return self._connection is not None and self._connection.has_waiting_calls
@@ -281,7 +286,9 @@ class Link:
         for call in calls:
             old_deadline = call.deadline
             call.lose()
-            if call.deadline < old_deadline:  # `lose` limits how long a call may be retried.
+            # `lose` may shorten the deadline, because the cluster recognizes a retry as a duplicate
+            # only for a limited time.
+            if call.deadline < old_deadline:
                 self._deadlines.add(call, old_deadline - self.loop.time())
         self._unsent.give_back(calls)
         if self._unsent:
@@ -310,8 +317,9 @@ class Link:
         if not call.wants_another_attempt(refusal):
             call.refuse(refusal)
             return
-        # A new connection starts sending just before it becomes the main connection. With uvloop, a
-        # refusal can arrive in between.
+        # Retries use the main connection, and the pause depends on whether that leads to another
+        # node. A new connection can get a refusal just before it becomes the main connection, and
+        # must not be mistaken for a different one.
         will_become_main = self._connection is None and connection.usable
         retries_elsewhere = connection is not self._connection and not will_become_main
         pause = call.pause(refusal, elsewhere=retries_elsewhere)
@@ -346,6 +354,7 @@ class Link:
     def leader_seen(self, connection: Connection, leader: str) -> None:
         """Handles a node's report of who leads. `leader` is empty if the node does not know."""
         if not leader and connection in self._draining and self._knows_leader():
+            # A former main connection is stuck. Closing it moves its calls to the current one.
             connection.abort(ConnectionFailed("the node knew no leader, and another node did"))
         else:
             self._search.seen(connection, leader)
@@ -388,7 +397,7 @@ class Link:
     def _resume(self) -> None:
         """Makes sure that the unsent calls get sent, and connects first if necessary."""
         if self._unsent.claims:
-            self._search.watch()
+            self._search.watch()  # Claims are long polls, so the node must be pinged regularly.
         if self._connection is not None and self._connection.usable:
             self._connection.wake()
         else:
@@ -425,7 +434,7 @@ class Link:
 
     async def _open(self) -> None:
         """Tries all nodes repeatedly, until one connects, an error is final, or no call is left."""
-        if self._failures > 1:
+        if self._failures > 1:  # After a single failure, reconnect without a pause.
             await real_sleep_async(_backoff_seconds(self._failures))
         round_number = 0
         while self._has_unsent_calls():
@@ -494,6 +503,7 @@ def _withdraw(call: Call) -> None:
     if call.future.done():
         return
     if call.connection is None and not call.unknown:
+        # The call is not in flight, and no earlier attempt can have been carried out.
         call.future.cancel()
     elif call.is_long_poll:
         call.command = call.command._replace(wait_ms=0)  # A retry must not wait again.

@@ -72,8 +72,9 @@ async def look_up(host: str, port: int) -> list[Place]:
     except RuntimeError as error:
         if "shutdown" not in str(error) and not is_shared(loop):
             raise OSError(f"no thread for the look-up of {host}: {error}") from error
-        # Fall back to a blocking lookup. From Python 3.12 on, `atexit` functions cannot start
-        # threads. Blocking clients must also work in any other process that cannot start threads.
+        # No thread can be started. Fall back to a blocking lookup in two cases:
+        # - Python is shutting down. From 3.12 on, `atexit` functions cannot start threads.
+        # - The loop is taskq's own (`is_shared`), whose clients must work without threads.
         return _resolve(host, port)
     return await future
 
@@ -123,7 +124,7 @@ class Names:
             pending = asyncio.ensure_future(self._resolver(host, port))
             self._pending[key] = pending
             pending.add_done_callback(lambda done: self._on_lookup_done(key, done))
-        # If this caller is cancelled, the lookup continues for the next caller.
+        # Neither wait below cancels the lookup if this caller is cancelled.
         if key in self._last:
             await asyncio.wait([pending], timeout=SLOW_SECONDS)
             # Check again, because a finished lookup may have replaced or removed the answer.

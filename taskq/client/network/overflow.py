@@ -2,7 +2,8 @@
 
 A long-polling read waits at the node for a task's result, a task's output or a map's key. A node
 limits the number of open requests per connection, and such reads count against that limit while
-they wait. Simply queueing further reads would delay even those whose answers are already stored.
+they wait. If further reads had to queue in the client, even a read of a finished task's result
+would be delayed.
 
 All connections take reads from the same queue, and older connections are filled first. When demand
 falls, the newest connections therefore become empty and close themselves.
@@ -78,6 +79,7 @@ class Overflow:
         for connection in tuple(self._connections):
             if reads and connection.usable:
                 connection.send_reads()
+        # Discard reads that were cancelled or have timed out. They need no new connection.
         while reads and reads[0].future.done():
             reads.popleft()
         return not reads

@@ -21,9 +21,11 @@ from taskq.text.spelling import trimmed
 
 # The first bytes of a TLS alert. A port that expects TLS sends one (RFC 8446, section 5.1).
 TLS_ALERT = b"\x15\x03"
+# Error messages for a URL with the wrong scheme.
 WANTS_TLS = "this port requires TLS: use taskqs:// instead of taskq://"
 NO_TLS = "this port does not use TLS: use taskq:// instead of taskqs://"
-# Appended to "closed by the node" if that happens to a TLS connection before the first reply.
+# Completes the error message "closed by the node". It is used if a node closes a TLS connection
+# before its first reply.
 EARLY_CLOSE_HINT = (
     " before its first answer: it may require a client certificate (cert_file, key_file), or have"
     " refused this one"
@@ -75,7 +77,7 @@ class TlsFiles(NamedTuple):
     def over(self, other: TlsFiles) -> TlsFiles:
         """Returns these paths, with missing paths taken from `other`.
 
-        The certificate and its key are always taken from the same object.
+        The certificate and its key must match, so both come from `self` or both from `other`.
         """
         pair = self if self.cert_file or self.key_file else other
         return TlsFiles(self.ca_file or other.ca_file, pair.cert_file, pair.key_file)

@@ -93,20 +93,23 @@ class WaitingRun(Protocol):
         """Tells the worker that the wait is over."""
 
     def raise_if_hopeless(self, task_id: bytes) -> None:
-        """Raises NoRetry if the test broker knows that the wait for this task cannot end."""
+        """Raises NoRetry if the wait for this task can never end.
+
+        Only the in-memory broker of `taskq.testing` can detect that.
+        """
 
     def holds_up(self, queue: str, terms: Mapping[str, str], *, is_last: bool) -> bool:
         """Returns whether a new task may be unable to start until this run has ended.
 
-        `queue` and `terms` are the new task's queue and options. `is_last` means that the run has
-        used up its time to wait for capacity.
+        `queue` and `terms` are the new task's queue and options. `is_last` is true for the last
+        attempt to submit the task, when the run can wait no longer for capacity in that queue.
         """
 
     def stuck_error(self, task_id: bytes, *, alone: bool) -> Exception | None:
         """Returns the error to raise because no worker has a slot for the awaited task.
 
-        `alone` means that there is no other worker. Otherwise a slot may still become free, so this
-        logs a warning and returns None.
+        `alone` means that this run's worker is the only one. If `alone` is false, another worker
+        may still free a slot, so the method only logs a warning and returns None.
         """
 
     def deadlock_error(self, task_id: bytes, why: str) -> Exception:
@@ -120,7 +123,7 @@ class WorkflowRun(Protocol):
     not repeated, because their results are stored.
     """
 
-    # Whether the workflow was called as a plain function. Its children then bypass the cluster.
+    # Whether the workflow was called as a plain function. Its child tasks then run in this process.
     is_direct: bool
 
     @property
@@ -152,8 +155,9 @@ current_workflow: ContextVar[WorkflowRun | None] = ContextVar("taskq_current_wor
 def capacity_wait_seconds(seconds: float, retry_full: bool = False) -> float:
     """Returns how long a submit with a timeout of `seconds` may wait if its queue is full.
 
-    Inside a task, a submit waits even without `retry_full`. If it failed, the task would be retried
-    and would repeat its earlier submits.
+    `retry_full` means that the user has asked for such a wait. Inside a task, a submit waits even
+    without that flag. A failed submit would fail the calling task, whose retry would then repeat
+    all its earlier submits.
     """
     if retry_full:
         return seconds

@@ -1,7 +1,7 @@
 """Creates event loops and threads that also work after monkey patching by gevent or eventlet.
 
-These libraries replace threads with greenlets, which share one operating system thread. The
-blocking clients' background loop then runs in a greenlet.
+These libraries replace threads with greenlets, which share one operating system thread. taskq's
+blocking clients run an event loop in a background thread, which then becomes a greenlet, too.
 
 This module imports neither library unless the program already has. It looks up names in the
 standard library at each use, because the patch may be applied after this module was imported.
@@ -77,10 +77,10 @@ def raise_in_main(check: Callable[[], None]) -> None:
     Signal handlers need this, because under gevent they may run in any greenlet.
     """
     gevent = sys.modules["gevent"] if green_library() == GEVENT else None
-    if gevent is None or gevent.getcurrent().parent is None:
+    if gevent is None or gevent.getcurrent().parent is None:  # The main greenlet has no parent.
         check()
         return
-    hub = gevent.get_hub()
+    hub = gevent.get_hub()  # The hub is gevent's scheduler. Its parent is the main greenlet.
 
     def in_hub() -> None:
         try:
@@ -127,7 +127,8 @@ def new_loop(other: OtherLoop) -> asyncio.AbstractEventLoop:
     if library:
         return _green_loop(library, other)
     if hasattr(selectors, "PollSelector"):
-        # Avoid epoll. A forked child would share the parent's epoll object, and empty it on exit.
+        # Avoid epoll. A forked child would share the parent's epoll object, and would unregister
+        # the parent's sockets from it on exit.
         selector_class = _unpatched(selectors.PollSelector)
         return asyncio.SelectorEventLoop(selector_class())
     return asyncio.new_event_loop()
@@ -160,7 +161,8 @@ def _green_loop(library: str, other: OtherLoop) -> asyncio.AbstractEventLoop:
 
     class Selector(DefaultSelector):  # type: ignore[misc]  # neither library is typed
         def select(self, timeout: float | None = None) -> Any:
-            other.resume()  # Other greenlets run during `select`.
+            # Other greenlets run during `select`. Let them see the program's own loop, if any.
+            other.resume()
             try:
                 events = super().select(timeout)
                 if os.getpid() != pid:

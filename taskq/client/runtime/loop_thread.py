@@ -29,15 +29,16 @@ _log = logging.getLogger("taskq.client")
 # True during a blocking call that was made from async code, and so blocks the caller's event loop.
 blocks_a_loop = ContextVar("taskq_blocks_a_loop", default=False)
 
-# How long a caller waits for a stalled loop by default. It equals a client's default timeout.
+# The loop stalls if a callback blocks it. By default, a caller then gives up after this long.
 _STALL_TIMEOUT = StallTimeout(30.0, is_deadline=False)
-# A task's time limit cannot interrupt a thread that waits for a lock. Neither can Ctrl-C on
-# Windows. Waits are therefore split into steps of at most this length.
+# A worker enforces a task's time limit by raising an exception in the task's thread. That exception
+# cannot interrupt a wait for a lock, and neither can Ctrl-C on Windows. Waits are therefore split
+# into steps of at most this length.
 _STEP_SECONDS_MAX = 0.2 if sys.platform == "win32" else 2.0
 # If a new thread has not created the loop within this time, the caller creates it.
 _START_SECONDS = 1.0
-# Without a background thread, callers take turns at running the loop. This is the length of an
-# async caller's turn, and also the pause before a caller tries again to get a turn.
+# If no background thread can be started, callers take turns at running the loop. An async caller's
+# turn lasts this long. A caller that finds the loop taken also waits this long before trying again.
 _TURN_SECONDS = 0.01
 
 
@@ -53,7 +54,8 @@ class LoopThread:
         self._program_loop = OtherLoop()  # Hides the program's own loop while this loop runs.
         self._creation_lock = threading.Lock()  # Held while the loop is being created.
         self._loop_created = threading.Event()  # Set once the loop exists.
-        # Locked while the background thread exists. A lock can be tested and set atomically.
+        # A flag that is locked while the background thread exists. Unlike a boolean, a lock can be
+        # tested and set in one atomic step.
         self._has_thread = threading.Lock()
         self._turn = threading.Lock()  # Held by the thread that is running the loop.
         self._runner: int | None = None  # The id of that thread.
@@ -94,10 +96,11 @@ class LoopThread:
         if sys.is_finalizing() and self._has_thread.locked():
             coroutine.close()
             raise RuntimeError("Python is shutting down: the client's event loop has stopped")
-        bell = Bell()
+        bell = Bell()  # Wakes this thread when the coroutine has ended.
         token = blocks_a_loop.set(asyncio._get_running_loop() is not None)
         try:
             with self._watch(coroutine, stall, bell.ring) as watch:
+                # `pauses` starts the coroutine, and yields waiting times until it has ended.
                 for pause in watch.pauses():
                     seconds = min(pause, _STEP_SECONDS_MAX)
                     if self._has_thread.locked():
@@ -124,7 +127,7 @@ class LoopThread:
                 if self._has_thread.locked():
                     seconds = pause
                 elif self._take_turn(watch, _TURN_SECONDS):
-                    seconds = 0
+                    seconds = 0  # Let the caller's own loop run once before the next turn.
                 else:
                     seconds = _TURN_SECONDS
                 await asyncio.wait((ended,), timeout=seconds)
@@ -228,6 +231,7 @@ def _uwsgi_will_fork() -> bool:
     would hang if another thread held the GIL at that moment.
     """
     worker_id = getattr(sys.modules.get("uwsgi"), "worker_id", None)
+    # uWSGI numbers its workers from 1. With gevent or eventlet, a thread is a harmless greenlet.
     return worker_id is not None and worker_id() == 0 and not green_library()
 
 
@@ -251,8 +255,8 @@ def is_shared(loop: asyncio.AbstractEventLoop) -> bool:
 def _forget_parent() -> None:
     """Sets aside the parent's threads after a fork.
 
-    Comparing process ids is not enough. A child in a new PID namespace can have the same id as an
-    ancestor.
+    The process id in the keys of `_threads` does not reveal every fork. A child in a new PID
+    namespace can have the same id as an ancestor.
     """
     _inherited.extend(_threads.values())
     _threads.clear()

@@ -4,8 +4,8 @@ Tests often patch `time.sleep` or `asyncio.sleep` to skip the pauses in their ow
 applies to the whole process, so taskq's loops would spin, and the mock would count their calls. All
 of taskq except its command line therefore sleeps through this module.
 
-The module does not even read those two names when it is imported, because a patch may already be
-active.
+This module does not simply save `time.sleep` and `asyncio.sleep` when it is imported, because they
+may already be patched by then.
 """
 
 from __future__ import annotations
@@ -15,8 +15,9 @@ import asyncio.tasks
 from taskq.client.runtime.green import green_sleep
 from taskq.client.runtime.loop_thread import Bell
 
-# `asyncio.sleep` is an alias of this function, and a patch replaces only the alias. We cannot write
-# our own version, because workflows recognize a sleep by the timer callback that asyncio uses.
+# `asyncio.sleep` is an alias of this function, and a patch replaces only the alias.
+# A reimplementation would not work: taskq's workflow engine detects that a coroutine sleeps by
+# looking for the timer callback of this very function.
 real_sleep_async = asyncio.tasks.sleep
 
 

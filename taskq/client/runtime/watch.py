@@ -23,8 +23,8 @@ Reply = TypeVar("Reply")
 # before its deadline. So checks are rare at first, and get more frequent near the deadline.
 CHECK_SECONDS_MIN = 0.25
 CHECK_SECONDS_MAX = 60.0
-# The loop counts as stalled if the probe has not run after this many checks. Counting checks
-# instead of seconds lets the loop respond after the whole process was suspended.
+# The loop counts as stalled if the probe has not run after this many checks. A limit in seconds
+# would raise a false alarm after the whole process was suspended, for example by Ctrl-Z.
 MISSED_COUNT_MAX = 3
 
 _STALLED = (
@@ -40,7 +40,7 @@ class StallTimeout(NamedTuple):
     # If true, `seconds` is the call's timeout, and is counted from its start. If false, the call
     # has no known deadline, and `seconds` is counted from the start of the stall.
     is_deadline: bool = True
-    # Whether to raise TimeoutError instead of a connection error, as a wait for a result does.
+    # Whether a stall raises TimeoutError instead of a connection error. Waits for results set this.
     times_out: bool = False
 
 
@@ -114,8 +114,9 @@ class WatchedCall(AbstractContextManager["WatchedCall[Reply]"], Generic[Reply]):
         return await coroutine
 
     def _end(self, task: asyncio.Task[Reply]) -> None:
-        # Free the task here, in the loop's thread, because that runs weakref callbacks. In the
-        # caller's thread, such a callback could swallow an exception from a signal handler.
+        # Drop the last reference to the task here, in the loop's thread. Freeing a task runs
+        # weakref callbacks, in which Python ignores exceptions. If they ran in the caller's thread,
+        # a KeyboardInterrupt could be lost.
         self._task = None
         if not task.cancelled():
             self._raised = task.exception()
@@ -150,7 +151,7 @@ class WatchedCall(AbstractContextManager["WatchedCall[Reply]"], Generic[Reply]):
         """Schedules a new probe, or counts a miss if the last probe has not run yet."""
         now = time.monotonic()
         if now - self._checked_at < CHECK_SECONDS_MIN / 2:
-            return
+            return  # The caller woke early, and the loop has had too little time to run the probe.
         previous_check = self._checked_at
         self._checked_at = now
         if not self._probe_is_pending:
@@ -159,6 +160,7 @@ class WatchedCall(AbstractContextManager["WatchedCall[Reply]"], Generic[Reply]):
                 # consist of several requests, and its real deadline is unknown.
                 self._is_deadline = False
             if self._has_responded and not self._is_deadline:
+                # The loop is responding, so restart the time that a stall may last.
                 self._deadline = now + self._stall.seconds
             self._probe_is_pending = True
             self._missed_count = 0

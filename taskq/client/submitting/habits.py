@@ -59,7 +59,8 @@ def advises(habits: Mapping[str, str]) -> Callable[[Class], Class]:
         raise AttributeError(text, name=name, obj=searched)
 
     def decorate(cls: Any) -> Any:
-        # If the class body defined `__getattr__`, type checkers would accept every attribute name.
+        # `__getattr__` is attached here, where type checkers do not see it. In the class body, it
+        # would make them accept every attribute name.
         cls.__getattr__ = missing
         return cls
 
@@ -69,9 +70,10 @@ def advises(habits: Mapping[str, str]) -> Callable[[Class], Class]:
 def refuse_call(cls: type, name: str, advice: str) -> None:
     """Makes `instance.name(...)` raise a TypeError with advice. `name` must be a slot of `cls`.
 
-    For example, `spec.delay` is an option that defaults to None. Calling `spec.delay()` would only
-    say "'NoneType' object is not callable". Reading the option must still return None, so the slot
-    is wrapped in a property that inspects the caller's bytecode to detect a call.
+    For example, Celery users may write `spec.delay()`. In taskq, `spec.delay` is an option that
+    defaults to None, so Python would only say "'NoneType' object is not callable". The slot is
+    therefore wrapped in a property that inspects the caller's bytecode. The property raises the
+    error for a call, and returns the option's value for a plain read.
 
     The original slot stays available with a leading underscore, as in `spec._delay`.
     """

@@ -10,8 +10,8 @@ The arguments are declared as the fields of a class, which this module calls a t
         @takes(Options)
         def submit(self, **options): ...
 
-Type checkers and editors treat the table as a dataclass, and give the method the signature of its
-constructor. At run time, the same fields produce the signature and text that `help` shows.
+Type checkers and editors treat the table as a dataclass, and give the method the parameters of that
+dataclass's constructor. At run time, the fields produce the signature and text that `help` shows.
 """
 
 from __future__ import annotations
@@ -40,13 +40,14 @@ class Option(NamedTuple):
     # The help text.
     meaning: str
     default: Any
-    # The name in the protocol, which is a field of `SubmitTask` or a key in a task's `terms`.
+    # The option's name in the request that is sent to the cluster, such as "ttl_ms" for `ttl`.
     wire: str = ""
     # Takes the user's value and the option's name, and returns the value for the protocol.
     convert: Callable[[Any, str], Any] = unconverted
     # If this option is an alias, the name of the main option.
     alias_of: str = ""
-    # The command-line flag and its placeholder. By default they follow from the name and type.
+    # The command-line flag and its placeholder, such as "--tag TAG". By default they are derived
+    # from the option's name and type.
     flag: str = ""
     # The type annotation, as source text.
     annotation: str = ""
@@ -75,6 +76,7 @@ def options_of(table: Any) -> dict[str, Option]:
     for cls in reversed(classes):
         for member in fields(cls):
             name = member.name
+            # `fields` includes inherited fields. Use only those that `cls` itself declares.
             if "option" in member.metadata and name in inspect.get_annotations(cls):
                 declared = member.metadata["option"]
                 inherited_text = options[name].meaning if name in options else ""

@@ -5,7 +5,8 @@ reference all take their options from here. `taskq/app/options.py` adds the opti
 has.
 
 The oldest options are fields of the `SubmitTask` command. All others are sent as terms, which are
-named strings attached to the task. Every new option must be a term. CONTRIBUTING.md has the steps.
+named strings attached to the task. A new option must be a term; CONTRIBUTING.md explains how to add
+one. In each declaration below, `wire` is the name of the field or term.
 """
 
 from __future__ import annotations
@@ -157,7 +158,8 @@ OPTION_OF_TERM = {
     if not declared.alias_of and declared.wire not in SubmitTask._fields
 }
 
-# Check at import time that these options match the terms that the protocol defines.
+# Check at import time that these options match the protocol's terms, which are the keys of `RULES`.
+# The first loop raises an error if any term has no option.
 for _term in RULES.keys() - OPTION_OF_TERM:
     raise TypeError(
         f"taskq/client/submitting/options.py: add an option with wire={_term!r} to TaskOptions"

@@ -3,14 +3,17 @@
 Outside a task, a submit is a single request. Inside a running task, which is called a run, two
 things need more care.
 
-Unique keys: a submit normally joins the existing task that has the same key. If a run submitted a
-task with its own key, it would join itself, and no new task would run. So the submit tells the
-cluster which run sent it, in the `SUBMITTER` term. A term is a named option attached to a task.
+Unique keys: if a task with the same unique key exists, a submit normally joins that task, which
+means that no new task is created. A run that submits a successor with its own key would thus join
+itself. To prevent that, the submit names the run in the `SUBMITTER` term. A term is a named option
+attached to a task.
 
 Caps: a cap limits how many tasks may wait in a queue. If a cap refuses a submit, the run waits for
-capacity. But the waiting tasks may be unable to start until this very run ends. If the worker can
-see that, the submit is exempted from the cap immediately. Otherwise it is exempted when its wait
-expires, provided that the run's worker serves the queue.
+capacity. That is a deadlock if the queued tasks cannot start until this run ends. The submit is
+therefore exempted from the cap in two cases:
+
+- Immediately, if the worker detects the deadlock.
+- When the wait times out, if the run's own worker takes tasks from that queue.
 
 A submit with a timeout of 0 never waits or exceeds a cap. It raises QueueFull immediately.
 """
@@ -45,9 +48,10 @@ from taskq.text.refusal_text import is_cap_refusal, is_retry_refused_as_full, me
 
 _log = logging.getLogger("taskq.client")
 
-# Clusters below feature level 3 refuse the `SUBMITTER` term. It is then left out for this long.
+# If a cluster is too old to accept the `SUBMITTER` term, the term is left out for this long.
 REFUSED_SECONDS = 30.0
 # If the wait for capacity ends within this time, the current attempt counts as the last.
+# The last attempt also gets at least this long for its reply.
 _LAST_SECONDS = 1.0
 
 # For each channel, the time until which the `SUBMITTER` term is left out.
@@ -84,6 +88,7 @@ async def send_with_wait(client: Sending, command: object, seconds: float, retry
     With `retry_full`, or inside a run, it waits for capacity if the queue is full.
     """
     if not seconds:
+        # A timeout of 0 forbids waiting for capacity. The request itself gets the default timeout.
         return await send_within_caps(client, command, client.channel.timeout)
     run = current_run.get(None)
     if run is None:
@@ -103,7 +108,8 @@ async def send_with_wait(client: Sending, command: object, seconds: float, retry
         try:
             return await _send_from(client, run, exempt, _time_for_last_attempt(deadline))
         except QueueFull:
-            raise error from None  # Only the first error shows whether a reply was lost.
+            # Raise the earlier error. If it is OutcomeUnknown, the task may exist after all.
+            raise error from None
 
 
 async def exceed_caps(
@@ -130,6 +136,7 @@ async def exceed_caps(
     last_answers = await submit_all(exempt, send, _time_for_last_attempt(deadline))
     final = list(answers)
     for position, answer in zip(refused, last_answers, strict=True):
+        # If the queue is still full, keep the earlier error, which may be OutcomeUnknown.
         if not isinstance(answer, QueueFull):
             final[position] = answer
     return final
@@ -138,7 +145,7 @@ async def exceed_caps(
 def _may_exceed(run: WaitingRun, task: Submit) -> bool:
     """Returns whether a submit may exceed its caps after its wait for capacity.
 
-    A blocking submit from async code may not, because it has skipped that wait.
+    A blocking submit from async code never waits for capacity, so it gets no exemption here.
     """
     return task.queue in run.served_queues and not blocks_a_loop.get()
 
@@ -151,11 +158,12 @@ def _time_for_last_attempt(deadline: float) -> float:
 async def _attempt(client: Sending, run: WaitingRun, command: object, seconds: float) -> Any:
     """Makes one attempt to submit from a run, and returns the reply.
 
-    If a cap refuses tasks that have to wait for this run, they are resent with an exemption.
+    If a cap refuses tasks that cannot start until this run ends, they are resent with an exemption.
     """
     deadline = time.monotonic() + seconds
     try:
         reply = await _send_from(client, run, command, seconds)
+        # The reply to a batch has an answer for each task. A single submit raises QueueFull.
         refusals = [fields for ok, fields in getattr(reply, "answers", ()) if not ok]
         if not any(map(is_cap_refusal, refusals)):
             return reply
@@ -170,6 +178,7 @@ async def _attempt(client: Sending, run: WaitingRun, command: object, seconds: f
             raise
     reply = await _send_from(client, run, exempt, max(0.0, deadline - time.monotonic()))
     if type(command) is SubmitTasks:
+        # The tasks were resent as an `Enqueue` command, because `SubmitTasks` cannot carry terms.
         return _as_submit_tasks_reply(reply)
     return reply
 
@@ -202,6 +211,7 @@ async def _send_from(client: Sending, run: WaitingRun, command: object, seconds:
             if not mentions_term(error.message, SUBMITTER):
                 raise
         _refused_until[client.channel] = began + REFUSED_SECONDS
+    # The cluster does not accept the term, so send the original command.
     seconds_left = max(0.0, seconds - (time.monotonic() - began))
     # If some tasks were already accepted, the cluster recognizes them as duplicates.
     reply = await client.send(command, seconds_left)
@@ -227,6 +237,7 @@ async def _retry_while_full(
             refusal = unknown_outcome or error
             pause = max(error.retry_after, RETRY_SECONDS)
         except OutcomeUnknown as error:
+            # Continue only if a reply was lost, and the resent request found no capacity.
             if not is_retry_refused_as_full(str(error)):
                 raise
             unknown_outcome = error
@@ -238,7 +249,7 @@ async def _retry_while_full(
 
 
 def _exempt_blocked_tasks(command: object, run: WaitingRun, seconds: float) -> Enqueue | None:
-    """Exempts the tasks that have to wait for this run. Returns None if there are no such tasks."""
+    """Exempts the tasks that cannot start until this run ends. Returns None if there are none."""
     is_last = capacity_wait_seconds(seconds) < _LAST_SECONDS
     return _exempted(command, lambda task: run.holds_up(task.queue, task.terms, is_last=is_last))
 
@@ -254,10 +265,16 @@ def _exempted(command: Any, is_exempt: Callable[[NewTask], bool]) -> Enqueue | N
     tasks = [past_caps(task) if is_exempt(task) else task for task in originals]
     if tasks == originals:
         return None
+    # An atomic request is refused as a whole. A single submit needs that to raise its error.
     return Enqueue(tasks, atomic=getattr(command, "atomic", is_single))
 
 
 def _with_submitter(command: Enqueue, run: WaitingRun) -> Enqueue:
+    """Adds the `SUBMITTER` term to each task that has a unique key.
+
+    The term identifies the run by its lease token. If the worker processes several runs together
+    as a batch, the term lists the tokens of all of them.
+    """
     term = {SUBMITTER: write_tokens(member.token for member in runs_of(run))}
     tasks = [
         task._replace(terms=task.terms | term) if "unique" in task.terms else task

@@ -25,12 +25,13 @@ from taskq.warning import warn_caller
 def with_terms(command: SubmitTask, terms: dict[str, str]) -> NewTask:
     """Combines a command and its terms into a `NewTask`. Raises ValueError for invalid terms."""
     if terms.get("debounce_ms") == "0" and _may_debounce(command, terms):
-        # In the protocol, 0 turns debouncing off, so the submit would not replace the payload.
+        # With `debounce=0`, the user wants to replace the payload of a waiting task without any
+        # delay. The protocol would read 0 as "no debouncing", so send the shortest delay instead.
         terms["debounce_ms"] = "1"
     try:
         read_terms(terms)
     except ValueError as error:
-        # Remove the units from the terms' names, to get the names of the user's options.
+        # Make the message name the user's option, such as `debounce` for the term `debounce_ms`.
         raise ValueError(str(error).replace("_wall_ms", "").replace("_ms", "")) from None
     return tuple.__new__(NewTask, (*command, terms))  # Twice as fast as calling `NewTask`.
 
@@ -113,7 +114,7 @@ def as_rate(value: Any, name: str) -> str:
     if type(rate) not in (str, int, float):
         raise TypeError(f'{name}: must be a rate such as "10/s", not {type(value).__name__}')
     text = str(rate)
-    if "M" in text:  # "M" means minutes, but the user may have meant months.
+    if "M" in text:  # "10/M" is read as 10 per minute, but the user may have meant per month.
         warn_caller(duration_warning(text))
     written: str = plain_rate(text, name)
     return written
