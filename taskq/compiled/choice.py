@@ -36,7 +36,7 @@ LIBRARY = f"{GROUP}__mypyc"
 
 
 class Build(NamedTuple):
-    """Describes which build a process runs. For pure Python, `reason` explains why."""
+    """Says whether a process runs compiled code. If it does not, `reason` explains why."""
 
     is_compiled: bool
     reason: str = ""
@@ -88,6 +88,7 @@ def fresh_modules() -> set[str]:
             hashes = dict(line.split() for line in manifest)
     except (OSError, ValueError):
         raise Unusable("not compiled") from None
+    # File names include the Python version, so files built for another version are not found.
     if not hashes or not all(os.path.exists(_file_of(name)) for name in (LIBRARY, *hashes)):
         raise Unusable("not compiled for this Python")
     if hashes.keys() != set(MODULES):

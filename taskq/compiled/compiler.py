@@ -29,7 +29,8 @@ _MYPY_OPTIONS = (
     "--no-site-packages",
     "--explicit-package-bases",
 )
-# The contents of each package's stub. It allows imports of modules that mypy cannot see.
+# The build runs in a temporary folder that has only the modules to compile. Each package there gets
+# an `__init__.pyi` with this text, which makes mypy accept imports of the missing modules.
 _ANY_NAME = "def __getattr__(name): ..."
 # The path and contents of a stub that lets mypyc recognize the `mypyc_attr` decorator.
 _HINTS_STUB = "taskq/primitives/hints.pyi"
@@ -55,7 +56,7 @@ def compile_installation() -> None:
     with tempfile.TemporaryDirectory(prefix="taskq-compile-") as work:
         for source in (*map(source_of, MODULES), _HINTS_STUB):
             Path(work, source).parent.mkdir(parents=True, exist_ok=True)
-            for package in Path(source).parents[:-1]:
+            for package in Path(source).parents[:-1]:  # The last parent is ".".
                 Path(work, package, "__init__.pyi").write_text(_ANY_NAME)
         for source in map(source_of, MODULES):
             shutil.copyfile(Path(ROOT, source), Path(work, source))
@@ -135,12 +136,14 @@ def _compile_in_parallel(
     headers only once.
     """
     job_count = _job_count()
+    # mypyc names its files `__native_*.c`. Sorting them by size, and dealing them out in turn,
+    # gives each job a similar amount of work.
     generated = sorted((path for path in sources if "__native_" in path), key=os.path.getsize)
     files = [path for path in sources if path not in generated]
     for job in range(min(job_count, len(generated))):
         combined = f"part_{job}.c"
         includes = [f'#include "{path}"\n' for path in generated[job::job_count]]
         Path(combined).write_text("".join(includes))
-        files.insert(0, combined)
+        files.insert(0, combined)  # These large files should start first.
     with ThreadPoolExecutor(job_count) as threads:
         return list(threads.map(lambda file: compile_([file], **options)[0], files))

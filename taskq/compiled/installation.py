@@ -36,8 +36,9 @@ def compile_in_place() -> None:
     check_system()
     try:
         with tempfile.TemporaryDirectory(prefix="taskq-tools-") as work:
+            # `packages_in` installs the required mypy and setuptools into `work` if necessary.
             path = [*packages_in(Path(work)), *map(os.path.abspath, sys.path), ROOT]
-            # `-S` skips the `site` module, which would load parts of the environment's setuptools.
+            # `-S` skips the `site` module, which could load parts of another setuptools version.
             command = [sys.executable, "-S", "-P", "-c", _COMPILE]
             run(command, Path(work), PYTHONPATH=os.pathsep.join(path), **{VARIABLE: "pure"})
         _register_files()
@@ -55,6 +56,7 @@ def _register_files() -> None:
     for record in Path(ROOT).glob("taskq_cluster-*.dist-info/RECORD"):
         with record.open(encoding="utf-8", newline="") as old:
             rows = [row for row in csv.reader(old) if row and not row[0].startswith(prefix)]
+        # A row has a file's path, hash and size. The hash and size are optional.
         rows += [[path.relative_to(ROOT).as_posix(), "", ""] for path in files]
         # Replace the file instead of editing it. It may be a hard link into an installer's cache.
         unfinished = record.with_suffix(".new")

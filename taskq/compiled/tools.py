@@ -106,6 +106,7 @@ def _installers(work: Path) -> Iterator[tuple[str, list[str]]]:
     if uv:
         yield "uv", [uv, "pip", "install", "--python", sys.executable]
     if not has_pip and find_spec("ensurepip") is not None:
+        # A new virtual environment comes with its own pip.
         run([sys.executable, "-P", "-m", "venv", str(work / "pip")], work)
         scripts = "Scripts" if sys.platform == "win32" else "bin"
         yield "pip", [str(work / "pip" / scripts / "python"), *pip]
