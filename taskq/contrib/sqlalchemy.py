@@ -27,6 +27,7 @@ def outbox_table(metadata: sa.MetaData) -> sa.Table:
     return sa.Table(
         NAME,
         metadata,
+        # SQLite generates ids only for a column of the type INTEGER.
         sa.Column("id", sa.BigInteger().with_variant(sa.Integer(), "sqlite"), primary_key=True),
         sa.Column("state", sa.SmallInteger(), nullable=False),
         sa.Column("subject", sa.String(36), nullable=False),
@@ -35,6 +36,6 @@ def outbox_table(metadata: sa.MetaData) -> sa.Table:
         sa.Column("error", sa.Text(), nullable=False),
         sa.Column("body", sa.LargeBinary(), nullable=False),
         *(sa.Index(name, *columns) for name, columns in INDEXES.items()),
-        schema=sa.schema.BLANK_SCHEMA,
-        sqlite_autoincrement=True,
+        schema=sa.schema.BLANK_SCHEMA,  # Ignore the default schema of `metadata`.
+        sqlite_autoincrement=True,  # Never reuse the ids of deleted rows.
     )

@@ -80,11 +80,11 @@ _read_ahead: ContextVar[dict[bytes | str, bytes | None] | None] = ContextVar(
 
 # In a chord's map, the prefix of the keys of finished members.
 _PART = "part "
-# The length in bytes of a chord's seed. See `_Chord`.
+# The length in bytes of a chord's seed, a random value from which message ids are derived.
 _SEED_SIZE = 16
 # The shortest interval between two sweeps. A sweep reads all the keys that a caller waits for.
 SWEEP_SECONDS = 1.0
-# The interval is also at least this many times the duration of the last sweep.
+# If sweeps are slow, the interval grows to this many times the duration of the last sweep.
 _SWEEP_FACTOR = 10
 
 
@@ -110,8 +110,8 @@ class Backend(KeyValueStoreBackend):
         except ValueError as error:
             raise exceptions.ImproperlyConfigured(f"result_backend: {error}") from None
         self._results = Map(self._location.map("results"))
-        # The key and version of the last stored state, such as STARTED. Empty after a success.
-        # With the version, the task's next state can be stored without reading the key first.
+        # Holds at most one entry: the key that this backend last wrote a state to, and its version.
+        # A task's next state, such as SUCCESS after STARTED, can then be stored without a read.
         self._unfinished: dict[str, int] = {}
 
     def __reduce__(self, args: Any = (), kwargs: Any = None) -> Any:
@@ -143,7 +143,11 @@ class Backend(KeyValueStoreBackend):
             _log.error("The failure of task %s could not be stored: %s", task_id, error)
 
     def _seconds(self) -> float:
-        """Returns the timeout of a request."""
+        """Returns the timeout of a request.
+
+        Workers and Celery beat (`is_service`) ignore the configured timeout, because no user is
+        waiting for them.
+        """
         return request_timeout() if is_service() else request_timeout(self._timeout)
 
     def _send_seconds(self) -> float:
@@ -193,11 +197,12 @@ class Backend(KeyValueStoreBackend):
         value = self.encode({**meta, "task_id": bytes_to_str(task_id)})
         key = bytes_to_str(self.get_key_for_task(task_id))
         ttl = self._ttl("result_failure_expires" if state == states.FAILURE else None)
-        version = self._unfinished.get(key, 0)
+        version = self._unfinished.get(key, 0)  # Version 0 requires that the key does not exist.
         while True:
             reply = self._store(key, value, ttl, self._seconds(), version)
             if reply.changed:
                 break
+            # The key has another version. Read it, and retry with that version.
             stored = self._pair(key)
             if stored is not None and self.decode(stored.value)["status"] == states.SUCCESS:
                 return result
@@ -251,7 +256,8 @@ class Backend(KeyValueStoreBackend):
         for _, meta in self.get_many([result.id], on_interval=check_parents, **options):
             result._maybe_set_cache(meta)
             if meta["status"] != states.SUCCESS:
-                # As with Redis, raise a failed member's own exception instead of the ChordError.
+                # If this is a chord's body, its parents are the members. Raise a failed member's
+                # own exception instead of a ChordError, as Celery's Redis backend does.
                 check_parents()
         return result.maybe_throw(propagate=propagate, callback=callback)
 
@@ -309,14 +315,15 @@ class Backend(KeyValueStoreBackend):
             remaining = max(0.0, deadline - time.monotonic())
             wait = 0 if iteration == max_iterations else min(remaining, wait_max)
             if not max_iterations:
-                # Let the client adjust the wait. Thousands of callers that each polled at their
-                # own interval would overload the connection.
-                subject = next(iter(watch.keys)).encode()
-                wait = self._location.client.channel.wait_seconds(wait, subject)
+                # The client lengthens the wait if thousands of queries are open, so that renewing
+                # them does not overload the connection. It derives some jitter from a key.
+                any_key = next(iter(watch.keys)).encode()
+                wait = self._location.client.channel.wait_seconds(wait, any_key)
                 wait = min(wait, remaining, _WAIT_SECONDS_MAX)
             try:
                 pairs = watch.changes(wait, min(self._seconds(), remaining + _GRACE_SECONDS))
             except OUTAGES as error:
+                # Retry during an outage only if the caller's timeout limits the retries.
                 if timeout is None:
                     raise
                 if time.monotonic() >= deadline:
@@ -368,15 +375,15 @@ class Backend(KeyValueStoreBackend):
         chord = self._chord(request.group, self._seconds())
         part = str_to_bytes(self.encode([request.id, state, self.encode_result(result, state)]))
         with _too_large_fails_task():
-            complete = wait_for(chord.end_member(request.group_index, request.id, part))
-        if complete is None:
+            all_ended = wait_for(chord.end_member(request.group_index, request.id, part))
+        if all_ended is None:
             return
         body = maybe_signature(request.chord, app=self.app)
         structure_key = self.get_key_for_chord(request.group)
         structure = self.get(structure_key)
         try:
-            values = self._body_arguments(complete.parts, structure)
-            with sent_once(complete.seed):
+            values = self._body_arguments(all_ended.parts, structure)
+            with sent_once(all_ended.seed):  # Prevents a duplicate body if this member runs again.
                 body.delay(values)
         except Exception as error:  # noqa: BLE001  # it becomes the result of the chord
             _log.exception("Chord %r raised: %r", request.group, error)
@@ -440,6 +447,8 @@ def _timeouts(conf: Settings) -> tuple[float, float]:
         shortest(conf, "broker_connection_timeout"),
         shortest(broker, "socket_timeout", "socket_connect_timeout"),
     )
+    # `max_retries` can be set in the retry policy or in the broker's transport options. The
+    # transport options take precedence here. None means that there is no limit.
     policy = {**(conf.task_publish_retry_policy or {}), **broker}
     retries = policy.get("max_retries") if conf.task_publish_retry else 0
     attempts = math.inf if retries is None else 1 + retries
@@ -485,9 +494,9 @@ class _Chord:
         part <index> <id>   the state and result of a finished member
         closer              the key of the member that sends the body
 
-    A member that runs twice writes the same key, so it counts once. If the closer dies, its next
-    run is still the closer and sends the body again. The ids of the body's messages are derived
-    from the seed, so the cluster discards the duplicates.
+    A member that runs twice writes the same key, so it counts once. The member that sends the body
+    is called the closer. If its worker dies, the closer runs again and resends the body. The ids of
+    the body's messages are derived from the seed, so the cluster discards the duplicates.
 
     `ttl` is the lifetime of each key in seconds.
     """
@@ -513,15 +522,17 @@ class _Chord:
 
         Returns the outcomes of all members if this member must send the body, and otherwise None.
         """
+        # The map sorts keys as text. Padding the index with zeros keeps the header's order.
         position = "last" if index is None else format(index, "010")
         member = f"{_PART}{position} {task_id}"
-        await self._set(member, part, if_version=0)
+        await self._set(member, part, if_version=0)  # Writes only if the key does not exist.
         query = GetKeys(self._map.name, ["size", "added", "closer"])
         found = await self._client.send(query, self._seconds)
         metadata = {pair.key: pair.value for pair in found.pairs}
         if "size" not in metadata:
-            return None
+            return None  # Celery has not sent the last member yet.
         size = int(metadata["size"][_SEED_SIZE:]) + int(metadata.get("added", 0))
+        # `key_count` counts all keys of the map. Apart from the metadata, each is an ended member.
         ended_count = found.key_count - len(metadata)
         if ended_count < size:
             return None
@@ -531,7 +542,9 @@ class _Chord:
         parts = [value for key, value in values.items() if key.startswith(_PART)]
         if values.get("closer") != member.encode():
             return None
-        if len(parts) < size:  # another closer was faster, and has cleared the map
+        if len(parts) < size:
+            # Another member has already sent the body and cleared the map, which is why the write
+            # to "closer" succeeded. Remove that stray key.
             await self._map.delete("closer", timeout=self._seconds)
             return None
         return _AllEnded(parts, metadata["size"][:_SEED_SIZE])
@@ -550,8 +563,8 @@ class _KeyWatch:
     """Waits for changes to many keys of a map.
 
     A query can wait for at most `KEY_COUNT_MAX` keys, so only the first keys are watched
-    continuously. An occasional sweep reads all keys. In a large group, a failure near the end is
-    therefore noticed before the first tasks have finished.
+    continuously. An occasional sweep reads all keys. Without sweeps, a failed task near the end of
+    a large group would go unnoticed until the tasks before it had finished.
 
     The attribute `keys` maps each key to the version up to which its changes have been seen. The
     caller deletes the keys that it no longer waits for.
@@ -578,10 +591,13 @@ class _KeyWatch:
         while len(seen_versions) < len(keys):
             start = len(seen_versions)
             batch = keys[start : start + KEY_COUNT_MAX]
+            # A sweep never waits for a change. Otherwise only the first request waits, which is
+            # sent while `seen_versions` is still empty.
             if is_sweep or seen_versions:
                 wait = 0
-            oldest = min(self.keys[key] for key in batch)
-            query = GetKeys(self._name, batch, oldest, int(wait * 1000))
+            # A query takes one version for all keys, so its reply may repeat changes already seen.
+            newer_than = min(self.keys[key] for key in batch)
+            query = GetKeys(self._name, batch, newer_than, int(wait * 1000))
             found = self._location.call(query, seconds, wait=wait)
             changed += (pair for pair in found.pairs if pair.version > self.keys[pair.key])
             # The reply may cover only the first `looked_at` keys of the batch.

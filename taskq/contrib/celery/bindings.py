@@ -10,6 +10,8 @@ The data is kept in maps, the cluster's key-value tables:
     exchange.<name>   <routing key>\\n<queue>    a binding, for publishers to look up
     bindings          <queue> <hash>            the same binding, indexed by its queue
 
+Each write to a map gets a version number, which is greater than that of all earlier writes.
+
 The coroutines run on the taskq client's event loop.
 """
 
@@ -100,7 +102,7 @@ class Bindings:
         if value is None:
             return None
         fields = json.loads(value)
-        return Exchange(*fields[: len(Exchange._fields)])
+        return Exchange(*fields[: len(Exchange._fields)])  # Ignores any unknown extra fields.
 
     async def store_exchange(self, name: str, exchange: Exchange) -> None:
         """Stores an exchange."""
@@ -138,7 +140,7 @@ class Bindings:
         version = await table.set(
             binding.key, value.encode(), ttl=STREAM_BINDING_SECONDS, timeout=self._seconds
         )
-        return version or 0
+        return version or 0  # Only a conditional write can return None.
 
     async def remove(self, binding: Binding, version: int | None = None) -> None:
         """Deletes a binding.
@@ -146,6 +148,8 @@ class Bindings:
         If `version` is given, the binding is deleted only if it still has that version. `of_queue`
         returns the versions.
         """
+        # The binding is stored in two maps, and `version` refers to the copy in `_by_queue`. Read
+        # the exchange's copy first, so that it is kept if another process rewrites it meanwhile.
         table = self._location.map(f"exchange.{binding.exchange}")
         stored = await table.pair(binding.key, timeout=self._seconds)
         key = self._key_by_queue(binding)

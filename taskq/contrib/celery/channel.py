@@ -2,8 +2,8 @@
 
 A message in a queue is a taskq task. A consumer claims the task, and then holds a lease on it. The
 lease's token serves as the AMQP delivery tag. If a message is not acknowledged, its lease ends and
-it returns to its old position in the queue. Other virtual transports publish such a message again,
-but this one never does.
+the message returns to its old position in the queue. Unlike kombu's other transports, this one
+therefore never has to publish a message again.
 
 Events, broadcasts and remote control use streams instead of queues. A stream is a short-lived log
 of messages that many listeners can read (see `streams.py`).
@@ -54,13 +54,15 @@ from taskq.results import ClaimedTask, QueueView
 CLOSE_SECONDS = 5.0
 # The delivery tag of messages that need no acknowledgement. Real tokens begin at 1.
 _NO_TAG = 0
-# After `drain_events` requests a message, it waits at least this long, regardless of its timeout.
+# Without a prefetch count, kombu's `drain_events` requests one message at a time. It waits at least
+# this long for the cluster's answer, even if its own timeout is shorter.
 _ANSWER_SECONDS = 0.1
-# If a task's `eta` is at most this far away, `_is_early` does not check the cluster's clock.
+# A task that is delivered at most this long before its `eta` counts as on time.
 _EARLY_SECONDS = 1.0
 # RabbitMQ's pseudo-queue for direct replies to the publishing channel.
 _DIRECT_REPLY = "amq.rabbitmq.reply-to"
-# If forwarding an expired message fails, the message can be claimed again after this delay.
+# If an expired message cannot be forwarded to its dead-letter exchange, it returns to its queue
+# after this delay.
 _RETURN_DELAY_MS = 1_000
 # The AMQP reply code and method id with which an unroutable message is returned.
 _NO_ROUTE = 312
@@ -161,7 +163,7 @@ class Channel(virtual.Channel):
             size = self._size(queue)
             if state.record is not None and state.record.ended and not size:
                 raise NoSuchEntity(f"NOT_FOUND - no queue {queue!r}")
-            self._wait(self._declarations.use(queue, seconds))
+            self._wait(self._declarations.use(queue, seconds))  # Restarts the `x-expires` period.
             return queue_declare_ok_t(queue, size, state.consumer_count)
         declared = properties.read_queue(queue, options)
         try:
@@ -229,19 +231,21 @@ class Channel(virtual.Channel):
         """Returns the cluster's statistics for a queue, or None if it has no such queue."""
         name = self._location.name(queue).encode()
         # The listing starts after a given name, so build one that sorts just before this queue.
+        # For example, b"mail" becomes b"maik\x7f".
         preceding_name = name[:-1] + bytes((name[-1] - 1, 0x7F))
         query = ListQueues(preceding_name, limit=1)
         page = self._wait(self._location.client.call(query, self._session.seconds()))
         return next((view for view in page.queues if view.name.encode() == name), None)
 
     def _size(self, queue: str) -> int:
-        """Returns the number of messages that are ready in a queue."""
+        """Returns the number of ready messages. It is 0 for a queue that listens to streams."""
         view = None if self._declarations.listens(queue) else self._view(queue)
         return 0 if view is None else view.ready_high + view.ready_normal + view.ready_low
 
     def _purge(self, queue: str) -> int:
         if self._declarations.listens(queue):
             return 0
+        # This raises `ResourceLocked` if the queue is exclusive to another connection.
         self._wait(self._declarations.checked_state(queue, self._session.seconds()))
         try:
             return self._wait(self._location.client.purge_queue(self._location.name(queue)))
@@ -277,6 +281,8 @@ class Channel(virtual.Channel):
             lacks_queue = mandatory and not exchange and not self._exists(routing_key)
             if not lacks_queue and self._publish(outgoing, seconds):
                 return
+        # The message has reached no queue. That is not reported for transient messages, or for
+        # remote control commands (`is_mailbox`).
         if mandatory:
             self._return_to_producer(outgoing)
         elif not outgoing.is_transient and not properties.is_mailbox(exchange):
@@ -286,6 +292,7 @@ class Channel(virtual.Channel):
         """Sends a message, and returns whether any queue or stream received it."""
         exchanges = self._session.exchanges
         if (task := exchanges.direct_task(outgoing)) is not None:
+            # The message names its queue, so it can be submitted without routing.
             with suppress(QueueFull):  # `publish` below decides whether to wait for capacity
                 self._location.call(task, seconds)
                 return True
@@ -301,7 +308,7 @@ class Channel(virtual.Channel):
         record = self._wait(self._declarations.record_of(queue, self._session.seconds()))
         if record is None:
             return self._view(queue) is not None
-        return not record.ended
+        return not record.ended  # The record of a deleted queue is kept, and marked as ended.
 
     def _report_unroutable(self, outgoing: Outgoing) -> None:
         """Logs a warning or raises `Unroutable` for a message that reached no queue."""
@@ -361,7 +368,8 @@ class Channel(virtual.Channel):
     ) -> None:
         """Registers a consumer.
 
-        Claiming begins at the next call of `deliver`, when all the consumer's queues are known.
+        Claiming begins only at the next call of `deliver`. kombu calls this method once per queue,
+        so all queues are known by then.
         """
         subject = f"consumer of queue {queue!r}"
         properties.warn_arguments(subject, options.get("arguments"))
@@ -380,14 +388,14 @@ class Channel(virtual.Channel):
     def basic_cancel(self, consumer_tag: str) -> None:
         consumer = self._by_tag.pop(consumer_tag, None)
         session = self._session
-        if consumer is None or session.is_inherited:
+        if consumer is None or session.is_inherited:  # A forked child must leave its parent alone.
             return
         seconds = min(CLOSE_SECONDS, session.seconds())
         for listener in list(self._declarations.listeners.get(consumer.queue, {}).values()):
             listener.pause()
         if self._by_queue:
-            # Stop claiming from all queues, because the others are usually cancelled next.
-            # `deliver` resumes claiming from any that remain.
+            # Stop claiming from all queues, because the other consumers are usually cancelled next.
+            # If any consumers remain, `deliver` resumes claiming for them.
             self._by_queue = {}
             self._changed = True
             _call_soon(self._leases.consume, (), self._prefetch)
@@ -412,7 +420,7 @@ class Channel(virtual.Channel):
         self._wait(self._declarations.use(queue, self._session.seconds()))
         _call_soon(self._session.upkeep.maintain_all_queues)
         self._has_claimed = True
-        while True:
+        while True:  # Skips tasks that must not be delivered, such as expired messages.
             task = self._wait(self._leases.get(self._location.name(queue)))
             if task is None:
                 return None
@@ -445,7 +453,7 @@ class Channel(virtual.Channel):
         if leases.error is not None:
             error = leases.error
             leases.error = None
-            self._changed = True
+            self._changed = True  # Makes the next call start claiming again.
             raise error
         if self._changed:
             self._consume()
@@ -456,7 +464,7 @@ class Channel(virtual.Channel):
                 self._ask()
                 break
             consumer = self._by_queue.get(task.queue)
-            if consumer is None:
+            if consumer is None:  # The consumer was cancelled, so give the task back.
                 _call_soon(leases.settle, Nack(task.task_id, task.token))
                 continue
             message = self._leased_message(consumer.queue, task, consumer.no_ack)
@@ -469,6 +477,7 @@ class Channel(virtual.Channel):
         """Requests a single message if the channel has no prefetch count."""
         if self._by_queue and not self._prefetch:
             if not self._leases.asked and not self._has_asked:
+                # This is a new request, so give the cluster time to answer it.
                 self.answer_due_at = time.monotonic() + _ANSWER_SECONDS
             self._has_asked = True
             _call_soon(self._leases.ask)
@@ -508,12 +517,13 @@ class Channel(virtual.Channel):
         if LIFETIME_HEADER in task.headers and self._forward_if_expired(queue, task):
             return None
         if self._is_early(task, eta_of(fields)):
+            # An operator has started the task early. Keep Celery from waiting for the old `eta`.
             fields["headers"]["eta"] = datetime.now(UTC).isoformat()
         fields["properties"]["delivery_tag"] = task.token
         fields["properties"]["delivery_info"]["redelivered"] = task.attempt > 1
         message = self.Message(fields, channel=self)
-        # A chord member that had started on a worker that died must not run again. Its chord is
-        # notified instead.
+        # A chord runs a callback after a group of tasks, its members. If a worker died while it ran
+        # a member, that member must not run again. `report_if_lost` reports it as failed instead.
         lost = task.attempt > 1 and self._leases.members.report_if_lost(task, message)
         if lost or no_ack:
             _call_soon(self._leases.settle, Ack(task.task_id, task.token))
@@ -583,7 +593,8 @@ class Channel(virtual.Channel):
                 # A running chord member is acknowledged only when it ends (see `members.py`).
                 _call_soon(self._leases.settle_member, task, request)
             elif may_hold_ack(task.name):
-                # Batch the acknowledgement. The batch size depends on the worker's backlog.
+                # The task has `acks_late`, so its acknowledgement may wait for a batch. The batch
+                # size depends on how many tasks are waiting in this worker.
                 waiting_count = len(self._leases.inbox) + reserved_count()
                 self._leases.acks.add(Ack(task.task_id, task.token), waiting_count)
             else:

@@ -4,8 +4,12 @@ The cluster stores a record for each declared queue. A temporary queue (`exclusi
 or `x-expires`) also has marks, which are expiring keys that show who owns or uses the queue (see
 `records.py`). This module renews the connection's marks, which keeps those queues alive.
 
+A record's `ended` flag means that its queue was deleted. A queue's state consists of its record and
+marks, and `state.alive` is the record unless the queue is unknown or deleted.
+
 Queues for events, broadcasts and remote control hold no messages. They listen to streams, which are
-short-lived logs of messages (see `streams.py`).
+short-lived logs of messages (see `streams.py`). Remote control queues and exchanges are also called
+mailboxes.
 
 kombu repeats its declarations after a lost connection, but the taskq client reconnects without
 telling kombu. If the client finds a new cluster at the old address, this module therefore repeats
@@ -48,7 +52,9 @@ from taskq.contrib.celery.records import (
 from taskq.contrib.celery.streams import StreamListener
 from taskq.errors import TaskqError
 
+# A mark is renewed this many times within its lifetime.
 _RENEWALS_PER_LEASE = 3
+# The bindings of streams also expire, and are renewed this often.
 _STREAM_RENEW_SECONDS = 30.0
 # How often a consumer checks whether the client has connected to a different cluster.
 _POLL_SECONDS = 1.0
@@ -155,7 +161,8 @@ class Declarations:
 
     async def _declare(self, queue: str, properties: Properties, records: QueueRecords) -> int:
         """Stores a queue's marks and record. Returns the number of consuming connections."""
-        # Start again if a mark expires, or another connection changes the queue, after the read.
+        # The writes below succeed only if the state is unchanged since it was read. If a mark has
+        # expired, or another connection has changed the queue, the loop reads the state again.
         while True:
             state = await self._checked_state(queue, records)
             stored = state.alive
@@ -183,9 +190,10 @@ class Declarations:
         """Marks a queue as owned and as used, if needed. Returns False if `state` is outdated."""
         versions = {mark: pair.version for mark, pair in state.marks.items()}
         if properties.exclusive:
-            owner_version = versions.get(OWNER, 0)
+            owner_version = versions.get(OWNER, 0)  # Version 0 requires that no mark exists.
             if not await records.mark(queue, OWNER, self._lease, self._id, owner_version):
                 return False
+        # The mark `USED` implements `x-expires`. If the queue has consumers, they renew that mark.
         if properties.expires_ms is None or state.consumer_count:
             return True
         return await records.use(queue, properties.expires_ms / 1000, versions.get(USED))
@@ -248,6 +256,7 @@ class Declarations:
         if binding.queue:
             await bindings.add(binding)
         elif binding not in self.listeners.get(queue, ()):
+            # A binding without a queue leads to a stream, which needs a listener.
             version = await bindings.add_stream(binding)
             listener = StreamListener(self._location, binding.stream, version, self._wake)
             self.listeners.setdefault(queue, {})[binding] = listener
@@ -329,6 +338,7 @@ class Declarations:
                 await self.declare_exchange(name, exchange, seconds)
             for queue in {*self.queues, *self._bindings}:
                 is_temporary = self.queues.get(queue, Properties()).is_temporary
+                # Leave out temporary queues that this connection no longer uses.
                 if not is_temporary or queue in self._held or self.listens(queue):
                     self._pending.add(queue)
             self._cluster_id = cluster_id
@@ -342,7 +352,7 @@ class Declarations:
 
         The queues may have expired, or another connection may have deleted them.
         """
-        if not exchange:
+        if not exchange:  # On the default exchange, the routing key is the name of the queue.
             await self._declare_again(routing_key, seconds)
         for queue, bindings in list(self._bindings.items()):
             if any(
@@ -409,7 +419,7 @@ class Declarations:
             if properties.expires_ms is not None:
                 await records.mark(queue, USED, properties.expires_ms / 1000)
             await records.unmark(queue, CONSUMER + self._id)
-            state = await records.current(queue)
+            state = await records.current(queue)  # Deletes the queue if nothing keeps it alive.
             if state.alive is not None:
                 self._on_queue_use(state.alive)
             elif self._held.pop(queue, None) is not None:
@@ -451,7 +461,8 @@ class Declarations:
             await real_sleep_async(min(interval, _POLL_SECONDS))
             now = time.monotonic()
             try:
-                if await self.restore(TIMEOUT_SECONDS) or now >= marks_renewed_at + interval:
+                was_restored = await self.restore(TIMEOUT_SECONDS)
+                if was_restored or now >= marks_renewed_at + interval:
                     for queue in list(self._held):
                         await self._renew_if_held(queue)
                     marks_renewed_at = now
@@ -478,24 +489,27 @@ class Declarations:
     async def _renew(self, queue: str, seconds: float, *, consumes: bool) -> None:
         """Renews a temporary queue's marks, and declares the queue again if it was deleted.
 
-        The marks are written first. If they had expired but no process had noticed yet, the queue
-        survives with all its messages.
+        The marks are written before the record is checked. Expired marks do not delete a queue
+        until some process notices them, so a late renewal can still save the queue's messages.
         """
         properties = self._held[queue]
         records = QueueRecords(self._location, seconds)
         if consumes:
             await records.mark(queue, CONSUMER + self._id, self._lease)
             if properties.expires_ms is not None:
+                # If this process dies, the `x-expires` period starts when its consumer mark ends.
                 await records.mark(queue, USED, self._lease + properties.expires_ms / 1000)
         state = await records.read(queue)
         owner = state.marks.get(OWNER)
         if properties.exclusive and (owner is None or owner.value.decode() == self._id):
             owner_version = owner.version if owner else 0
             await records.mark(queue, OWNER, self._lease, self._id, owner_version)
-        # An expiring queue is restored only for a consumer. Without one, it was meant to expire.
+        # Declare a deleted queue again, unless it has `x-expires` and this connection does not
+        # consume it. Such a queue was meant to expire.
         if state.alive is None and (consumes or properties.expires_ms is None):
             await self._declare_again(queue, seconds)
             state = await records.read(queue)
         record = state.alive
+        # An `auto_delete` queue is deleted only after it has had a consumer, so record that it has.
         if consumes and record is not None and not record.consumed:
             await records.store(record._replace(consumed=True), state.version)

@@ -40,7 +40,7 @@ TRANSIENT = 1
 _FAILED_PROPERTY = "taskq_failed"
 # Only properties of these types are sent.
 _PLAIN = (str, bytes, int, float, dict, list, tuple, datetime, UUID, type(None))
-# Inside `sent_once`, the ids for the next tasks.
+# Supplies predetermined task ids inside a `with sent_once(...)` block, and is otherwise None.
 _fixed_ids: ContextVar[Iterator[bytes] | None] = ContextVar("fixed_ids", default=None)
 
 
@@ -109,7 +109,8 @@ def outgoing(
     properties = message["properties"]
     properties["delivery_info"] = {"exchange": exchange, "routing_key": routing_key}
     task = _as_task(message, task_id, options)
-    # Version 1 of Celery's protocol has no task headers, so look for a task field in the body.
+    # Version 1 of Celery's protocol has no "task" header. Its tasks are recognized by their
+    # "reply_to" property, together with the field "taskset" in the body.
     is_task = _is_task(message) or ("reply_to" in properties and b"taskset" in task.payload)
     is_transient = properties.get("delivery_mode") == TRANSIENT and not is_task
     return Outgoing(task, exchange, routing_key, is_task, is_transient)
@@ -134,7 +135,9 @@ def _as_task(message: dict[str, Any], task_id: bytes, options: Options) -> Submi
         priority=options.priority_of(properties.get("priority")),
         run_at_wall_ms=eta_of(message),
         ttl_ms=_ttl_ms(message),
-        max_retries=1,  # `Leases.requeue` implements the first requeue as a retry
+        # Celery handles its own retries. This one is for a message that a consumer requeues: the
+        # retry raises the attempt number, which marks the message as `redelivered`.
+        max_retries=1,
         backoff_ms=0,
         headers=task_headers,
         keep_result=False,
@@ -184,8 +187,7 @@ def eta_of(message: dict[str, Any]) -> int | None:
 def _ttl_ms(message: dict[str, Any]) -> int | None:
     """Returns the time after which the cluster may drop a message, or None for no limit."""
     if _is_task(message):
-        # An expired Celery task must still reach a worker, which stores its result and notifies
-        # its chord.
+        # An expired Celery task must still reach a worker, so that Celery can record it as revoked.
         return None
     expiration = message["properties"].get("expiration")
     return None if expiration is None else min(max(1, int(expiration)), DURATION_MS_MAX)

@@ -32,8 +32,8 @@ from taskq.contrib.celery.records import QueueRecord
 from taskq.errors import QueueFull, TaskqError
 from taskq.text.refusal_text import is_cap_refusal
 
-# The TTL of a transient message in a queue that may never be deleted. The consumer has probably
-# gone, and without a TTL the message would count as a waiting task forever.
+# The default TTL of a non-persistent message, if its queue could be abandoned without ever being
+# deleted. Without a TTL, such a message would stay in the cluster forever.
 TRANSIENT_TTL_MS = 86_400_000
 # The maximum number of unsent events. In a long outage, the oldest events are dropped.
 EVENT_COUNT_MAX = 10_000
@@ -74,6 +74,7 @@ class Exchanges:
         if record is None:
             return None
         task = self._task_for(message, record.queue, record)
+        # A message with this header needs a call of `expect`, which only `publish` makes.
         return None if LIFETIME_HEADER in task.headers else task
 
     async def publish(self, message: Outgoing, seconds: float) -> bool:
@@ -82,22 +83,26 @@ class Exchanges:
         # `restore` sends the declarations that the cluster lacks, and tells whether there were any.
         await declarations.restore(seconds)
         bindings = await self._route(message, seconds)
-        if await declarations.restore(seconds):  # routing has revealed a new cluster
+        # While reading the bindings, the client may have connected to a new cluster that lacks the
+        # declarations. In that case, send them and route again.
+        if await declarations.restore(seconds):
             bindings = await self._route(message, seconds)
         if await self._send(message, bindings, seconds):
             return True
-        # No queue has received the message.
+        # No queue has received the message. A second attempt can help in two cases:
+        # - It is a Celery task. Its queues may have been deleted, so they are declared again.
+        # - Its bindings led only to deleted queues. The first attempt may have unbound them,
+        #   so the exchange's fallback (its alternate exchange) may apply now.
         if message.is_task:
             await declarations.restore_route(message.exchange, message.routing_key, seconds)
         elif not (message.exchange and bindings):
             return False
-        # Route again. Queues may have been restored, or stale bindings may have been removed so
-        # that an alternate exchange now applies.
         if await self._send(message, await self._route(message, seconds), seconds):
             return True
-        if message.exchange or message.avoided:
+        if message.exchange or message.avoided:  # `avoided` lists queues that must not receive it.
             return False
-        # A task that names its queue waits there until the queue is declared again.
+        # The task is addressed directly to a deleted queue. Submit it anyway, so that it can run
+        # once the queue is declared again.
         await self._send_to_queue(message, message.routing_key, None, seconds)
         return True
 
@@ -125,7 +130,8 @@ class Exchanges:
         A worker sends three events for each task, so waiting for each event would be too slow.
         """
         self._events.append(event)
-        sending = self._sending  # after a fork, this task belongs to the parent's event loop
+        sending = self._sending
+        # Start a sender if none is running. A sender on another loop was inherited through a fork.
         if (
             sending is None
             or sending.done()
@@ -151,7 +157,7 @@ class Exchanges:
             return [Binding(exchange="", kind="direct", routing_key=key, queue=key, ttl_ms=None)]
         bindings = Bindings(self._location, seconds)
         tried = set()
-        while name not in tried:
+        while name not in tried:  # Ends if there is no alternate exchange, or they form a cycle.
             tried.add(name)
             # For a direct exchange, read only the bindings that have this routing key.
             prefix = f"{key}\n" if self._declarations.kind_of(name) == "direct" else ""
@@ -179,14 +185,14 @@ class Exchanges:
         """Sends a message through a binding. Returns False if its temporary queue is gone."""
         task = message.task
         assert task.id is not None
-        if not binding.queue:
+        if not binding.queue:  # The binding leads to a stream.
             ttl_ms = max(binding.ttl_ms or 0, streams.TTL_MS)
             location = self._location
             change_id = derived_id(task.id, binding.stream)
             await streams.append(location, binding.stream, task.payload, change_id, ttl_ms, seconds)
             return True
         record = await self._declarations.record_of(binding.queue, seconds)
-        if record is not None and record.ended:
+        if record is not None and record.ended:  # The queue was deleted.
             if record.properties.is_temporary:
                 return False
             record = None  # a deleted permanent queue is created again by its next message
@@ -215,8 +221,9 @@ class Exchanges:
         # Use the shorter of the message's TTL and the queue's TTL. Either may be missing.
         ttl_ms = min(filter(None, (task.ttl_ms, properties.ttl_ms)), default=None)
         if ttl_ms is not None and properties.dead_letter_exchange is not None:
-            # The cluster would drop the payload when a TTL ends, so a header holds the lifetime
-            # instead. Like a TTL, the lifetime of a delayed task begins when the task is due.
+            # An expired message must be forwarded to the dead-letter exchange, but with a TTL the
+            # cluster would discard it. So the task gets a header with its lifetime instead. That
+            # lifetime counts from now, and must therefore include any delay until the task is due.
             now_ms = int(time.time() * 1000)
             delay_ms = max(0, (task.run_at_wall_ms or 0) - now_ms)
             ttl_ms += delay_ms
@@ -240,8 +247,8 @@ class Exchanges:
                 queues = {
                     binding.queue for table in tables.values() for binding in table if binding.queue
                 }
-                # Cache the records first. Otherwise each event would query them, which could
-                # reorder the events.
+                # Load the queues' records into the cache first. Otherwise each event would wait for
+                # its own query, and the events could be sent out of order.
                 for queue in queues:
                     await self._declarations.record_of(queue, TIMEOUT_SECONDS)
                 await asyncio.gather(*(self._send_event(event, tables) for event in events))
