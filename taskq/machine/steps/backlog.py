@@ -1,8 +1,10 @@
 """Decides when a workflow needs more signals from its backlog.
 
-When a workflow completes, its unread signals go to the next workflow with the same unique key
-(`mailbox.py`). Moving all signals every time would take quadratic time if each workflow reads only
-a few. From feature level 5 on, the next workflow therefore receives only a small portion.
+A signal is a named message to a workflow. A *unique key* is held by only one task at a time. When a
+workflow completes, its unread signals go to the next workflow with that key (`mailbox.py`).
+
+Moving all signals every time would take quadratic time if each workflow reads only a few. From
+feature level 5 on, the next workflow therefore receives only a small portion.
 
 The remaining signals are that workflow's *backlog*. They stay in the records of the ended tasks,
 which are called *stores*:
@@ -11,12 +13,12 @@ which are called *stores*:
 
 `handing_on.py` moves signals in order until the workflow has an unread signal of every name in the
 backlog. The workflow's code therefore cannot notice that some signals are stored elsewhere. In
-special cases, such as its death, a workflow receives the whole backlog.
+special cases, such as a permanent failure, a workflow receives the whole backlog.
 
 Workflows and stores are represented here by their *heads*, the summary records of their steps.
 
-Only signals that carry a task to start (`StoredStep.start`) can move. `start_count` is their
-number, and `start_counts` splits that number by signal name.
+A sender can attach a task that is submitted if the signal has no receiver (`StoredStep.start`).
+Only such signals can move. A head counts them in `start_count`, and by name in `start_counts`.
 """
 
 from __future__ import annotations
@@ -55,8 +57,10 @@ def names_in(state: State, head: StepsHead) -> set[str]:
 def has_enough(head: StepsHead, stores: Iterable[StepsHead], wanted: int) -> bool:
     """Returns whether a workflow has `wanted` unread signals of every name in these stores."""
     for store in stores:
+        # `start_counts` tracks only a limited number of names. If its sum is too low, the store may
+        # have a name that the workflow lacks.
         if sum(store.start_counts.values()) != store.start_count:
-            return False  # The store has signals whose names were not counted.
+            return False
         if any(head.start_counts.get(name, 0) < wanted for name in store.start_counts):
             return False
     return True
@@ -73,10 +77,10 @@ def refill(state: State, head: StepsHead) -> None:
 
 
 def request_names(state: State, head: StepsHead, names: Iterable[str]) -> bool:
-    """Requests more signals if the backlog has any of these names. Returns whether it does.
+    """Requests more signals if the backlog has any of `names`. Returns True in that case.
 
-    The workflow may need more even if it has unread signals, because it skips signals that it
-    cannot decode.
+    A workflow skips signals that it cannot decode, and they stay unread. To get past them, the
+    request is for twice as many signals as are unread now.
     """
     stored = names_in(state, head)
     unread_counts = [head.start_counts.get(name, 0) for name in names if name in stored]
@@ -102,7 +106,7 @@ def resume(state: State, store_id: bytes) -> None:
     memory = state.memory(Workflows)
     store = changed_store(state, store_id)
     if store.has_chore:
-        memory.has_new_chores = True
+        memory.has_new_chores = True  # The work is already scheduled. Run it in this log entry.
     else:
         memory.add_chore(state, store)
 
@@ -119,7 +123,7 @@ def release(state: State, head: StepsHead) -> list[bytes]:
 
 def vacate(state: State, store: StepsHead) -> None:
     """Starts moving all signals out of a deleted store, before its records are erased."""
-    if store.stores_for:
+    if store.stores_for:  # the id of the workflow whose backlog includes this store
         head = state.memory(Workflows).find_head(state, store.stores_for)
         if head is not None:
             request_all(state, head)

@@ -5,7 +5,10 @@ A child is an ordinary task with a `parent`. The parent has one step for each ch
 record of a task's steps.
 
 A task that fails permanently is *dead*, and a *redrive* runs it again. If a child's failure kills
-the parent, the child's step is *dropped*, so that the redriven parent requests the child again.
+the parent, the child's step is *dropped* (invalidated). The redriven parent then requests the child
+again.
+
+A workflow has *rolled back* if it has run its compensation, the tasks that reverse its steps.
 
 A *shielded* child is not cancelled together with its parent.
 """
@@ -105,13 +108,13 @@ def redrive_child(state: State, head: StepsHead, child: Child, dropped: StoredSt
     requested = child.task
     memory = state.memory(Workflows)
     child_head = memory.read_head(task.id)
-    # A restart replaces the payload, so the original payload can no longer be compared.
+    # A child that restarts itself replaces its payload, so the payloads cannot be compared then.
     has_restarted = child_head is not None and child_head.has_restarted
     if not has_restarted and state.tasks.payload_of(task) != requested.payload:
         return False
     if task.queue != requested.queue or task.name != requested.name:
         return False
-    # This lifts the rule that the child of an unfinished parent cannot be redriven.
+    # `redrive` refuses the child of an unfinished parent, unless `wanted_child` names that child.
     memory.wanted_child = task.id
     refusal = redrive(state, task)
     memory.wanted_child = b""
@@ -128,16 +131,13 @@ def _reopen(state: State, head: StepsHead, child: Task, dropped: StoredStep) -> 
 
 
 def _has_rolled_back(state: State, child: Task, dropped: StoredStep) -> bool:
-    """Returns whether a child died after running its compensation.
-
-    The child may no longer be dead. In that case an operator has redriven it from a step. While the
-    parent is dead, that is allowed only for a child that has rolled back.
-    """
+    """Returns whether the child of a dropped step had rolled back when it died."""
     if dropped.kind != CHILD or dropped.outcome != StepOutcome.FAILED.value:
         return False
     if child.state == DEAD:
         return undo_log.undo_state(state, child) in FINISHED_STATES
-    # Every workflow that has declared compensation has this flag.
+    # An operator has since redriven the child. With a dead parent, that is allowed only after a
+    # rollback. So just check for a flag that every workflow with compensation has.
     return bool(child.steps & NEEDS_NEW_WORKER)
 
 
@@ -152,7 +152,7 @@ def _adopt(state: State, head: StepsHead, child: Task, dropped: StoredStep) -> N
         error = f"{undo_log.work_was_undone(state, child).message}; then redrive its parent"
         end = ChildEnd(head.id, child.id, _OUTCOMES[DEAD], None, error)
         state.memory(Workflows).ends.append(end)
-    elif child.state >= COMPLETED:
+    elif child.state >= COMPLETED:  # States from COMPLETED on are final.
         result = state.tasks.result_of(child) if child.result_size >= 0 else None
         note_end(state, child, result)
 
@@ -243,7 +243,8 @@ def _in_scope(new_task: NewTask, scope: str) -> NewTask | Refusal:
 def note_end(state: State, task: Task, result: bytes | None) -> None:
     """Records that a child has ended, so that `store_ends` can update the parent.
 
-    The update waits until the end of the log entry, because a caller may hold a copy of the parent.
+    Updating the parent now would outdate any copy of the parent that a caller has loaded. The
+    update therefore waits until the end of the log entry.
     """
     error = task.reason
     if task.state == DEAD:
@@ -263,6 +264,7 @@ def give_up(state: State, task: Task) -> bool:
     """
     if not (task.parent and awaits_redrive(state, task)):
         return False
+    # The parent waits only while the child expects signals, which is what `has_mailbox` says.
     state.memory(Workflows).head_of(state, task).has_mailbox = False
     note_end(state, task, result=None)
     return True
@@ -282,7 +284,9 @@ def store_ends(state: State) -> None:
         memory.resolve(state, head, step, _with_result(state, head, step, end))
         head.ended += 1
         wake_if_reached(state, head)
-        if end.value and head.phase in (FINISHED, DEAD_LETTER):  # The child outlived its parent.
+        # The result may enlarge a parent that has already ended. Retention has a separate budget
+        # for large tasks, so the parent's size must be checked again.
+        if end.value and head.phase in (FINISHED, DEAD_LETTER):
             parent = state.tasks.load(head.id)
             assert parent is not None, "the steps of an ended task without that task"
             count_if_large(state, parent)
@@ -305,6 +309,7 @@ def _with_result(state: State, head: StepsHead, step: StoredStep, end: ChildEnd)
         error = f'the result of step "{step.name}" has {size} bytes, but {limit_text}'
     elif len(error) > size_left:
         error = cut(error, _SHORT_ERROR_SIZE)
+    # `marked_by` makes a redrive of the parent retry this step. Clear it if no retry is needed.
     if step.marked_by and not _is_retried_by_redrive(state, step, end):
         step = step._replace(marked_by=0)
     return step._replace(outcome=outcome, ended_wall=state.wall, value=value, error=error)
@@ -313,8 +318,9 @@ def _with_result(state: State, head: StepsHead, step: StoredStep, end: ChildEnd)
 def _is_retried_by_redrive(state: State, step: StoredStep, end: ChildEnd) -> bool:
     """Returns whether a redrive of the parent should retry a child that has just ended.
 
-    The parent marked the step for a retry while the child was still open. The mark stays valid only
-    if the child has failed and the parent has not started another run since.
+    While the child was open, the parent requested that retry by storing its lease token in
+    `step.marked_by`. The request counts only if the child has failed and the parent has not started
+    another run since.
     """
     parent = state.tasks.load(end.parent_id)
     has_failed = end.outcome == StepOutcome.FAILED.value

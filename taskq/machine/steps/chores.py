@@ -1,7 +1,13 @@
 """Performs background work on workflows in small batches.
 
+A workflow stores its results, its children and the signals that it receives as *steps*. Each step
+has a sequence number, its *position*. A *dead* task has failed permanently, and a *redrive* runs it
+again. A *restart* is a workflow's own request to begin again with new arguments. A *shielded* child
+is not cancelled together with its parent.
+
 A *chore* is a job that has to scan the steps of a workflow. The workflow's summary record, its
-*head*, says which chores are pending and how far the scan has come.
+*head*, says which chores are pending. `head.cursor` is the last position scanned, and returns to 0
+when the scan is complete. The chores are:
 
     sweep     cancels unfinished children
     replace   stops the descendants of a child whose work is repeated by a redrive
@@ -14,11 +20,8 @@ A *chore* is a job that has to scan the steps of a workflow. The workflow's summ
 One log entry has a budget of `WORK_MAX` steps. If work remains, the leader immediately continues it
 with an `Advance` command.
 
-Sweeps and drops skip the signals that an earlier drop has kept. Otherwise every restart would scan
-all unread signals again.
-
-A *dead* task has failed permanently, and a *redrive* runs it again. A *shielded* child is not
-cancelled together with its parent.
+A drop keeps unread signals. Later sweeps and drops skip those signals by starting after the
+position `head.kept_to`. Otherwise every restart would scan all unread signals again.
 """
 
 from __future__ import annotations
@@ -75,7 +78,15 @@ def do_chores(state: State) -> None:
             unfinished.append(head.id)
             continue
         # Run the chores in this order, and stop at the first one that cannot finish.
-        chores = _sweep, _replace, _mark_children, _drop, handing_on.hand_on, _hand_on, _search
+        chores = (
+            _sweep,
+            _replace,
+            _mark_children,
+            _drop,
+            handing_on.hand_on,
+            _hand_on_below_level_5,
+            _search,
+        )
         if not all(chore(state, head) for chore in chores):
             unfinished.append(head.id)
             break
@@ -92,12 +103,13 @@ def erase(state: State) -> None:
     while memory.work_left > 0 and memory.erasures.next() <= state.elapsed:
         (due,) = memory.erasures.take(state.elapsed, 1)
         head = _head_of(state, due.rest)
-        head.kept_to = 0
+        head.kept_to = 0  # The scan must not skip any signals.
         for position, step in _next_steps(memory, head):
             memory.remove(state, head, position, step)
             if step.askers:
                 answers.note_outcome(state, head.id, step)
         # Then delete the hashes by which the task recognized duplicate signals.
+        # They are numbered from `key_low` up to `key_high`.
         key_count = head.key_high - head.key_low
         budget = max(memory.work_left, 1)
         for _ in range(min(key_count, budget)):
@@ -141,7 +153,11 @@ def _next_steps(
 
 
 def _sweep(state: State, head: StepsHead) -> bool:
-    """Cancels the children that `head.sweep` selects. Returns True when finished."""
+    """Cancels a workflow's unfinished children. Returns True when finished.
+
+    If `head.sweep` is `SPARING`, shielded children and compensation keep running. A child counts as
+    compensation if the workflow created it after receiving a cancellation.
+    """
     if head.sweep and head.open_children:
         for _, step in _next_steps(state.memory(Workflows), head):
             is_compensation = 0 < head.cancel_point < step.made
@@ -179,7 +195,7 @@ def _replace(state: State, head: StepsHead) -> bool:
         if head.phase != OPEN:  # Cancelling an unfinished workflow already cancels its children.
             _cancel_child(state, head, step, SPARING)
         note_replaced(state, head, step)
-    head.is_replaced = head.cursor > 0
+    head.is_replaced = head.cursor > 0  # The flag stays set until the scan is complete.
     return not head.is_replaced
 
 
@@ -189,7 +205,7 @@ def _mark_children(state: State, head: StepsHead) -> bool:
         return True
     for _, step in _next_steps(state.memory(Workflows), head):
         undo_log.mark_dead_child(state, head, step)
-    head.marks_children = head.cursor > 0
+    head.marks_children = head.cursor > 0  # The flag stays set until the scan is complete.
     return not head.marks_children
 
 
@@ -197,12 +213,16 @@ def _drop(state: State, head: StepsHead) -> bool:
     """Deletes the steps from `head.drop_from` on, and resumes the task. Returns True when finished.
 
     A redrive cancels the children of the deleted steps. A restart lets them continue.
+
+    Only a restart sets `head.read_signals`, the positions of the signals to delete. All other
+    signals are kept, and so is a cancellation request, which is also stored as a step.
     """
     if not head.drop_from:
         return True
     memory = state.memory(Workflows)
     read_positions = frozenset(head.read_signals or ())
-    head.cursor = max(head.cursor, head.drop_from - 1)
+    head.cursor = max(head.cursor, head.drop_from - 1)  # The scan begins after the cursor.
+    # All steps lie above `head.low`. That bound can rise until the scan leaves a step behind.
     has_kept_nothing = head.cursor <= head.low and not head.kept_to
     for position, step in _next_steps(memory, head, read_positions):
         is_signal = step.kind == SIGNAL
@@ -217,6 +237,7 @@ def _drop(state: State, head: StepsHead) -> bool:
         elif head.read_signals is None:  # This is a redrive.
             _cancel_child(state, head, step, ALL)
             note_replaced(state, head, step)
+        # A CLOSE step makes the workflow refuse signals. Without it, signals are expected again.
         if step.kind == signals.CLOSE and state.runs(levels.MAILBOX):
             head.has_mailbox = True
         memory.remove(state, head, position, step)
@@ -226,7 +247,7 @@ def _drop(state: State, head: StepsHead) -> bool:
     if head.cursor:
         return False
     if not _take_back_signals(state, head):
-        head.cursor = head.last
+        head.cursor = head.last  # Continue in the next log entry, without repeating the scan.
         return False
     head.drop_from = 0
     head.read_signals = None
@@ -241,6 +262,7 @@ def _drop(state: State, head: StepsHead) -> bool:
 def _restore_undos(state: State, head: StepsHead) -> None:
     """Updates the task's flags after a drop, which may have made compensation pending again."""
     task = state.tasks.load(head.id)
+    # Every task that has declared compensation has the flag NEEDS_NEW_WORKER.
     if task is not None and task.steps & NEEDS_NEW_WORKER and task.state < COMPLETED:
         undo_log.update_owing(state, task)
         save_task(state, task)
@@ -261,20 +283,22 @@ def _take_back_signals(state: State, head: StepsHead) -> bool:
     successor_head = memory.head_of(state, successor)
     steps = _next_steps(memory, successor_head)
     if not all(mailbox.take_back(state, head, successor, step) for _, step in steps):
-        successor_head.cursor = 0  # The remaining signals wait for the next restart.
+        # This task has refused a signal. Leave the rest with the successor until the next restart.
+        successor_head.cursor = 0
     return not successor_head.cursor
 
 
-def _hand_on(state: State, head: StepsHead) -> bool:
+def _hand_on_below_level_5(state: State, head: StepsHead) -> bool:
     """Moves all unread signals to the next task. Returns True when finished.
 
-    This applies to tasks that ended below feature level 5. `handing_on.py` handles later tasks.
+    This applies to tasks that ended below feature level 5. Tasks that ended later have a
+    `handing_key`, and are left to `handing_on.py`.
     """
     if not head.hands_on or head.handing_key:
         return True
     head.kept_to = 0  # The scan must not skip any signals.
     for _, step in _next_steps(state.memory(Workflows), head):
-        if step.start:
+        if step.start:  # Only a signal that can start a new receiver may move.
             mailbox.hand_on(state, head, step)
     if head.cursor:
         return False
@@ -286,7 +310,8 @@ def _hand_on(state: State, head: StepsHead) -> bool:
 def count_unread(state: State, head: StepsHead) -> None:
     """Adds the unread signals of an ended task to the cluster's metric.
 
-    If the steps have to be searched first, the count may be added in a later log entry.
+    A search of the steps comes first if it is unknown which signals were read, or if senders wait
+    for answers (`has_askers`). The metric may then change only in a later log entry.
     """
     if head.reads == KNOWN and not head.has_askers:
         state.step_counts.unread_signals += _left_unread(head)
@@ -331,16 +356,18 @@ def _note_read(head: StepsHead, signal: StoredStep) -> None:
     name = signal.name.partition(SEPARATOR)[0]
     head.read_to[name] = max(head.read_to.get(name, 0), signal.made)
     if len(head.read_to) > READ_NAME_COUNT_MAX:
+        # Too many names. Raising `read_since` makes workers with older caches reload all signals.
         head.read_to = {}
         head.read_since = head.generation
 
 
 def _note_skippable_positions(state: State, head: StepsHead) -> None:
     """Records the positions that later scans can skip, after a drop that has kept only signals."""
-    if not head.kept_to:
+    if not head.kept_to:  # Without earlier kept signals, the record of `_note_read` starts anew.
         head.read_to = {}
         head.read_since = head.generation
     head.kept_to = head.last if head.signal_count else 0
+    # Move `head.low` to just below the first remaining step.
     remaining = []
     if head.count:
         remaining = state.view.scan(STEP + head.id, step_key(head.id, head.low), 1)

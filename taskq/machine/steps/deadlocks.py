@@ -8,7 +8,10 @@ A deadlock is a cycle of workflows that wait for each other without a timeout. I
 4. If the cycle still exists, the worker fails the victim.
 
 Every cycle has a member that waits for the answer to a signal, or that keeps a concurrency slot
-while it is suspended. Only these workflows and closely related ones are checked.
+while it is suspended. Checks are therefore limited to workflows that await or owe an answer,
+workflows that keep a slot, and the descendants of the latter.
+
+A *holder* is a member that has a slot, a unique key or an answer that another member needs.
 
 The state of a check is stored in the workflow's *head*, the summary record of its steps.
 """
@@ -88,7 +91,8 @@ def _check(state: State, head: StepsHead) -> int:
     if task is None or not task.steps & SUSPENDED:
         return 1
     graph = WaitGraph(state, head.id, sees_victims=False)
-    # The interval grows with the wait. A delayed task that becomes ready may also close a cycle.
+    # The pause is as long as the wait so far. It ends early when a delayed task in the graph
+    # becomes ready, because that task may then wait for a slot and so create a cycle.
     waited_ms = state.wall - head.waited_wall
     pause_ms = min(waited_ms, _PAUSE_MS_MAX, graph.next_ready - state.elapsed)
     cycle = graph.last_cycle()
@@ -126,9 +130,8 @@ def _may_time_out(state: State, cycle: Cycle) -> bool:
 def _wake_victim(state: State, cycle: Cycle) -> None:
     """Chooses the youngest holder in a cycle as the victim, and resumes it.
 
-    A holder has a slot, a unique key or an answer that another member needs. Members that are
-    awaited only as children are never chosen. Their own children would keep running while an
-    ancestor compensates for their work.
+    A member that is only awaited by its parent is never chosen. If such a member failed, its
+    children would keep running while an ancestor was already reversing their work.
 
     A holder that is running its compensation is chosen only if there is no alternative.
     """
@@ -162,8 +165,10 @@ def cycles_of(state: State, tasks: list[Task], scope: KeyScope | None) -> dict[b
     are not in a cycle are omitted.
     """
     cycles: dict[bytes, list[str]] = {}
+    # All searches share one budget of reads. A cluster that never had workflows needs no search.
     size_left = SEARCH_SIZE_MAX if state.step_counts.is_used else 0
     for task in tasks:
+        # Cycles consist of workflows, their children, and tasks under flow control (`line`).
         may_be_awaited = task.steps or task.parent or task.line
         if size_left <= 0 or task.state >= COMPLETED or not may_be_awaited:
             continue

@@ -10,7 +10,8 @@ inference works with workers of all versions.
 
 Nothing in this module changes the state.
 
-A *head* is the summary record of a workflow's steps.
+A *head* is the summary record of a workflow's steps. Steps are numbered in order, and the number
+of the cancel point is `head.cancel_point`, or 0 if there is none.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ def cancel_note(state: State, task: Task) -> str:
     text is empty if there is nothing to report, or if the reason is unknown until the task runs.
     """
     head = state.memory(Workflows).read_head(task.id)
-    if head is None or head.drop_from:
+    if head is None or head.drop_from:  # `drop_from` is set while old steps are being deleted.
         return ""
     if task.state == CANCELLED and task.reason != BY_FORCE_REASON:
         return _outlasting(_shielded_children(state, head))
@@ -106,7 +107,8 @@ def _why_deferred(state: State, task: Task, head: StepsHead) -> str:
 def _is_wait_shielded(state: State, head: StepsHead) -> bool:
     """Returns whether a workflow that still waits after its cancellation is in a shielded wait."""
     if head.cancel_point:
-        # One asyncio task may have received the cancellation while another is in an older wait.
+        # One coroutine may have received the cancellation while another is still in a shielded
+        # wait. The timer of that wait, step number `head.until`, then precedes the cancel point.
         return 0 < head.until < head.cancel_point
     # A workflow also waits for its cancelled children to stop. That wait is not shielded.
     return not count_stopping(state, head)

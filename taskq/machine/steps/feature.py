@@ -6,6 +6,7 @@ deleted.
 
 - A *head* is the summary record of a workflow's steps.
 - A *dead* task has failed permanently. A *redrive* runs it again.
+- A *run* is one execution of a task, and is identified by the *token* of its lease.
 - An *undo* is a task that compensates for earlier steps.
 - A *scope* is the set of queues that an API key may use.
 """
@@ -74,8 +75,9 @@ from taskq.messages.undos import FINISHED_STATES, UndoState
 
 _NOTHING_DUE: Final = NEVER, NEVER
 
-# The maximum length of `StepsHead.fatal_runs`. When a run is removed from that list, the steps
-# that it dropped become valid again, unless they have been replaced.
+# A run that kills its task invalidates the failed steps, by adding its token to the list
+# `StepsHead.fatal_runs`. This is that list's maximum length. When the oldest token is evicted, any
+# steps of that run that still exist become valid again.
 _FATAL_RUNS_MAX: Final = 100
 # How much longer the id of a deleted task stays reserved if its steps still exist.
 _ID_RESERVATION_MS: Final = 10_000
@@ -166,6 +168,8 @@ def _moved(state: State, task: Task, origin: int, to: int) -> None:
         if READY in (origin, to) and state.runs(levels.CAPS):
             queue = state.queues.of(task)
             change = 1 if to == READY else -1
+            # `woken` counts the queue's resumed workflows that are ready. Those that resumed before
+            # the feature level CAPS were never added, so the count could otherwise turn negative.
             queue.woken = max(0, queue.woken + change)
     if task.steps & SUSPENDED:
         change = 1 if to == SCHEDULED else -1
@@ -176,12 +180,14 @@ def _moved(state: State, task: Task, origin: int, to: int) -> None:
             state.waits.remove(task)
         elif state.runs(levels.WAIT_INDEX):
             state.waits.add(task, state.note_of(task))
+        # `watch` returns whether flow control has to be told about this task.
         if to == READY and state.watch(task):
             state.flow.admitted(state, task)
-    if origin >= COMPLETED or to >= COMPLETED:
+    if origin >= COMPLETED or to >= COMPLETED:  # The task is redriven, or it ends.
         memory = state.memory(Workflows)
         head = memory.head_of(state, task)
         memory.set_phase(state, head, steps_phase_of(task, to))
+        # Take the workflow out of the size total for its name, until it stores steps again.
         count_for_name(state, task, head, size=0)
 
 
@@ -202,6 +208,7 @@ def _ended(state: State, task: Task, result: bytes | None) -> None:
         return
     memory = state.memory(Workflows)
     head = memory.head_of(state, task)
+    # Clear the workflow's last wait, and the description of that wait.
     head.wanted_told = 0
     head.note = ""
     if task.is_dead_with_undos:
@@ -209,13 +216,16 @@ def _ended(state: State, task: Task, result: bytes | None) -> None:
     else:
         task.steps &= ~OWES_UNDOS
         _close_mailbox(state, task, head)
-    backlog.request_all(state, head)  # This does nothing if the backlog went to the next workflow.
+    # Fetch the signals that earlier tasks still store for this workflow, unless `_close_mailbox`
+    # has just passed them to the next workflow.
+    backlog.request_all(state, head)
     deadlocks.forget_wait(state, head)
     if task.state == CANCELLED:
         sweep = BY_FORCE if task.reason == BY_FORCE_REASON else ALL
         memory.add_sweep(state, head, sweep)
     elif task.state == DEAD and task.token > 0 and head.marked_by == task.token:
-        # Drop the steps that the last run has marked, so that a redrive executes them again.
+        # The last run has marked the steps whose errors killed the task. Adding its token to
+        # `fatal_runs` invalidates those steps, so that a redrive executes them again.
         if len(head.fatal_runs) == _FATAL_RUNS_MAX and state.runs(levels.SAFE_REDRIVES):
             head.forgotten_deaths += 1
         head.fatal_runs = [*head.fatal_runs, task.token][-_FATAL_RUNS_MAX:]
@@ -227,7 +237,8 @@ def _close_mailbox(state: State, task: Task, head: records.StepsHead) -> None:
     mailbox.note_end(state, task, head)
     if head.signal_count and state.runs(levels.UNREAD_SIGNALS):
         task.steps |= ENDED_WITH_SIGNALS
-        # Below feature level 5, the signals are counted after they have been handed on.
+        # `hands_on` without `handing_key` means that signals are moving under the rules from before
+        # feature level 5. In that case, `chores.py` counts the unread signals after the move.
         if head.handing_key or not head.hands_on:
             count_unread(state, head)
 
@@ -262,7 +273,7 @@ def _cancel_dead(state: State, task: Task) -> None:
     if task.steps & BEGUN:
         waking.store_cancel(state, task)
     head = state.memory(Workflows).head_of(state, task)
-    # Counting the signals also notifies their senders.
+    # Senders may be waiting for answers. `count_unread` notifies them as it scans the signals.
     if head.has_askers:
         count_unread(state, head)
 
@@ -277,9 +288,9 @@ def _removed(state: State, task: Task, known_until: int) -> None:
     head = memory.head_of(state, task)
     memory.set_phase(state, head, ERASED)
     state.tasks.forgotten_ids.add(task.id, max(known_until, state.elapsed), b"")
-    if head.handing_key:
+    if head.handing_key:  # The task still stores signals for a later workflow.
         backlog.vacate(state, head)
-    if not head.has_chore:
+    if not head.has_chore:  # Otherwise `do_chores` schedules the deletion when it has finished.
         memory.erasures.add(state.elapsed, head.id)
 
 
@@ -306,6 +317,7 @@ def _why_no_redrive(state: State, task: Task) -> Refusal | None:
     if task.is_dead_with_undos:
         return None
     refusal = _why_left_to_others(state, task)
+    # `rewound_task` is being redriven from a chosen step, which is allowed even after its undos.
     if refusal is not None or task.id == state.memory(Workflows).rewound_task:
         return refusal
     if undo_log.undo_state(state, task) in FINISHED_STATES:
@@ -322,6 +334,7 @@ def _why_left_to_others(state: State, task: Task) -> Refusal | None:
     refusal = mailbox.why_no_redrive(state, task)
     if refusal is not None:
         return refusal
+    # `wanted_child` is being redriven by its own parent.
     if task.id == state.memory(Workflows).wanted_child or signals.awaits_redrive(state, task):
         return None
     if task.parent and task.reason.endswith(REPLACED) and state.runs(levels.REPLACED_CHILDREN):
@@ -345,13 +358,13 @@ def _is_workflow(state: State, task: Task) -> bool:
 
 
 def _can_wait(state: State, task: Task) -> bool:
-    """Returns whether a workflow may be held back while the cluster's step storage is full.
+    """Returns whether a workflow's start may be delayed while the cluster's step storage is full.
 
     That is allowed only if no work in progress depends on the workflow. A dead parent counts as in
     progress, because it needs its children after a redrive.
     """
     head = state.memory(Workflows).read_head(task.id) if task.steps else None
-    if head is not None and head.phase != EARLY:
+    if head is not None and head.phase != EARLY:  # EARLY: it has only received signals so far.
         return False
     parent = state.tasks.load(task.parent) if task.parent else None
     return parent is None or parent.state == COMPLETED

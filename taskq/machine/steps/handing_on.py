@@ -4,14 +4,17 @@ The ended task is called the *store*, and the next workflow is the *reader*. Bot
 the summary records of their steps (`StepsHead`). The move pauses when the reader has enough
 signals. The signals that remain in the store are the reader's *backlog*.
 
+`store.handing_key` is the unique key. `store.stores_for` is the reader's id, but only after the
+store has become part of a backlog. `reader.backlog` lists the ids of those stores.
+
 A unique key can have several stores. In a list of stores, the last has the oldest signals and must
 be emptied first.
 
 `chores.py` runs this as background work from feature level 5 on. `mailbox.py` chooses the reader,
 and `backlog.py` decides how many signals the reader needs.
 
-Only signals that carry a task to start (`StoredStep.start`) can move. `start_count` is their
-number, and `start_counts` splits that number by signal name.
+A sender can attach a task that is submitted if the signal has no receiver (`StoredStep.start`).
+Only such signals can move. `start_count` is their number, and `start_counts` splits it by name.
 """
 
 from __future__ import annotations
@@ -33,7 +36,8 @@ def awaits_its_turn(state: State, store: StepsHead) -> bool:
     if not store.stores_for:
         return store.id in mailbox.handing_tasks(state, store.handing_key)[:-1]
     reader = state.memory(Workflows).read_head(store.stores_for)
-    # Stores in a backlog normally pause instead of waiting, but a deleted store must be emptied.
+    # A store in a backlog normally pauses (`_try_to_pause`), which unschedules its work. A deleted
+    # store would then be erased with its signals, so it stays scheduled until its turn comes.
     return store.phase == ERASED and reader is not None and store.id in reader.backlog[:-1]
 
 
@@ -54,6 +58,8 @@ def hand_on(state: State, store: StepsHead) -> bool:
         memory.work_left -= 1
         if signal.start:  # Other signals were meant only for the ended task.
             has_moved = mailbox.hand_on(state, store, signal)
+            # A refused signal stays unread. If `reads` is KNOWN, the store's other unread signals
+            # are already in the metric, so this signal has to be added separately.
             if not has_moved and store.reads == KNOWN:
                 state.step_counts.unread_signals += 1
         if memory.work_left <= 0 and store.start_count:
@@ -69,7 +75,7 @@ def _try_to_pause(state: State, store: StepsHead) -> bool:
     reader = state.memory(Workflows).find_head(state, store.stores_for)
     if reader is None or store.id not in reader.backlog:  # The reader was deleted.
         return False
-    # Only the store with the oldest signals may continue.
+    # Pause if another store has older signals.
     if store.id != reader.backlog[-1]:
         return True
     stores = backlog.stores_of(state, reader.backlog)

@@ -38,6 +38,8 @@ def may_linger(state: State, lease: Lease, head: StepsHead, yields_to: list[str]
     """
     if not head.signal_count or state.lacks(levels.RUNS_LINGER):
         return False
+    # Do not linger if the workflow has a cancellation request, if earlier tasks still store some of
+    # its signals (`backlog`), or if its worker is stopping.
     if head.cancel or head.backlog or lease.claim.worker.stopping:
         return False
     task = state.leases.task_of(lease)
@@ -49,12 +51,14 @@ def may_linger(state: State, lease: Lease, head: StepsHead, yields_to: list[str]
 def awaited(state: State, query: LoadSteps) -> list[bytes]:
     """Returns the keys that the query of a lingering run must watch for changes.
 
-    An empty list means that the query should be answered immediately.
+    A lingering run long-polls for new steps with `LoadSteps`. An empty list means that this query
+    should be answered immediately.
     """
     lease = state.leases.valid(query.task_id, query.token)
     head = state.memory(Workflows).read_head(query.task_id)
     if lease is None or head is None:
         return []
+    # `ended` counts ended children, and `told` counts signals, timers and cancellations.
     has_new_events = head.ended + head.told != query.known_count
     if has_new_events:
         return []
@@ -65,8 +69,8 @@ def awaited(state: State, query: LoadSteps) -> list[bytes]:
 
 
 def notify_run(state: State, head: StepsHead) -> None:
-    """Ends the waiting query of the task's run, if the run is lingering."""
-    if head.signal_count:
+    """Ends the long poll of a lingering run, by reporting a key from `awaited` as changed."""
+    if head.signal_count:  # Only workflows with signals can linger.
         state.written.add(HEAD + head.id)
 
 
@@ -88,7 +92,7 @@ def _has_startable_task(state: State, queue_name: str) -> bool:
     queue = state.queues.find(queue_name)
     if queue is None or queue.paused:
         return False
-    # Without flow control, every ready task can start.
+    # `watches_all` is false while flow control is unused. Every ready task can then start.
     if not state.watches_all:
         return queue.ready > 0
     if state.flow.startable_count(state, queue):

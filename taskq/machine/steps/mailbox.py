@@ -16,10 +16,13 @@ task:
 
 Such a signal moves to another task if it would otherwise never be read:
 
-- A holder that restarts may never end, so it takes its successor's signals.
-- A holder that completes or is replaced *hands on* its unread signals, as if they had been sent a
-  moment later. If the new receiver ends during the move, its signals are older and move first.
-  Large numbers of signals move only on demand (`backlog.py`).
+- A holder that restarts itself may never end, so its successor might never run. The holder
+  therefore takes the successor's signals.
+- A holder that completes or is replaced *hands on* its unread signals to the next task with the
+  key. That task may itself end during the move. It has the oldest signals by then, so those are
+  handed on first.
+- If there are many signals, most stay with the ended task until the next task needs them. They are
+  called the next task's *backlog* (`backlog.py`).
 
 Each move leaves a *receipt*, a temporary record that points to the new task (`answers.py`). An
 *asker*, a sender that waits for an answer, follows the receipts.
@@ -100,6 +103,7 @@ def deliver(
     if refusal is not None:
         return refusal
     key = key_in(queue, unique)
+    # `signal.key` is unrelated to the unique key. It identifies duplicates of this signal.
     name = signal.name + SEPARATOR + signal.key
     earlier = _earlier_receiver(state, key, name)
     if earlier:
@@ -195,6 +199,7 @@ def _receiver(
             return refusal
     if new_task.id and state.tasks.knows(new_task.id):
         return refuse(ErrorCode.ALREADY_EXISTS, f"id: there is a task {shown(new_task.id)} already")
+    # Both options only control the original submit, which may be long past if the signal is moving.
     terms = {
         name: value for name, value in new_task.terms.items() if name not in (PAST_CAPS, SUBMITTER)
     }
@@ -237,6 +242,7 @@ def _is_for_holder(state: State, hold: Hold, signal: str) -> bool:
     While the option `unique_for` forbids a second task, the signal goes to the holder even if the
     holder will refuse it.
     """
+    # `kept_until` means that the holder has completed, but keeps the key because of `unique_for`.
     holder = None if hold.kept_until else state.tasks.load(hold.holder)
     if holder is None:
         return True
@@ -244,7 +250,9 @@ def _is_for_holder(state: State, hold: Hold, signal: str) -> bool:
     if has_given_up(holder):
         return False
     if head is not None and head.drop_from and hold.successor:
-        return False  # The signal would overtake older signals that `take_back` has yet to move.
+        # The holder is restarting, and is about to take back the successor's signals. A signal that
+        # went directly to the holder would overtake them.
+        return False
     unique_for_ms = 0 if holder.terms is None else holder.terms.unique_for_ms
     forbids_successor = not hold.successor and hold.since_ms + unique_for_ms > state.elapsed
     return forbids_successor or not is_closed(state, holder.id, signal)
@@ -281,18 +289,18 @@ def _knows(state: State, task_id: bytes, name: str) -> bool:
 def _is_duplicate(state: State, task_id: bytes, name: str, since_ms: int) -> bool:
     """Returns whether sending a signal again still counts as a duplicate.
 
-    Duplicates are recognized for a period called the repeat window. An answer may take days, so the
-    window is also measured from the receiver's end. A dead receiver has not ended in this sense,
-    because it may be redriven.
+    Duplicates are recognized during the *repeat window*, a period that begins with the delivery. An
+    answer may take days, so they are also recognized until one such period after the receiver has
+    ended. A dead receiver does not count as ended, because it may be redriven.
 
-    Askers are told to retry, so their duplicates are recognized for as long as the signal is
-    stored.
+    An asker may retry even later. A signal that expects an answer is therefore recognized for as
+    long as the receiver stores it.
     """
     if state.window_end(since_ms) > state.elapsed:
         return True
     task = state.tasks.load(task_id)
     if task is None:
-        return state.tasks.knows(task_id)
+        return state.tasks.knows(task_id)  # The id of a deleted task is remembered for a while.
     has_ended = task.state >= COMPLETED and task.state != DEAD
     if has_ended and state.window_end(task.ended_ms) <= state.elapsed:
         signal = state.memory(Workflows).find_step(task_id, name_key(task_id, name, SIGNAL))
@@ -329,13 +337,16 @@ def keep_longer(state: State, digest: bytes) -> bool:
 def deliver_from_run(state: State, command: DeliverFromRun) -> Signalled | Refusal:
     """Delivers a signal from a running task, and registers the sender if it expects an answer.
 
+    A signal that expects an answer is an *ask*. The sender waits with a timer step, which either
+    receives the answer or times out.
+
     The possible refusals are STALE_TOKEN and those of `deliver` and `put_steps`.
     """
     lease = state.leases.valid(command.sender, command.token)
     if lease is None:
         return stale(state, command.sender)
     earlier_receiver = b""
-    asker: answers.Asker | Refusal = []
+    asker: answers.Asker | Refusal = []  # stays empty unless the sender has to wait for an answer
     if command.ask is not None:
         timer = Timer(*command.ask)
         earlier_receiver = _unanswered_receiver(state, command.sender, timer)
@@ -348,7 +359,8 @@ def deliver_from_run(state: State, command: DeliverFromRun) -> Signalled | Refus
         _note_receiver(state, asker, receiver)
     if isinstance(reply, Refusal):
         if earlier_receiver and not command.task_id:
-            # The outcome of the earlier delivery is no longer known. Let the ask time out again.
+            # The task that was asked earlier refuses the repeated signal, but may have acted on the
+            # original. Report a duplicate instead of an error, so that the ask times out again.
             return Signalled(earlier_receiver, known=True)
         return waking.with_redrive_hint(state, reply, command.sender, command.task_id or b"")
     waking.admit_receiver(state, state.leases.task_of(lease), reply.task_id)
@@ -367,6 +379,7 @@ def _unanswered_receiver(state: State, sender: bytes, timer: Timer) -> bytes:
     not start the receiver's work a second time.
     """
     step = state.memory(Workflows).find_step(sender, name_key(sender, timer.name))
+    # A timer gets a `child_id` when it receives an answer.
     if step is None or step.kind != TIMER or step.child_id is not None:
         return b""
     return bytes.fromhex(step.child_name)  # See `_note_receiver`.
@@ -422,6 +435,7 @@ def _why_deadlock(state: State, command: DeliverFromRun) -> Refusal | None:
         return refuse(ErrorCode.INVALID_REQUEST, "a workflow cannot ask itself")
     task = state.tasks.load(task_id) if task_id else None
     if task and task.terms:
+        # The receiver exists. With `until_end`, it keeps its concurrency slot once it has begun.
         has_slot = task.terms.until_end and task.steps & BEGUN
         return None if has_slot else why_no_slot(state, command.sender, task.queue, task.terms)
     with suppress(ValueError):  # Invalid terms are reported when the task is submitted.
@@ -495,6 +509,7 @@ def take_back(state: State, head: StepsHead, successor: Task, signal: StoredStep
     terms = successor.terms
     if not _move(state, successor_head, signal, head.id):
         return False
+    # With these options, the successor may also stand for an ordinary submit that has to run.
     has_own_work = terms is not None and (terms.debounce_ms or terms.on_conflict == REPLACE)
     if not (successor_head.signal_count or has_own_work):
         cancel_waiting(state, successor, f"task {shown(head.id)} has restarted with its signals")
@@ -521,7 +536,8 @@ def note_end(state: State, task: Task, head: StepsHead) -> None:
 def _begin_handing_on(state: State, key: bytes, task: Task, head: StepsHead) -> None:
     """Schedules the move of an ended task's unread signals.
 
-    Which signals stay unread is decided now, because the reply to the worker reports their number.
+    Signals that will not move are identified immediately, because the reply to the worker has to
+    report how many signals stay unread.
     """
     memory = state.memory(Workflows)
     hold = find_hold(state, key)
@@ -533,6 +549,8 @@ def _begin_handing_on(state: State, key: bytes, task: Task, head: StepsHead) -> 
             memory.change(state, head, first, start=b"")
     if hold and hold.kept_until:
         return  # The option `unique_for` still forbids another task with this key.
+    # Signals come from the tasks that store this task's backlog, and from this task itself.
+    # `start_count` is the number of its own unread signals that have `start`.
     task_ids = backlog.release(state, head)
     if head.start_count:
         head.hands_on = True
@@ -584,6 +602,7 @@ def hand_on(state: State, head: StepsHead, signal: StoredStep) -> bool:
     """
     new_task = NewTask(*unpack(signal.start))
     name = signal.name.partition(SEPARATOR)[0]
+    # `stores_for` is the id of the next task, if the signal is already part of that task's backlog.
     receiver = head.stores_for or _receiver(state, new_task, name, needs_room=False)
     if isinstance(receiver, Refusal) and receiver.code == ErrorCode.WRONG_STATE:
         dead = answers.dead_holder(state, key_in(new_task.queue, new_task.terms["unique"]))

@@ -73,7 +73,8 @@ class Workflows:
     def __init__(self, view: View) -> None:
         self.view = view
         families = (TIMERS[BY_ELAPSED], TIMERS[BY_WALL], CHORE, ERASURE, LOOK, CHECK)
-        # For each index, a lower bound of its deadlines. The last two may not be stored yet.
+        # Each key family is an index of deadlines, and its "low" is a lower bound on them. The lows
+        # of the last two indexes may not be stored yet, and default to 0.
         stored_lows = StepCounts(view.get(keys.STEP_COUNTS)).lows
         lows = [*stored_lows, 0, 0][: len(families)]
         self._indices = [
@@ -126,6 +127,7 @@ class Workflows:
             return head
         parent = self.read_head(task.parent) if task.parent else None
         depth = 0 if parent is None else parent.depth + 1
+        # Lease tokens only grow, so `origin` tells this task from earlier tasks with the same id.
         head = StepsHead(task.id, origin=state.token + 1, depth=depth)
         self._heads[task.id] = head
         task.steps = HAS_STEPS
@@ -190,6 +192,7 @@ class Workflows:
         """Yields the positions and steps that follow the position `after`, in order."""
         after = max(after, head.low)
         if after < head.last:
+            # With one spare slot, the last batch comes back short, which saves a further scan.
             count = min(READ_COUNT, head.last - after + 1)
             for key, record in pairs_of(self.view, STEP + head.id, step_key(head.id, after), count):
                 yield keys.from_u64(key[-POSITION_SIZE:]), StoredStep(*unpack(record))
@@ -247,17 +250,20 @@ class Workflows:
             self.timers[step.due_clock].remove(step.due_ms, timer_key_suffix(head.id, step))
         self._close_child(head, step)
         _count_step(state, head, step, sign=-1)
+        # Turn notes record how coroutines were scheduled, and have their own counter.
         if head.turn_note_count and is_turn_note(step.kind, step.name):
             head.turn_note_count -= 1
         if head.undo_entry_count:
+            # If the step is entry N of the compensation log, that log now ends at entry N - 1.
             serial = serial_of(step.kind, step.name)
             if serial:
                 head.undo_entry_count = min(head.undo_entry_count, serial - 1)
 
     def _unmark(self, head: StepsHead, position: int, step: StoredStep) -> None:
-        """Updates the count of read signals before a signal, or a step that read one, is deleted.
+        """Updates the count of read signals before a step is deleted.
 
-        The name record of a read signal has a second position: that of the step which read it.
+        A signal's `name_key` record holds the signal's position. Reading the signal appends the
+        position of the reading step as a mark. Deleting either of the two steps lowers the count.
         """
         if step.kind == SIGNAL:
             record = self.view.get(name_key(head.id, step.name, SIGNAL)) or b""
@@ -291,7 +297,7 @@ class Workflows:
     def add_sweep(self, state: State, head: StepsHead, sweep: int) -> None:
         """Schedules the cancellation of a task's open children."""
         if head.open_children:
-            head.sweep = max(head.sweep, sweep)
+            head.sweep = max(head.sweep, sweep)  # A higher value is a stricter cancellation.
             self.add_chore(state, head)
 
 

@@ -13,6 +13,8 @@ The search follows these dependencies until it reaches a task that can start:
     waiting for a unique key                the task that holds the key
     ended, but still storing signals        the workflow that will read the signals
     running                                 nothing, because its own worker handles its waits
+
+A workflow can send a signal to another workflow, the *receiver*, and wait for an *answer*.
 """
 
 from __future__ import annotations
@@ -65,7 +67,7 @@ def find_needed_task(
         return refuse(ErrorCode.INVALID_REQUEST, text)
     search = _Search(state, query.queues, scope)
     needed = search.needed_by(query.task_ids)
-    # Awaited answers are followed only now, because finding them requires a scan of steps.
+    # Try the receivers that owe answers next. They come second because finding them scans steps.
     while needed is None and search.workflows and search.work_left > 0:
         needed = search.needed_by(search.receivers_of(search.workflows.popleft()))
     if needed is None and search.restarted:
@@ -107,7 +109,7 @@ class _Search:
             if task.steps & SUSPENDED:
                 self.workflows.append(task_id)
                 head = state.memory(Workflows).read_head(task_id)
-                if head is not None and head.life > 1:
+                if head is not None and head.life > 1:  # `life` is 1 until the first restart.
                     self.restarted.add(task_id)
             path.append(_dependencies(state, task))
         return None
@@ -139,6 +141,7 @@ class _Search:
             if queue is None or self.work_left <= 0:
                 continue
             prefix = queue.window.prefix
+            # Ready tasks are listed either in the queue, from its key `low` on, or by flow control.
             ready = state.view.scan(prefix, prefix + keys.before(queue.low), _READY_COUNT_MAX)
             task_ids = [task_id for _, task_id in ready]
             task_ids += state.flow.ready_ids(state, name, _READY_COUNT_MAX - len(task_ids))
@@ -165,6 +168,7 @@ def claim_by_id(state: State, command: ClaimById) -> Granted | Refusal:
     if command.lowest_unanswered > command.claim_number:
         text = "lowest_unanswered: must not exceed the claim's own number"
         return refuse(ErrorCode.INVALID_REQUEST, text)
+    # The last argument here and in `end_claim` is the maximum number of tasks to lease.
     claim = begin_claim(
         state, command.worker_id, command.claim_number, command.lowest_unanswered, 1
     )
@@ -200,9 +204,10 @@ def _first_in_lane(state: State, task: Task) -> bytes:
     if not task.line:
         return task.id
     own_line = state.memory(Flow).lines[task.line]
+    # Tasks in a line with `keeps_slots` already own their concurrency slots, so they need not wait.
     if own_line.keeps_slots or not own_line.concurrency:
         return task.id
-    # Each element is a task's place in the queue, followed by its id.
+    # Collect the first task of each line, as its sort key (`PLACE_SIZE` bytes) followed by its id.
     fronts = [own_line.front[0]]
     for line in own_line.lane.lines:
         has_capacity = line.free > 0 and all(

@@ -6,6 +6,9 @@ suspended.
 
 A *head* is the summary record of a workflow's steps. A *run* is one execution of the workflow's
 function. A *scope* is the set of queues that the caller's API key may use.
+
+Steps are ordered by a sequence number, their *position*. Received signals are steps, too. A restart
+*drops* (deletes) a workflow's steps, except for its unread signals.
 """
 
 from __future__ import annotations
@@ -76,6 +79,7 @@ def load_steps(state: State, query: LoadSteps, scope: KeyScope | None) -> StepPa
     if not covers(scope, task.queue):
         return no_task(task.id)
     head = _head_of(state, task)
+    # `origin` differs between tasks that reuse an id, and `generation` rises with each drop.
     is_cache_valid = (query.origin, query.generation) == (head.origin, head.generation)
     keeps_signals = not is_cache_valid and query.keeps_signals and _can_keep_signals(query, head)
     after = query.after if is_cache_valid or keeps_signals else 0
@@ -83,6 +87,7 @@ def load_steps(state: State, query: LoadSteps, scope: KeyScope | None) -> StepPa
     if head.signal_count and state.runs(levels.SIGNAL_BACKLOG):
         read_to = head.read_to if keeps_signals else {}
         page = page._replace(signal_count=head.signal_count, read_to=read_to, kept=keeps_signals)
+    # `cancel_point` is set once the workflow's code has received the cancellation.
     is_cancellation_pending = head.cancel > 0 and not head.cancel_point
     page = page._replace(
         unknown_releases=task.unknown_releases,
@@ -99,7 +104,7 @@ def load_steps(state: State, query: LoadSteps, scope: KeyScope | None) -> StepPa
         stopping=count_stopping(state, head) if is_cancellation_pending else 0,
         may_linger=may_linger(state, lease, head, query.yields_to),
     )
-    # Only the first run after a wait is told about that wait.
+    # `head.note` describes the latest wait. Only the first run after that wait receives the text.
     if head.note and task.attempt == head.waited_attempt + 1:
         return page._replace(waited_for=head.note, waited_wall_ms=head.waited_wall)
     return page
@@ -125,8 +130,9 @@ def _fatal_error(state: State, task: Task) -> str:
 def count_stopping(state: State, head: StepsHead) -> int:
     """Returns the number of children that were asked to stop and are still running.
 
-    Workflows that have started are not counted, because their cancellation is stored as a step
-    instead of in their lease. The result is at least 1 until all children have been asked.
+    Children that are themselves started workflows are not counted, because their leases do not show
+    a cancellation. While children are still being cancelled in the background (`head.sweep`), the
+    result is at least 1.
     """
     leases = state.leases.by_task
     prefix = child_key(head.id, b"")
@@ -147,7 +153,9 @@ def count_stopping(state: State, head: StepsHead) -> int:
 def _can_keep_signals(query: LoadSteps, head: StepsHead) -> bool:
     """Returns whether a worker can keep its cached signals although steps have been dropped.
 
-    If so, `head.read_to` tells the worker which of those signals no longer exist.
+    `head.read_to` tells the worker which signals were dropped, but only from the generation
+    `head.read_since` on. The cache must also end by `head.kept_to`, the last position that the
+    latest drop has covered.
     """
     is_recent = query.origin == head.origin and query.generation >= head.read_since
     return is_recent and query.after <= head.kept_to and head.signal_count > 0
@@ -164,9 +172,10 @@ def read_steps(state: State, query: ReadSteps, scope: KeyScope | None) -> StepPa
     shown_steps = []
     for stored in page.steps:
         step = _without_arguments(stored, hidden=hidden)
-        # Entries of the undo log are returned whole, because a partial entry is unreadable.
+        # `serial_of` recognizes entries of the compensation log. They are unreadable if truncated.
         size_max = step.size if serial_of(step.kind, step.name) else query.value_size_max
         value = None if hidden or step.value is None else step.value[:size_max]
+        # A timer that has received an answer reuses `child_id` for a task that is not a child.
         child = state.tasks.load(step.child_id) if step.child_id and step.kind != TIMER else None
         if child is None or child.parent != task.id or not covers(scope, child.queue):
             # If the child is unavailable, assume that it used its parent's encoding.
@@ -188,7 +197,11 @@ def read_steps(state: State, query: ReadSteps, scope: KeyScope | None) -> StepPa
 
 
 def _without_arguments(step: Step, *, hidden: bool) -> Step:
-    """Removes the information about a step's arguments that only workers may see."""
+    """Removes the information about a step's arguments that only workers may see.
+
+    An entry of the compensation log loses its embedded task. If the task's arguments are `hidden`,
+    other steps lose `digest`, the checksum of their arguments.
+    """
     if serial_of(step.kind, step.name):
         value = decode_entry(step.value)._replace(task=b"").encode()
         return step._replace(value=value, size=len(value))
@@ -290,9 +303,11 @@ def find_key(state: State, query: FindKey, scope: KeyScope | None) -> KeyHolder 
         dead = dead_holder(state, key)
         if dead is not None and awaits_redrive(state, dead):
             return KeyHolder(dead.id)
+    # `kept_until` is set if the holder has completed, but still reserves the key.
     if hold is None or hold.kept_until or not covers(scope, query.queue):
         text = f"queue {query.queue} has no unfinished task with this unique key"
         return refuse(ErrorCode.NOT_FOUND, text)
+    # If the holder is being cancelled or rolled back, signals go to the task that is next in line.
     holder = state.tasks.load(hold.holder) if hold.successor else None
     if holder is not None and has_given_up(holder):
         return KeyHolder(hold.newest)
@@ -317,7 +332,8 @@ def why_suspended(state: State, task: Task) -> Cause | None:
         return None
     head = _head_of(state, task)
     timer = state.memory(Workflows).step_at(task.id, head.until) if head.until else None
-    # The end of a pause is shown only for a wait for capacity. Other pauses are polling intervals.
+    # A suspended task may have a due time of its own. That time is shown only if the task waits for
+    # capacity (`ROOM_NOTE`). In other waits, it is merely the time of the next poll.
     pause_wall_ms = due_wall_ms(state, task) if head.note == ROOM_NOTE else 0
     return Cause(
         WaitCode.SUSPENDED.value,

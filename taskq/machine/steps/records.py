@@ -6,6 +6,10 @@ Each workflow also has one summary record, its *head* (`StepsHead`).
 A counter in the head numbers the changes to the steps. A step is stored under the number of its
 latest change, which is called its *position*.
 
+A *signal* is a message to a workflow. It is stored as a step named `name/key`, where the key
+identifies duplicates. A *dead* task has failed permanently, and a *redrive* runs it again. Redrives
+and restarts *drop* steps, which discards them. A *shielded* child is not cancelled with its parent.
+
 In this table, `<id>` is the workflow's task id, and "8" marks an integer of 8 bytes.
 
     key                         value or meaning
@@ -31,9 +35,6 @@ At startup, a node reads only `X` and the earliest keys that begin with C, D, V,
 
 A *feature level* is the version of the rules that all nodes follow. Records omit the unused fields
 of later levels, so that old and new nodes write the same bytes during an upgrade.
-
-A *dead* task has failed permanently, and a *redrive* runs it again. Redrives and restarts *drop*
-steps, which discards them. A *shielded* child is not cancelled together with its parent.
 """
 
 from __future__ import annotations
@@ -71,7 +72,7 @@ KEY_SIZE: Final = 80
 # The bytes of an encoded position.
 POSITION_SIZE: Final = 8
 
-# The values of `StepsHead.reads`, which says whether all read signals are marked as read.
+# A signal is marked when the workflow reads it. `StepsHead.reads` says if the marks are complete.
 UNKNOWN: Final = 0  # Marks may be missing, because feature levels below 4 did not write them.
 SEARCHING: Final = 1  # The task has ended, and its steps are being scanned to add the marks.
 KNOWN: Final = 2  # All marks are present.
@@ -79,8 +80,8 @@ KNOWN: Final = 2  # All marks are present.
 # The kinds of steps that can read a signal.
 _WAIT_KINDS: Final = (StepKind.WAIT.value, StepKind.FIRST.value)
 # Matches the value {"signal": "name/key"}. Only the inner string goes to the JSON parser, because
-# the value is untrusted and the parser's limits differ between Python versions. The length allows
-# for 12 bytes per escaped character.
+# the value is untrusted and the parser's limits differ between Python versions. The bound of 5,000
+# fits the longest `name/key`, even if JSON escapes every character to 12 bytes.
 _READ_SIGNAL: Final = re.compile(rb'\{ ?"signal" ?: ?("(?:[^"\\]|\\.){1,5000}") ?\}')
 
 # The value of `StepsHead.phase` after the task was deleted. `store/task.py` has the other phases.
@@ -88,7 +89,7 @@ ERASED: Final = 3
 
 # The values of `StepsHead.sweep`, which says which open children have to be cancelled.
 NO_SWEEP: Final = 0
-SPARING: Final = 1  # all except shielded children and those created after `cancel_point`
+SPARING: Final = 1  # all except shielded children and those created in response to a cancellation
 ALL: Final = 2
 BY_FORCE: Final = 3  # all, with a forced cancellation
 
@@ -105,7 +106,8 @@ class StoredStep(NamedTuple):
     value: bytes | None = None
     error_type: str = ""
     error: str = ""
-    # The id and task name of a child. A timer that awaits an answer reuses them (`answers.py`).
+    # The id and task name of a child. A workflow waits for the answer to a signal with a timer, and
+    # such a timer uses these two fields to identify the answer (`answers.py`).
     child_id: bytes | None = None
     child_name: str = ""
     due_clock: int = NO_DUE  # for a timer, the clock that `due_ms` refers to
@@ -117,12 +119,14 @@ class StoredStep(NamedTuple):
     asked: bool = False  # whether the sender waits for an answer
     # The packed task to submit if the signal needs a new receiver. Reading the signal clears it.
     start: bytes = b""
-    # The workflows that wait for the answer, each as [task id, origin, position of its timer].
+    # The workflows that wait for the answer, each as [task id, `StepsHead.origin`, timer position].
     askers: Any = ()
 
     # Feature level 5 added the remaining fields.
     digest: int = 0  # a checksum of the step's arguments, or 0
-    key_expires: bool = False  # whether a signal has a generated key and was sent only once
+    # Whether duplicates of a signal need to be recognized only briefly after it is dropped. That
+    # applies if taskq generated the signal's key, and the signal was sent only once.
+    key_expires: bool = False
     receiver: bytes = b""  # for a timer that awaits an answer, the task that now stores the signal
 
 
@@ -186,7 +190,7 @@ class StepsHead:
         self.signal_size = 0
         self.open_children = 0
 
-        # The latest wait. The workflow resumes when either counter reaches its target.
+        # The latest wait. The workflow resumes when `ended` or `told` reaches its target.
         self.wanted_ended = 0  # the target for `ended`; 0 if no child is awaited
         self.wanted_told = 0  # the target for `told`; 0 once the wait is over
         self.note = ""  # describes the wait in the task's status
@@ -198,7 +202,8 @@ class StepsHead:
         self.cancel = 0  # the position of the cancellation request, or 0
         self.cancel_point = 0  # the position at which the workflow's code received it, or 0
 
-        # Redrives. See also `StoredStep.marked_by`.
+        # Redrives. A failing run marks the steps that a redrive must execute again, by storing its
+        # lease token in `StoredStep.marked_by`.
         self.marked_by = 0  # the lease token of the latest run that marked steps
         self.fatal_runs: list[int] = []  # the tokens of runs that marked steps and killed the task
         self.change_id: bytes | None = None  # identifies the latest `RedriveFrom` command
@@ -242,8 +247,8 @@ class StepsHead:
         self.hands_on = False
         # Whether the children still have to be stopped because an ancestor was redriven.
         self.is_replaced = False
-        # Whether the workflow expects further signals. Receiving a signal with `start` sets this,
-        # and so does reading signals in a loop. Closing a signal name clears it.
+        # Whether the workflow expects further signals. This is set when it receives a signal with
+        # `start`, or reads signals in a loop. It is cleared when it stops accepting a signal name.
         self.has_mailbox = False
         # Whether this is a child whose original arguments were replaced by a restart.
         self.has_restarted = False
@@ -252,7 +257,7 @@ class StepsHead:
         """Sets the fields that are stored from feature level 5 on."""
         # The number of steps that only record how a coroutine was scheduled (`is_turn_note`).
         self.turn_note_count = 0
-        # The length of the undo log (`undo_log.py`).
+        # The number of steps that record the workflow's compensation (`undo_log.py`).
         self.undo_entry_count = 0
         # Whether dead children still have to be marked because this workflow has rolled back.
         self.marks_children = False
@@ -263,13 +268,13 @@ class StepsHead:
         self.start_counts: dict[str, int] = {}
         # The bytes of the signals in `start_counts`.
         self.start_size = 0
-        # The unique key whose signals this task is handing on. Empty if that began below level 5.
+        # While `hands_on` is set, the unique key. Empty if the move began below feature level 5.
         self.handing_key = b""
         # The position up to which the signals have been handed on.
         self.handed_to = 0
         # The workflow that will receive the remaining signals, if it is known (`backlog.py`).
         self.stores_for = b""
-        # The ended tasks that still store signals for this workflow. The last has the oldest.
+        # The ended tasks that still store signals for this workflow, newest signals first.
         self.backlog: list[bytes] = []
         # Signals move from the backlog until this many of each name are unread here.
         self.backlog_wanted = 0
@@ -286,7 +291,8 @@ class StepsHead:
     def life(self) -> int:
         """Returns 1 plus the number of restarts and of redrives from a step.
 
-        Deaths also increase the generation, so they are subtracted.
+        Each of those raises `generation`. So does each run that was ever added to `fatal_runs`,
+        which is why these runs are subtracted.
         """
         return 1 + self.generation - len(self.fatal_runs) - self.forgotten_deaths
 

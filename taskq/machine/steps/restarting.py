@@ -32,7 +32,8 @@ def restart(state: State, command: Restart) -> OutcomeReply | Refusal:
         return repeated(state, command.task_id, command.token, DID_WAIT)
     task = state.leases.task_of(lease)
     if task.name.startswith(GRAPH_NAME):
-        # A graph's payload is a plan of tasks. A new plan would inherit the old plan's permissions.
+        # A graph is a built-in workflow whose payload lists tasks to submit. A restart could swap
+        # in other tasks, which would then run with the permissions of the original submitter.
         return refuse(ErrorCode.INVALID_REQUEST, "a graph cannot restart")
     headers = task.headers
     metadata_size = task.head_size
@@ -54,10 +55,11 @@ def restart(state: State, command: Restart) -> OutcomeReply | Refusal:
         state.output.restarted(state, task)
     if head.cancel_point:  # The workflow has received a cancellation, and restarts anyway.
         forget_cancel(state, task, head)
-    head.read_signals = command.read
+    head.read_signals = command.read  # These signals are deleted together with the other steps.
+    # Only a child needs this flag, which tells its parent that the original payload is gone.
     head.has_restarted = bool(task.parent) and state.runs(levels.MAILBOX)
     begin_drop(state, task, head, first=1)
-    task.outcome_state = task.state
+    task.outcome_state = task.state  # A retry of this command receives the same reply.
     state.tasks.save(task)
     return OutcomeReply(task.state)
 

@@ -61,7 +61,7 @@ def redrive_from(state: State, command: RedriveFrom) -> Done | Refusal:
     first = _first_made(state, task, command.step) if command.step else 1
     if not first:
         return refuse(ErrorCode.NOT_FOUND, f'task {shown(task.id)} has no step "{command.step}"')
-    # This permits the redrive even if the workflow has run its undos.
+    # `redrive` refuses a workflow that has run its undos, unless `rewound_task` names it.
     memory.rewound_task = task.id
     refusal = _why_undos_forbid(state, task, first) or redrive(state, task)
     memory.rewound_task = b""
@@ -75,6 +75,7 @@ def redrive_from(state: State, command: RedriveFrom) -> Done | Refusal:
     keeps_cancellation = 0 < head.cancel_point < first
     if head.cancel and not keeps_cancellation:
         forget_cancel(state, task, head)
+    # `redrive` has queued the task, but it must not run before its steps are dropped.
     leave_waiting(state, task)
     begin_drop(state, task, head, first)
     state.tasks.save(task)
@@ -90,6 +91,7 @@ def _why_undos_forbid(state: State, task: Task, first: int) -> Refusal | None:
     if undo_state in RUNNING_STATES or undo_state in FINISHED_STATES:
         entry = undo_log.last_entry(state, task)
         latest_allowed_step = entry.redrive_limit or entry.redrive_from
+        # A redrive from step 1 keeps no results, so it is allowed even if that name is not found.
         if first > max(_first_made(state, task, latest_allowed_step), 1):
             return undo_log.work_was_undone(state, task)
     return None
@@ -118,13 +120,15 @@ def forget_cancel(state: State, task: Task, head: StepsHead) -> None:
 
 def begin_drop(state: State, task: Task, head: StepsHead, first: int) -> None:
     """Schedules the drop of all steps numbered `first` or higher, and suspends the task."""
+    # If no old step survives, the workflow can adopt the newer rule that step names may repeat.
     if first == 1 and state.runs(levels.REPEATED_NAMES):
         task.steps |= REPEATS_NAMES
     deadlocks.forget_wait(state, head)
     head.generation += 1
     if not head.drop_from or first < head.drop_from:
         head.drop_from = first
-    head.wanted_told = 0  # Signals and timers must not resume the task during the drop.
+    # Replace the workflow's last wait by a wait that no signal or timer can end.
+    head.wanted_told = 0
     head.until = 0
     head.note = "its old steps to be dropped"  # The status shows this after "It is waiting for".
     head.waited_wall = 0

@@ -11,8 +11,8 @@ A resumed parent stays in the list until it stores a step. This reserves its cap
 next parent is not offered the same capacity. Nothing is reserved for a parent that flow control
 prevents from starting.
 
-Only polls remove parents. If a parent continues for another reason, such as a cancellation, its
-record stays until a poll reaches it.
+A parent is removed from the list only by a poll. If a parent resumes for another reason, such as a
+cancellation, its record stays until a poll reaches it.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class _Parent(NamedTuple):
     token: int  # the lease token with which the parent tried to submit its children
     children: int  # the number of those children
     size: int  # the total bytes of their payloads
-    kept_until: int = 0  # the cluster time at which the reservation ends; 0 until it is resumed
+    kept_until: int = 0  # the cluster time at which the reservation ends; 0 while the parent waits
     last: int = 0  # the number of the parent's latest step when it was resumed
 
 
@@ -71,7 +71,8 @@ def wait_for_room(state: State, task: Task, bound: Bound, children: list[NewTask
 def poll_waiting_lists(state: State, limit: int) -> int:
     """Polls the waiting lists that are due.
 
-    Returns the number of lists and parents examined, which is at most `limit + 1`.
+    Each list and each parent examined counts as one unit of work. Returns the units used, which can
+    exceed `limit` by one.
     """
     polls = state.memory(Workflows).polls
     count = 0
@@ -128,6 +129,7 @@ def _offer_capacity(state: State, task_id: bytes, parent: _Parent) -> _Parent | 
     head = memory.read_head(task_id)
     if task is None or head is None:
         return None
+    # Another token means that the parent has run since. `wanted_told` is 0 once a wait is over.
     is_still_waiting = task.steps & SUSPENDED and task.token == parent.token and head.wanted_told
     if is_still_waiting:
         wake(state, memory.head_of(state, task))

@@ -9,6 +9,8 @@ the workflow until something happens.
 - A *shielded* child is not cancelled together with its parent.
 - An *open* step has no result yet.
 - A *dropped* step was invalidated when its task died, so a redrive executes it again.
+- A *note* is a result in which the worker keeps its own bookkeeping.
+- A *backlog* consists of a workflow's signals that earlier tasks still store (`backlog.py`).
 - `state.runs(level)` and `state.lacks(level)` test the cluster's feature level. A new rule applies
   only after all nodes support it.
 """
@@ -100,7 +102,7 @@ _DIGESTS: Final[str] = StepKind.DIGESTS.value
 # The maximum number of workflow names that are stored. Tasks with further names are not recognized
 # as workflows in advance, so the cluster's workflow limits do not hold them back.
 NAME_COUNT_MAX: Final = 10_000
-# How far a workflow may exceed its step limits to handle the error of having reached them.
+# A workflow gets an error at its step limits. It may exceed them this far to handle that error.
 _RESERVE_PERCENT: Final = 10
 # How far a workflow may exceed its step limits while it runs its compensation.
 _ROLLBACK_RESERVE_PERCENT: Final = 125
@@ -121,6 +123,7 @@ class _NewSteps:
         results = raw_command.results
         # Maps the names of results and children to the checksums of their arguments.
         self.digests: dict[str, int] = {}
+        # The worker sends all checksums together, as an extra result at the end of the list.
         if results and _has_kind(results[-1], _DIGESTS) and state.runs(levels.REPEATED_NAMES):
             packed = StepResult(*results[-1]).value or b""
             results = results[:-1]
@@ -183,7 +186,8 @@ def put_steps(state: State, command: PutSteps) -> StepsStored | Refusal:
             refusal = why_exceeded(state, bound)
     if refusal is not None:
         return refusal
-    # An announcement only reports that tasks of this name are workflows. It is not stored.
+    # A result of the kind `_WORKFLOW` only announces that tasks of this name are workflows. It is
+    # not stored as a step.
     has_single_result = count_in(command) == 1 and len(new_steps.results) == 1
     is_announcement = has_single_result and new_steps.results[0].kind == _WORKFLOW
     if is_announcement and state.runs(levels.WORKFLOW_ANNOUNCED):
@@ -214,7 +218,10 @@ def put_steps(state: State, command: PutSteps) -> StepsStored | Refusal:
 
 
 def _is_progress(state: State, result: StepResult) -> bool:
-    """Returns whether a new result counts as progress, which resets the task's retry count."""
+    """Returns whether a new result counts as progress, which resets the task's retry count.
+
+    Notes and entries of the compensation log (`UNDO_STATES`) count only at older feature levels.
+    """
     if result.kind == StepKind.NOTE:
         return state.lacks(levels.NOTES_ARE_NO_PROGRESS)
     return result.kind not in UNDO_STATES or state.lacks(levels.DECLARED_UNDOS)
@@ -222,6 +229,13 @@ def _is_progress(state: State, result: StepResult) -> bool:
 
 def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
     """Stores new steps, ends the run, and suspends the task unless its wait is already over.
+
+    The wait is over when `command.ended` children have ended, or when `command.told` other events
+    have arrived. Three special kinds of results describe the wait, and are not stored as steps:
+
+    - BACKOFF: a failed step waits for its retry.
+    - PASSED: the position up to which the workflow's code has processed results.
+    - AWAITED: the events that can end the wait, for deadlock detection.
 
     The possible refusals are those of `put_steps`. From feature level 4 on, a task whose children
     do not fit waits for capacity instead of receiving QUEUE_FULL.
@@ -253,7 +267,7 @@ def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
     head.wanted_ended = command.ended
     head.wanted_told = command.told
     head.waited_wall = 0
-    # Record the position below which the workflow's code has processed all results.
+    # `head.passed` is an exclusive bound, so it can be at most one above the last position.
     for progress in passed:
         number = int.from_bytes((progress.value or b"")[:POSITION_SIZE], "big")
         head.passed = max(head.passed, min(number, head.last + 1))
@@ -267,7 +281,7 @@ def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
         task.attempt += 1  # A run that ends the task counts as an attempt.
         record_attempt(state, task, "cancelled", "")
         cancel_now(state, task, "cancelled")
-        # Spare shielded children, and those that were created as compensation.
+        # `cancel_now` would cancel all children. Spare shielded children and compensation.
         head.sweep = min(head.sweep, SPARING)
     elif is_reached(head):
         head.wanted_told = 0
@@ -370,10 +384,12 @@ def _reserve_percent(state: State, task: Task, new_steps: _NewSteps) -> int:
     A rollback may use enough to run all compensation, even if the workflow's own code has used up
     the smaller reserve.
     """
-    # The rollback may already be in progress, or may begin with one of the new results.
+    # The rollback may already be in progress, or may begin with one of the new results. An undo
+    # state is simply the kind of a step, so both cases can be tested together.
     kinds = [undo_log.undo_state(state, task), *[result.kind for result in new_steps.results]]
     if not RUNNING_STATES.isdisjoint(kinds):
         return _ROLLBACK_RESERVE_PERCENT
+    # A worker requests the smaller reserve with a note, either earlier or in this command.
     is_stored = state.view.get(name_key(task.id, steps.RESERVE_NOTE)) is not None
     return _RESERVE_PERCENT if is_stored or steps.RESERVE_NOTE in new_steps.numbers else 0
 
@@ -417,6 +433,7 @@ def _why_value_too_large(state: State, new_steps: _NewSteps) -> Refusal | None:
         if size <= steps.VALUE_SIZE_MAX:
             continue
         size_max = value_size_max(state)
+        # These kinds wrap a full-size result or payload in further fields, so they get extra space.
         is_wrapped = result.kind == StepKind.NOTE or result.kind in UNDO_STATES
         if is_wrapped and state.runs(levels.ONE_SIZE_LIMIT):
             size_max += steps.WRAPPING_SIZE_MAX
@@ -463,9 +480,10 @@ def begin(state: State, task: Task) -> StepsHead:
     if state.runs(levels.REPEATED_NAMES):
         task.steps |= REPEATS_NAMES
     memory.set_phase(state, head, OPEN)
-    task.ttl_left = NO_TTL
+    task.ttl_left = NO_TTL  # A workflow that has started no longer expires.
     _learn_name(state, task)
     if task.cancel_requested:
+        # A workflow receives its cancellation as a step, so convert the pending request.
         task.cancel_requested = False
         state.tasks.save(task)
         store_cancel(state, task)
@@ -488,8 +506,8 @@ def _learn_name(state: State, task: Task) -> None:
 def count_for_name(state: State, task: Task, head: StepsHead, size: int) -> None:
     """Sets the bytes that a workflow adds to the total of its queue and name.
 
-    When step storage is full, `Flow.holds` uses these totals to decide which workflows to hold
-    back.
+    When step storage is full, new workflows may not start if the total for their name is too large
+    (`Flow.holds`).
     """
     if size == head.counted or state.lacks(levels.HELD_WORKFLOWS):
         return
@@ -500,7 +518,7 @@ def count_for_name(state: State, task: Task, head: StepsHead, size: int) -> None
         state.view.put(key, pack(total + size - head.counted))
         head.counted = size
         flow = state.memory(Flow)
-        if flow.name_share:
+        if flow.name_share:  # Step storage is full, so decide again whether this name may start.
             follow_name(flow, task.name, task.queue)
 
 
@@ -510,7 +528,8 @@ def begin_for_cancel(state: State, task: Task) -> None:
         state.memory(Workflows).head_of(state, task)
         stop_ttl(state, task)
         if task.state == READY:
-            # The cancellation will resume the task, which updates the counters in the usual way.
+            # Suspend the task, so that the cancellation resumes it like any other workflow. That
+            # keeps the counts of resumed workflows correct.
             leave_waiting(state, task)
             suspend(state, task)
         state.step_counts.begun += 1
@@ -546,12 +565,14 @@ def _store(state: State, task: Task, new_steps: _NewSteps) -> StepsHead:
         note_replaced(state, head, step)
     for timer in new_steps.timers:
         _add_timer(state, head, timer)
-    # Closing signals creates steps. Doing it last avoids name clashes with the steps above.
+    # A CLOSE result asks to refuse further signals, and `close` stores steps of its own for that.
+    # It runs last, so that it can skip any step names that were taken above.
     for result in closes:
         close(state, head, result.value)
     if head.backlog:
         backlog.refill(state, head)
     if new_steps.children and head.cancel and not head.cancel_point:
+        # The workflow's code has not seen its cancellation yet, so cancel the new children too.
         memory.add_sweep(state, head, SPARING)
     state.step_counts.steps += (
         len(new_steps.results) + len(new_steps.children) + len(new_steps.timers)
@@ -579,6 +600,7 @@ def _add_result(state: State, task: Task, head: StepsHead, result: StepResult, d
     memory.add(state, head, step)
     if result.kind in UNDO_STATES and state.runs(levels.DECLARED_UNDOS):
         undo_log.follow_entry(state, task, head, step)
+    # Workers before version 0.5.0 would misread a workflow that has either of these two notes.
     if result.name == steps.REPEATS_NOTE and state.runs(levels.REPEATED_NAMES):
         task.steps |= NEEDS_NEW_WORKER
     if result.name.endswith(steps.UNCAUGHT_SUFFIX) and state.runs(levels.SENDS_WAIT):
@@ -609,7 +631,8 @@ def _add_timer(state: State, head: StepsHead, timer: Timer) -> None:
         now = state.wall
         due = timer.at_wall_ms
     step = StoredStep(timer.name, TIMER, head.last + 1, state.wall, due_clock=clock, due_ms=due)
-    if due <= now and not head.backlog:  # Signals from the backlog must come before a timeout.
+    # With a backlog, the timer fires later, so that signals sent earlier arrive before the timeout.
+    if due <= now and not head.backlog:
         step = step._replace(outcome=OK, ended_wall=state.wall)
         head.told += 1
     state.memory(Workflows).add(state, head, step)
@@ -618,8 +641,11 @@ def _add_timer(state: State, head: StepsHead, timer: Timer) -> None:
 def _mark(state: State, head: StepsHead, name: str, token: int) -> None:
     """Marks a step to be dropped if the task dies in the run with this token.
 
-    At the death, `feature.py` only has to record the token. That drops all marked steps at once,
-    however many there are.
+    The mark is the token itself. If the task dies, `feature.py` adds the token to
+    `head.fatal_runs`, which drops all marked steps with a single write.
+
+    A name that ends in `IF_FAILED_SUFFIX` is marked only if the step has failed, or is a child that
+    may still fail.
     """
     is_conditional = name.endswith(steps.IF_FAILED_SUFFIX) and state.runs(levels.SAFE_REDRIVES)
     if is_conditional:

@@ -6,7 +6,7 @@ record of a workflow's steps.
 
 **Reading.** An index record maps each `name/key` to the signal's position. When a step reads the
 signal, that step's position is appended to the record as a mark. `Workflows.remove` removes the
-mark if the step is deleted. Signals without a mark are shown as unread.
+mark if the reading step is deleted. Signals without a mark are shown as unread.
 
 **Closing.** A workflow closes a signal name to refuse further signals of that name.
 
@@ -15,6 +15,7 @@ hash of each `name/key` is kept in two stages:
 
 1. The task keeps a limited number of the latest hashes.
 2. An older hash is kept for the *repeat window*, the period in which clients may retry a request.
+   This stage reuses `forgotten_ids`, the expiring set of the ids of deleted tasks.
 
 Below feature level 4, the first stage is skipped. From level 5 on, it is skipped for keys that
 taskq generated, unless the signal was sent twice (`messages/signal_keys.py`).
@@ -79,10 +80,13 @@ def mark_read(state: State, head: StepsHead, result: StoredStep) -> None:
     was_unread = len(record) == POSITION_SIZE
     if was_unread:
         head.read_count += 1
-        if result.name == read_name(name, position):  # The workflow reads signals in a loop.
+        # A loop over signals names its steps with `read_name`. Such a loop expects further signals,
+        # which is what `has_mailbox` records.
+        if result.name == read_name(name, position):
             head.has_mailbox = True
     if head.start_count:
-        # A signal that has been read must not start another workflow later.
+        # A signal may carry a task (`start`) to submit if this workflow ends without reading the
+        # signal. That task is no longer needed.
         memory = state.memory(Workflows)
         signal = memory.step_at(head.id, position)
         if signal and signal.start:
@@ -133,8 +137,8 @@ def is_closed(state: State, task_id: bytes, signal: str) -> bool:
 def close(state: State, head: StepsHead, value: bytes | None) -> None:
     """Closes the signal names in `value`, unless the worker may have missed such a signal.
 
-    In both cases, the event counter `head.told` rises. The worker then reloads the steps, and finds
-    either the closing step or the missed signal.
+    Whether or not the names are closed, the event counter `head.told` rises. The worker then
+    reloads the steps, and finds either the closing step or the missed signal.
     """
     head.told += 1
     memory = state.memory(Workflows)
@@ -142,6 +146,7 @@ def close(state: State, head: StepsHead, value: bytes | None) -> None:
     if not _CLOSING.fullmatch(text):
         return
     last_loaded, *names = text.split(SEPARATOR)
+    # Do not close while earlier tasks still store such signals for this workflow (`backlog.py`).
     if head.backlog and backlog.request_names(state, head, names):
         return
     # Give up if there are too many newer steps to check.

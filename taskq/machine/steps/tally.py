@@ -75,7 +75,8 @@ class StepTally:
         self._stored_counts = StepCounts(None)
         self._actual_counts = StepCounts(None)
         self._balances: Counter[str] = Counter()
-        # The key of the latest waiting list (`room.py`). The initial value matches no such key.
+        # The key of the latest list of parents that wait for capacity (`room.py`). Any initial
+        # value will do, provided that no key of the family ROOM begins with it.
         self._list_key = LOOK
 
     def take(self, key: bytes, record: bytes) -> None:
@@ -94,7 +95,7 @@ class StepTally:
             balances[_OPEN_TIMERS] -= hash(key)
         elif family == CHECK:
             balances[_CHECKS] -= hash(key)
-        elif family == LOOK:
+        elif family == LOOK:  # the scheduled poll of a waiting list
             balances[_POLLS] -= hash(ROOM + key[_TIME_END:])
         elif family == ROOM:
             # Each list requires one poll. Skip its members, whose keys begin with the list's key.
@@ -103,20 +104,26 @@ class StepTally:
                 balances[_POLLS] += hash(key)
         elif key == keys.STEP_COUNTS:
             self._stored_counts = StepCounts(record)
-        else:
+        else:  # Each remaining record registers one workflow name.
             self._actual_counts.names += 1
 
     def _take_index_record(self, task_id: bytes, key: bytes, record: bytes) -> None:
-        """Accounts for a record that remembers a dropped signal, or that points to a step."""
+        """Accounts for a record that remembers a dropped signal, or that points to a step.
+
+        A signal that a restart has dropped leaves two records. `dropped_key` contains the signal's
+        hash, and `age_key` maps a sequence number to that hash.
+        """
         balances = self._balances
         if key.startswith(dropped_key(task_id, b"")):
             balances[_DROPPED_KEYS] -= hash(key)
         elif key[:-_NUMBER_SIZE] == age_key(task_id, 0)[:-_NUMBER_SIZE]:
             number = keys.from_u64(key[-_NUMBER_SIZE:])
             balances[_DROPPED_KEYS] += hash(dropped_key(task_id, record))
+            # The head adds the count and the sum of these numbers. Subtract this record's share.
             balances[_DROPPED_KEYS] -= _checksum(task_id, (1, number))
         else:
             balances[_NAMES] -= hash(key + record[:POSITION_SIZE])
+            # The record of a signal that was read has a second position, that of the reading step.
             read_count = 1 if len(record) > POSITION_SIZE else 0
             balances[_READ_MARKS] -= _checksum(task_id, (read_count,))
 
@@ -142,6 +149,7 @@ class StepTally:
             family = CHORE if head.has_chore else ERASURE
             balances[_PENDING_WORK] += hash(family + head.id)
         if head.phase != ERASED:
+            # EARLY is a special case of OPEN that `take_task` cannot see from the task alone.
             phase = OPEN if head.phase == EARLY else head.phase
             has_cancellation = head.cancel > 0
             balances[_HEADS] -= hash((head.id, phase, has_cancellation))
@@ -161,6 +169,7 @@ class StepTally:
         size = size_of(step)
         signal_count = 1 if step.kind == SIGNAL else 0
         start_count = 1 if step.start else 0
+        # This step's share of each counter in `_take_head`, in the same order.
         counters = (1, size, signal_count, signal_count * size, open_children, start_count)
         balances[_STEPS] -= _checksum(task_id, counters)
 

@@ -2,7 +2,8 @@
 
 An *undo* is a task that reverses earlier steps after a failure or a cancellation. Running the undos
 is called a *rollback*. A workflow records its undos in a series of special steps, the *undo log*
-(`taskq/messages/undos.py`).
+(`taskq/messages/undos.py`). The `kind` of each such step is an `UndoState`, and the last step gives
+the workflow's current state.
 
 Workers decide which undos are due, and submit them. The state machine ensures that a worker gets
 the chance to do so. A task with the flag `OWES_UNDOS` cannot end without running again, unless it
@@ -82,7 +83,7 @@ def follow_entry(state: State, task: Task, head: StepsHead, step: StoredStep) ->
     if step.kind == UndoState.ROLLING_BACK:
         memory.add_sweep(state, head, SPARING)  # Cancels children whose work is to be undone.
     elif step.kind == UndoState.ROLLED_BACK:
-        head.marks_children = True
+        head.marks_children = True  # Background work then calls `mark_dead_child` for each step.
         memory.add_chore(state, head)
 
 
@@ -102,7 +103,7 @@ def begin_rollback(state: State, task: Task) -> None:
     head = memory.head_of(state, task)
     name = entry_name(head.undo_entry_count + 1)
     if memory.position_at(name_key(task.id, name)):
-        return
+        return  # Another step already has this name, and names must be unique.
     value = UndoEntry(last_entry(state, task).pending).encode()
     kind = UndoState.ROLLING_BACK.value
     step = StoredStep(name, kind, head.last + 1, state.wall, OK, state.wall, value)
@@ -113,6 +114,7 @@ def begin_rollback(state: State, task: Task) -> None:
 def name_pending_undos(state: State, task: Task) -> None:
     """Lists the pending undos in a dead task's `reason`. The caller must save the task."""
     pending = last_entry(state, task).pending
+    # Leave at least half of the space for the original reason.
     text = not_undone_text(pending)[: REASON_SIZE_MAX // 2]
     if pending and text not in task.reason:
         _append_to_reason(task, f" {text}")
@@ -157,6 +159,8 @@ def status_of(state: State, task: Task) -> WorkflowStatus:
     entry = last_entry(state, task)
     redrive_from = entry.redrive_from
     if task.state == DEAD and not redrive_from:
+        # If a plain redrive would only raise a stored error again, the last run has left a note
+        # among its steps. The note names the step with that error.
         key = name_key(task.id, dead_end_name(task.token))
         note = state.memory(Workflows).find_step(task.id, key)
         if note is not None:

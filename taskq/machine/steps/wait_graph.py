@@ -7,7 +7,8 @@ The search builds a graph of tasks and the things that they wait for. Each node 
   gather, or a workflow that owes it an answer (`taskq/messages/awaited.py`).
 - A *gather*, which waits for a whole group of children, is stuck if any of them is stuck.
 - A *pool* is the set of concurrency slots of a named limit or of a lane (one tenant of a queue). It
-  is stuck if stuck workflows keep all its slots, which the option `until_end` allows.
+  is stuck if all its slots belong to stuck workflows. (With the option `until_end`, a workflow
+  keeps its slot while it is suspended.)
 - A task that waits to start is stuck if it needs a stuck pool. It is also stuck if it is behind a
   stuck task in its lane or for its unique key.
 
@@ -60,7 +61,7 @@ class _Node(NamedTuple):
     name: str = ""  # the name of the gather, lane or limit
     queue: str = ""  # the queue of the lane
     size: int = 0  # the number of slots in the pool
-    skipped: int = 0  # the number of the pool's lines that other nodes already cover
+    skipped: int = 0  # if a pool is split over several nodes, the lines that earlier nodes cover
 
 
 class _Needs(NamedTuple):
@@ -70,14 +71,14 @@ class _Needs(NamedTuple):
     others: list[_Node]
 
 
-# The dependencies of a node that can never be stuck.
+# The dependencies of a node that can never be stuck, because an empty list cannot reach 1.
 _NOTHING: Final = _Needs(1, [])
 
 
 class Cycle(NamedTuple):
     """Tasks that wait for each other."""
 
-    task_ids: list[bytes]  # the first member found, then the holders, then all other members
+    task_ids: list[bytes]  # the first member found, then `holder_ids`, then all other members
     # The workflows that hold a slot or a unique key, or owe an answer, that another member needs.
     holder_ids: list[bytes]
     has_timeout: bool  # whether any member waits with a time limit
@@ -136,7 +137,8 @@ class WaitGraph:
             members = self._cycle_of(reached[0], reached)
             if len(members) == len(reached):
                 return self._describe(members)
-            # Some stuck nodes lie beyond this cycle. Continue from one of them.
+            # Some stuck nodes lie beyond this cycle. Continue from one of them. It cannot reach
+            # `members`, so `reached` shrinks in each round.
             inside = set(members)
             last_outside = next(node for node in reversed(reached) if node not in inside)
             reached = self._stuck_from(last_outside)
@@ -192,6 +194,7 @@ class WaitGraph:
             return _NOTHING
         head = self._memory.read_head(task.id) if task.steps else None
         if head is not None and head.awaited:
+            # `wanted_told` is reset to 0 when a wait is over.
             is_waiting = bool(task.steps & SUSPENDED and head.wanted_told)
             if is_waiting or (head.is_deadlock_victim and self._sees_victims):
                 return self._needs_of_workflow(node, task, head)
@@ -225,7 +228,7 @@ class WaitGraph:
             if event != TIME:
                 sources = self._sources_of(node, head, event)
                 if not sources:
-                    return _NOTHING
+                    return _NOTHING  # This event is not known to be stuck, so the workflow is free.
                 others += sources
         others = list(dict.fromkeys(others))
         return _Needs(len(others), others) if others else _NOTHING
@@ -240,6 +243,7 @@ class WaitGraph:
         if event.kind == AwaitedKind.ANY_CHILD:
             child_ids = list(self._open_children(head.id))
             has_all = len(child_ids) == head.open_children
+            # `ended` counts ended children. If it rose during the wait, the event has happened.
             is_unchanged = head.ended == head.ended_at_wait
             return self._as_children(node, child_ids) if has_all and is_unchanged else []
         self.size += 1
@@ -285,12 +289,14 @@ class WaitGraph:
         """Returns the nodes that block a ready task: the task ahead of it, and its full pools."""
         line = self._state.memory(Flow).lines[task.line] if task.line else None
         if line is None or line.keeps_slots:
-            return []
+            return []  # The task needs no slots, or already owns them.
         obstacles = []
         first = line.lane.first
         if first is not None and line.is_out_of_turn:
+            # An entry of `front` is a task's sort key, followed by its id.
             first_task_id = first.front[0][PLACE_SIZE:]
             obstacles.append(_Node(_TASK, first_task_id))
+        # `kept` counts the slots that are held with `until_end`. A concurrency of 0 is unlimited.
         if 0 < line.concurrency <= line.lane.kept:
             obstacles.append(
                 _Node(_LANE, name=line.name.lane, queue=task.queue, size=line.concurrency)
@@ -303,9 +309,11 @@ class WaitGraph:
     def _needs_of_pool(self, pool: _Node) -> _Needs:
         """Returns the dependencies of a pool, which are the owners of its slots.
 
-        Usually the pool is exactly full, so a single free owner makes it free. In that case, only
-        the owners in one line are read. An extra node represents the remaining lines, and is
-        explored only if necessary.
+        Usually there are exactly as many owners as slots, so one free owner makes the pool free.
+        To save reads, such a pool is split: this node covers one line, and depends on an extra node
+        for the remaining lines. The extra node is explored only if this line's owners are stuck.
+
+        With more owners than slots, the pool is stuck if at least `pool.size` owners are stuck.
         """
         flow = self._state.memory(Flow)
         line_numbers, kept_slots = self._lines_of(pool)
@@ -320,6 +328,7 @@ class WaitGraph:
         if not is_split:
             return _Needs(pool.size, others)
         if end < len(line_numbers):
+            # The search takes nodes from the end, so the extra node is explored last.
             others.insert(0, pool._replace(skipped=end))
         return _Needs(len(others), others)
 

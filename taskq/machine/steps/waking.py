@@ -7,7 +7,10 @@ workflow resumes when either target is reached:
     LEASED --Wait-------------------> SCHEDULED and SUSPENDED --target reached--> READY
     LEASED --Wait to retry a step---> RETRYING ----------------target reached--> READY
 
+The targets are `wanted_ended` and `wanted_told`. Setting `wanted_told` to 0 marks the wait as over.
 A suspended workflow keeps its place in the queue, but a retrying workflow does not.
+
+A signal is stored as a step named `name/key`, where the key identifies duplicates.
 
 A *backlog* consists of signals that belong to a workflow, but are still stored with earlier tasks
 that had the same unique key (`backlog.py`).
@@ -75,8 +78,8 @@ from taskq.messages.steps import (
 )
 from taskq.results import TaskState
 
-# The retry delay suggested when a signal's receiver is dead. The presence of a delay also tells the
-# transactional outbox to keep the signal and retry it.
+# The retry delay suggested when a signal's receiver is dead. Without a suggested delay, the relay
+# in `taskq/outbox` would treat the refusal as permanent.
 DEAD_RETRY_AFTER_MS: Final = 60_000
 # The retry delay suggested while signals move between tasks, which takes only a few log entries.
 HANDING_RETRY_AFTER_MS: Final = 10
@@ -87,7 +90,7 @@ def suspend(state: State, task: Task, pause_ms: int = 0) -> None:
 
     If `pause_ms` is not 0, the task resumes after that time at the latest.
     """
-    if state.watch(task):
+    if state.watch(task):  # whether flow control has to be told about this task
         state.flow.suspended(state, task)
     task.steps |= SUSPENDED
     clock = BY_ELAPSED if pause_ms else NO_DUE
@@ -202,6 +205,7 @@ def signal(
         begin_if_workflow(state, task)
     head = memory.read_head(task.id) if task.steps else None
     if head is not None and knows_signal(state, head, name):
+        # This is a duplicate. Its sender may retry again, so stop the key from expiring early.
         if moved is None or not moved.key_expires:
             keep_key(state, task.id, name)
         return Signalled(task.id, known=True)
@@ -233,13 +237,16 @@ def signal(
             head.phase = EARLY
         save_task(state, task)
     if not head.signal_count and head.reads != SEARCHING and state.runs(levels.UNREAD_SIGNALS):
-        head.reads = KNOWN  # Without older signals, it is known exactly which signals are unread.
+        # Older feature levels did not track reads. This task has no signals from that time.
+        head.reads = KNOWN
     memory.add(state, head, step)
+    # `has_mailbox` means that the workflow is expected to receive further signals.
     head.has_mailbox = head.has_mailbox or bool(start)
     head.told += 1
     state.step_counts.signals += 1
     has_ended = task.state >= COMPLETED and not task.is_dead_with_undos
     if is_from_backlog and has_ended and head.reads == KNOWN:
+        # The task's unread signals were counted when it ended, so add this late arrival.
         state.step_counts.unread_signals += 1
     wake_if_reached(state, head)
     return Signalled(task.id, known=False)
@@ -249,6 +256,7 @@ def _is_from_backlog(state: State, head: StepsHead, moved: StoredStep | None) ->
     """Returns whether a signal is moving out of this workflow's own backlog."""
     if moved is None:
         return False
+    # Signals always leave from the backlog's last task, which deletes them only after the move.
     return state.view.get(name_key(head.backlog[-1], moved.name, SIGNAL)) is not None
 
 
@@ -257,8 +265,9 @@ def _add_to_backlog(
 ) -> Signalled | Refusal:
     """Appends a signal to a workflow's backlog, so that it cannot overtake older signals.
 
-    A signal without `start` must be stored with the receiver itself. It is therefore refused until
-    the whole backlog has moved there.
+    A signal without `start` cannot move between tasks, so it cannot join the backlog. It is refused
+    until the whole backlog has moved to the workflow. During that move, all other new signals are
+    refused too.
     """
     memory = state.memory(Workflows)
     if not step.start or (head.backlog_wanted == backlog.EVERYTHING and not is_moved):
@@ -297,8 +306,8 @@ def send_signal(state: State, command: SendSignal) -> Signalled | Refusal:
 def with_redrive_hint(state: State, refusal: Refusal, sender: bytes, task_id: bytes) -> Refusal:
     """Adds a retry delay to a refusal if the receiver is dead and may be redriven.
 
-    The sender's own child is an exception, because a child cannot be redriven while its parent
-    waits.
+    No delay is added if the receiver is the sender's child. Retrying would be futile, because a
+    child cannot be redriven while its parent waits.
     """
     if refusal.code != ErrorCode.WRONG_STATE or state.lacks(levels.SENDS_WAIT):
         return refusal
@@ -311,7 +320,8 @@ def with_redrive_hint(state: State, refusal: Refusal, sender: bytes, task_id: by
 def admit_receiver(state: State, sender: Task, task_id: bytes) -> None:
     """Lets the receiver of a workflow's signal start even if `steps_max_bytes` is exceeded.
 
-    The sender may be waiting for a response, and could not finish otherwise.
+    While that limit is exceeded, workflows in the phase EARLY may be kept from starting. But the
+    sender may need the receiver's response in order to finish and free its own storage.
     """
     memory = state.memory(Workflows)
     head = memory.read_head(task_id)
@@ -413,6 +423,7 @@ def store_cancel(state: State, task: Task) -> None:
     notify_run(state, head)
     memory.add_sweep(state, head, SPARING)
     task.steps |= CANCEL_STORED
+    # While old steps are being deleted (`drop_from`), the task must not run. It resumes afterwards.
     if task.state in (SCHEDULED, RETRYING) and not head.drop_from:
         end_wait(state, task)
     else:
