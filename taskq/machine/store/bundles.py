@@ -1,7 +1,7 @@
 """Stores completed tasks compactly, by packing many of them into one record, a *bundle*.
 
-A task normally has a record of its own, called its *head*. A separate record costs several times as
-much as a row in a bundle to create, store and delete.
+A task normally has a record of its own, called its *head*. Creating, storing and deleting a head
+costs several times as much as doing the same with a row in a bundle.
 
 Task ids are usually UUIDv7, which begin with a millisecond (the id's *moment*). There is one bundle
 per moment, so an id identifies the only bundle that can contain it. Tasks are bundled when one log
@@ -25,10 +25,12 @@ from taskq.primitives.packing import pack_array, unpack_array
 
 # The maximum size of a bundle. It fits over a thousand small tasks, and is always read whole.
 SIZE_MAX: Final = 32_768
-# Adding tasks rewrites a bundle. That is done only if it has at most this many bytes per new task.
+# Adding tasks rewrites the whole bundle. That pays off only if the existing bundle has at most this
+# many bytes per added task.
 REWRITE_SIZE_MAX: Final = 512
 
-# The indexes of the fields in a task's row. The deltas are relative to the head of its group.
+# The indexes of the fields in a task's row. Similar tasks in a bundle share one head (see
+# `Bundle`), and the deltas are relative to the values in that head.
 _TOKEN_DELTA: Final = 0
 _SUBMITTED_DELTA: Final = 1
 _PAYLOAD_SIZE: Final = 2
@@ -44,7 +46,7 @@ class Bundles:
 
     def __init__(self, view: View, young: YoungTasks) -> None:
         self._view = view
-        self._young = young
+        self._young = young  # writes and deletes the heads of tasks
         self.completed: dict[bytes, Task] = {}  # newly completed tasks that `save` must write
         self._changed: dict[bytes, Bundle] = {}  # the bundles that `save` must write, by moment
         # A cache of the last bundle used. Consecutive ids usually have the same moment.
@@ -85,7 +87,8 @@ class Bundles:
     def first(self, task_id: bytes) -> Task | None:
         """Returns the task if it is the oldest in its bundle, and otherwise None.
 
-        This is a fast path for retention. The next call may overwrite the returned object.
+        This is a fast path for retention, which deletes the oldest tasks first. The next call may
+        overwrite the returned object.
         """
         return self._bundle_of(task_id).first(task_id)
 
@@ -185,7 +188,10 @@ class Bundle:
         return self._group(number).task(task_id, row)
 
     def _row_at(self, offset: int) -> tuple[int, int]:
-        """Converts an offset in `_ids` to (group number, row). Rows are negative; see `_Group`."""
+        """Converts an offset in `_ids` to (group number, row).
+
+        Rows are counted from the end of their group, so the last row is -1.
+        """
         position = (offset - self._start) // ID_SIZE
         number = 0
         while position >= self._counts[number]:
@@ -281,7 +287,7 @@ class _Group:
         """Removes one row and all obsolete rows. `count` is the number of rows in use."""
         rows = self._rows[-count * _ROW_LENGTH :]
         self._rows = rows
-        offset = (count + row) * _ROW_LENGTH
+        offset = (count + row) * _ROW_LENGTH  # `row` is negative
         del rows[offset : offset + _ROW_LENGTH]
         head = Task.decode(b"", self._head)
         head.content = b""  # the shared head may contain the removed task's result
@@ -330,8 +336,8 @@ def _grouped(tasks: list[Task]) -> tuple[list[int], list[bytes]]:
 def _are_alike(a: Task, b: Task) -> bool:
     """Returns whether two tasks can share a head.
 
-    They may differ only in their ids, in the fields of a row, and in `place`, which a completed
-    task no longer needs.
+    They may differ only in their ids, in the fields of a row, and in `place`. That is the sort key
+    in the queue, which a completed task no longer needs.
     """
     return (
         a.started_ms == b.started_ms

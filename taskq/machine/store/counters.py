@@ -100,6 +100,7 @@ class Counters:
         self.delayed = 0
         self.delayed_size = 0
         if record is None:
+            # The extra bucket is for durations above the highest bound.
             self.durations = [0] * (len(DURATION_BUCKETS_MS) + 1)
             self.duration_sum_ms = 0
             self.waiting_size = 0
@@ -161,8 +162,9 @@ class Counters:
 class StateCounts:
     """The number of tasks in each state, for one queue or for the whole cluster.
 
-    The counts are attributes because compiled code would allocate an object for each list item.
-    `new` is negative, because each submitted task decrements it.
+    The counts are attributes, because updating a list makes compiled code allocate an object.
+    `new` is only a placeholder. Tasks leave the state NEW without having been added to it, so that
+    count is negative and is never reported.
     """
 
     __slots__ = (
@@ -246,6 +248,7 @@ def name_size(view: View, queue: str, name: str) -> int:
     From feature level 4 on, a workflow's size is updated whenever it stores a step or waits.
     """
     record = view.get(workflow_key(queue, name))
+    # The record holds one number, or none if no size has been stored yet.
     return 0 if record is None else sum(unpack(record))
 
 
@@ -271,7 +274,7 @@ class StepCounts:
     )
 
     def __init__(self, record: bytes | None) -> None:
-        # The record has three lists: current counts, cumulative counts and `lows`.
+        # The record has three lists: current counts, cumulative counts and deadline bounds.
         fields: list[list[int]] = [[0] * 7, [0] * 3, [0] * 4] if record is None else unpack(record)
         present, totals, lows = fields
         self.begun: int = present[0]  # waiting workflows that have already stored a step or waited
@@ -282,7 +285,7 @@ class StepCounts:
         self.open_size: int = present[4]
         self.finished_size: int = present[5]
         self.dead_size: int = present[6]
-        # The part of `open_size` taken by the signals of workflows whose start may be held back.
+        # The part of `open_size` taken by signals that were sent to workflows before their start.
         # It is stored only if it is not 0.
         self.early_size: int = present[7] if len(present) > 7 else 0
 
@@ -292,7 +295,7 @@ class StepCounts:
         self.signals: int = totals[2]
         self.unread_signals: int = totals[3] if len(totals) > 3 else 0
 
-        self.lows: list[int] = lows  # `DueIndex.low` for each deadline index of `steps/`
+        self.lows: list[int] = lows  # a lower bound on the deadlines in each index of `steps/`
         self.is_used = record is not None  # whether the cluster has ever used workflows
         self.is_changed = False  # whether the current log entry involves workflows
 
@@ -310,7 +313,10 @@ class StepCounts:
         return self.open_size + self.begun_size
 
     def add_size(self, phase: int, size: int) -> None:
-        """Adds `size` to the total of a phase (see `phase_of`). Deleted tasks have no total."""
+        """Adds `size` to the total for unfinished, finished or dead tasks, as `phase` selects.
+
+        The steps of deleted tasks have a further phase, which is not counted.
+        """
         if phase == EARLY:
             self.early_size += size
         if phase in (OPEN, EARLY):
@@ -348,7 +354,7 @@ class OutputCounts:
         self.pieces: int = fields[1]  # the cumulative number of writes to output
         self.lines: int = fields[2]  # the cumulative number of log lines
         self.losses: int = fields[3]  # the cumulative number of gaps where output was not stored
-        self.low: int = fields[4]  # `DueIndex.low` for the deadline index of `output/`
+        self.low: int = fields[4]  # a lower bound on the deadlines in the index of `output/`
         self.is_changed = False
 
     def save(self, view: View) -> None:

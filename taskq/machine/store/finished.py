@@ -7,8 +7,8 @@ The tasks that end in one log entry share a record:
 Ended tasks are numbered from 1, and the key has the number of the record's first task. The time and
 the number together are the record's *place*.
 
-All times are on the clock of `State.age_time`. A parameter `now` is the time of the current log
-entry.
+All times are in milliseconds, on the clock by which retention measures age (`State.age_time`). A
+parameter `now` is the time of the current log entry.
 """
 
 from __future__ import annotations
@@ -76,6 +76,7 @@ class Finished:
 
     def remove(self, task_id: bytes, ended: int, now: int) -> bool:
         """Removes one task, given its end time. Returns whether the task was found."""
+        # The search below reads stored records, so first write the changes of `add` and `take`.
         if self._ended or self._taken_size:
             self.save(now)
         moment = keys.u64(ended)
@@ -83,6 +84,7 @@ class Finished:
             if place.startswith(moment) and self._remove_from_record(place, ids, task_id):
                 return True
         for key, ids in pairs_of(self._view, keys.FINISHED + moment, None, _MOMENT_COUNT):
+            # `key[1:]` is the record's place. Edited records were already searched above.
             if key[1:] not in self._edited and self._remove_from_record(key[1:], ids, task_id):
                 return True
         return False

@@ -4,6 +4,9 @@
     Z <millisecond>    the ids of tasks that were stored together in a bundle (`bundles.py`)
     y <time> <id>      an expiry record, which says when to drop the id
 
+A *note* is data that the caller attaches to an id. An id begins with the millisecond of its
+creation, its *moment*, which selects the `Z` record.
+
 A busy cluster deletes a task for each new task. To save writes, the value of an expiry record may
 list more ids that expire at the same time. This applies from feature level 2 on.
 """
@@ -19,7 +22,8 @@ from taskq.machine.records.due import NEVER, DueIndex
 from taskq.machine.records.id_records import MOMENT_SIZE, by_moment, position_of, split_ids
 from taskq.machine.records.view import View
 
-# The maximum number of ids in one expiry record. A few thousand records may be in memory.
+# The maximum number of ids in one expiry record. It is small because a few thousand such records
+# may be cached in memory.
 TOGETHER_COUNT: Final = 32
 
 
@@ -45,7 +49,7 @@ class ForgottenIds:
     def has(self, task_id: bytes) -> bool:
         """Returns whether the id is remembered."""
         if self.due.next() == NEVER:
-            return False
+            return False  # without expiry records, the set is empty
         if not self._moment or not task_id.startswith(self._moment):
             moment = task_id[:MOMENT_SIZE]
             self._ids = self._view.get(keys.FORGOTTEN_TOGETHER + moment) or b""
@@ -89,6 +93,7 @@ class ForgottenIds:
             overflow = id_records.append(
                 self._view, keys.FORGOTTEN_TOGETHER + moment, b"".join(group)
             )
+            # Ids that do not fit into the shared record get records of their own.
             for task_id in split_ids(overflow):
                 self._view.create(keys.FORGOTTEN + task_id, b"")
         self._bundled = []
@@ -102,8 +107,8 @@ class ForgottenIds:
     def forget_due(self, now: int, limit: int, is_kept: Callable[[bytes], object]) -> None:
         """Drops about `limit` expired ids. An expiry record is always processed whole.
 
-        `is_kept` is called for each id that could have a note. To keep the id, it adds a new
-        deadline to `due` and returns true.
+        `is_kept` is called for each id that has an expiry record to itself, as all ids from `add`
+        do. To keep the id, the callback adds a new deadline to `due` and returns true.
         """
         ids: list[bytes] = []
         while len(ids) < limit:
@@ -113,7 +118,7 @@ class ForgottenIds:
             first_id = expired[0].rest
             other_ids = expired[0].value
             if not other_ids and is_kept(first_id):
-                limit -= 1
+                limit -= 1  # a kept id also counts as work
             else:
                 ids += split_ids(first_id + other_ids)
         self._moment = b""
@@ -121,6 +126,7 @@ class ForgottenIds:
             self._remove_own(ids)
             return
         for moment, group in by_moment(ids).items():
+            # `take` removes the ids from the `Z` record, and returns those that were not in it.
             self._remove_own(id_records.take(self._view, keys.FORGOTTEN_TOGETHER + moment, group))
 
     def _remove_own(self, ids: Sequence[bytes]) -> None:

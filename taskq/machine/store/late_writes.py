@@ -4,8 +4,8 @@ A node may defer such a write until its key-value store (the *view*) is scanned 
 By then, most of the records are obsolete and need not be written at all. The resulting state on
 disk is the same.
 
-Nodes compare a digest of their writes to detect divergence. They flush at different times, so
-deferred writes must stay out of the digest. The details depend on the cluster's feature level:
+Nodes compare a digest of their writes to detect divergence. Each node flushes at different times,
+so deferred writes must stay out of the digest. The details depend on the cluster's feature level:
 
 - Level 1: no write is deferred, and the digest includes the records.
 - Level 2: writes may be deferred, and the digest excludes the records.

@@ -27,7 +27,7 @@ from taskq.machine.store.task import LEASED, RUNNING, Task
 
 # The number of claim records that one scan reads. A record with a thousand leases has 20 KiB.
 _SCAN_COUNT = 500
-# Deferred records are written once there are more than this many. That takes a few milliseconds.
+# The maximum number of deferred claim records. Writing this many takes a few milliseconds.
 HELD_BACK_COUNT_MAX = 2_048
 
 
@@ -64,7 +64,7 @@ class Worker:
         self.cpu_permille = 0
         self.memory_size = 0
         self.registered_wall = wall
-        self.leaving = False  # it has deregistered, and `Advance` is releasing its remaining tasks
+        self.leaving = False  # it has deregistered, and its remaining tasks are being released
         self.stopping = False  # an operator has asked it to finish
         self.is_script = False  # it claims through REST, and sends no heartbeats
         self.claims: dict[int, Claim] = {}  # the claims that it may resend, by number
@@ -161,7 +161,7 @@ class Claim:
         """Returns the lease with the earliest deadline. The lowest token wins a tie."""
         first: Lease | None = None
         for lease in self.leases.values():
-            # In both cases, no other lease can have an earlier deadline.
+            # In a plain claim, all deadlines are equal. Otherwise none can be below `_earliest`.
             if self.plain or lease.deadline == self._earliest:
                 return lease
             if first is None or lease.deadline < first.deadline:
@@ -178,8 +178,8 @@ class Claim:
     def encode(self) -> bytes:
         """Returns the claim's stored record.
 
-        By default, a lease has the first lease's duration, no extension, no timeout and no
-        cancellation request. The record stores `Lease.terms` only for the exceptions.
+        Most leases have the same duration as the first lease, were never extended, and have neither
+        a timeout nor a cancellation request. These fields are stored only for the exceptions.
         """
         leases = self.leases
         lease_ms = next(iter(leases.values())).lease_ms if leases else 0
@@ -297,7 +297,7 @@ class Leases:
 
     def _hold(self, claim: Claim) -> None:
         """Adds a claim to the in-memory indexes and to its worker."""
-        if self._order.is_kept:
+        if self._order.is_kept:  # the sorted ids are maintained only while listings use them
             for lease in claim.leases.values():
                 self._order.add(lease.task_id)
         if claim.leases:
@@ -318,6 +318,7 @@ class Leases:
         self._touch(claim)
         deadline = claim.deadline
         self._deadlines.push(claim.first_token, deadline)
+        # The record may never be written, so add the deadline to the checksum that nodes compare.
         self._writes.compare(keys.u64(deadline))
 
     def remove(self, lease: Lease) -> None:
@@ -363,6 +364,7 @@ class Leases:
 
     def _touch(self, claim: Claim) -> None:
         """Marks a claim for `write_out`, unless the claim ended before it was ever stored."""
+        # At feature level 1 (`are_compared`), nodes compare all writes, so this shortcut is off.
         if not claim.stored and claim.is_over and not self._writes.are_compared:
             self._changed.pop(claim, None)
         elif not claim.is_changed:
@@ -408,6 +410,7 @@ class Leases:
             head = self._writes.view.get(keys.TASK + lease.task_id)
             assert head is not None, "a lease without a task"
             task = Task.decode(lease.task_id, head)
+            # A claim does not rewrite the task's record, so apply the claim's changes again.
             task.state = LEASED
             _begin_run(task, lease)
         return task

@@ -31,7 +31,8 @@ from taskq.primitives.hints import mypyc_attr
 from taskq.primitives.packing import pack_array, unpack_array
 from taskq.results import TaskState
 
-# The values of `TaskState` as plain integers. States from COMPLETED on are final.
+# The values of `TaskState` as plain integers. States from COMPLETED on are final. A DEAD task has
+# failed permanently, but is kept so that an operator can run it again (a "redrive").
 SCHEDULED: Final = 1
 READY: Final = 2
 LEASED: Final = 3
@@ -68,14 +69,14 @@ CANCEL_STORED: Final = 8  # a cancellation request is stored with its steps
 ENDED_WITH_SIGNALS: Final = 16  # it may have ended with unread signals
 OWES_UNDOS: Final = 32  # it has declared undos that have neither run nor been dropped
 NEEDS_NEW_WORKER: Final = 64  # workers before version 0.5.0 would misread its steps
-REPEATS_NAMES: Final = 128  # it has begun at feature level 5 or later
+REPEATS_NAMES: Final = 128  # it may use a step name more than once (from feature level 5 on)
 ROLLS_BACK: Final = 256  # its function has ended without success, and its undos run or have run
 
 # A task's "phase" selects the size limit that its steps and output count against.
 OPEN: Final = 0  # the task has not ended
 FINISHED: Final = 1  # the task is completed, cancelled or expired
-DEAD_LETTER: Final = 2
-# Like OPEN, for the signals of a workflow whose start may still be held back (feature level 4).
+DEAD_LETTER: Final = 2  # the task is dead
+# Like OPEN, for a workflow that has received signals but has not started (from feature level 4 on).
 EARLY: Final = 4
 
 # The values of `Task.due_clock`.
@@ -157,7 +158,8 @@ class Task:
     headers: dict[str, str]
     payload_size: int
     result_size: int  # -1 if the task has no result
-    content: bytes  # the payload, or the result once the task has ended; empty if that is large
+    # The payload, or the result once the task has ended. Empty if the data has a record of its own.
+    content: bytes
     keep_result: bool
     submitted_wall: int
 
@@ -195,14 +197,15 @@ class Task:
     # Accounting.
     head_size: int  # the task's size without its payload, result and attempts
     history_size: int  # the size of the stored attempts
-    unknown_releases: int  # how often a worker returned the task because it did not know its name
+    unknown_releases: int  # how often a worker gave the task back for lack of a matching function
 
     # The attributes that are stored in the extension.
     terms: Terms | None  # further options, such as a unique key, a lane or limits
     line: int  # the number of its flow control sub-queue, or 0 if it waits in the queue itself
-    # When it entered its waiting state. 0 means at its submission, or before feature level 3.
+    # When it entered its waiting state. This is 0 if it has had that state since its submission,
+    # or since before feature level 3.
     moved_wall: int
-    renewed_wall: int  # when a debounce last changed it while it was ready, or 0
+    renewed_wall: int  # when a debounced submit last updated the ready task, or 0
     steps: int  # workflow flags such as HAS_STEPS, or 0 if it has no workflow records
     parent: bytes  # the id of the workflow that submitted it, or empty
     has_output: bool  # whether it has records in `output/`
@@ -292,8 +295,8 @@ class Task:
     def give_up_place(self) -> None:
         """Clears `place`, so that the task rejoins its queue behind the tasks of its priority.
 
-        A task in a strictly ordered lane keeps its place, so that retries and redrives preserve the
-        order.
+        The exception is a task whose lane (one tenant's tasks in a queue) runs strictly in order,
+        which `until_end` with `lane_concurrency=1` requests. Even a retry must keep that order.
         """
         terms = self.terms
         if terms is None or not terms.until_end or terms.lane_concurrency != 1:
@@ -340,6 +343,7 @@ class Task:
             self.renewed_wall,
         ]
         # Replace the array header by one that counts the extra field, and append that field.
+        # Both array headers have the same size.
         return _LONG_HEAD + record[len(_LONG_HEAD) :] + pack_array(extension[:length])
 
     @staticmethod

@@ -12,8 +12,8 @@ A short-lived task is therefore filed only once, in its final state. Until a tas
 list it under an old state, its *origin*. The origin NEW means that it is in no set. Queries merge
 the sets with the notes.
 
-From feature level 5 on, filing is spread over several log entries. They proceed in the order of
-queue and id, so that each record is still written about once.
+From feature level 5 on, filing is spread over several log entries. Tasks are filed in the order of
+queue and id. Neighbouring ids share a record of a set, so each record is written about once.
 
 Running tasks are indexed as READY, and only their leases distinguish them.
 
@@ -57,10 +57,10 @@ from taskq.machine.store.timeline import Timeline
 
 # The number of notes in a generation. Two generations are in memory, at 100 bytes per task.
 GENERATION_COUNT = 8_192
-# A log entry files this many tasks, or twice as many as it has noted if that is more.
-# The current generation thus grows by at most half while the previous generation is filed.
+# Each log entry files at least this many tasks, and at least two tasks for each note that it adds.
+# Filing therefore ends before the full current generation has grown by another half.
 FILED_COUNT = 1_024
-# A value greater than every id. As `built_to`, it means that the index is complete.
+# A value greater than every id. When the build has reached it, the index is complete.
 _ALL = b"\xff" * (ID_SIZE + 1)
 # The number of task records that `build` reads in one scan.
 _BUILD_COUNT = 500
@@ -73,7 +73,7 @@ _TIMELINE_COUNT_MAX = 256
 _INDEXED_AS = (NEW, SCHEDULED, READY, READY, RETRYING, COMPLETED, DEAD, CANCELLED, EXPIRED)
 _STATES = tuple(sorted({*_INDEXED_AS} - {NEW}))
 
-# The size of a journal note for a task that is already in the sets: its id and its origin.
+# The journal lists a new task by its id alone. Other notes have this size: the id, then the origin.
 _NOTE_SIZE = ID_SIZE + 1
 
 
@@ -280,6 +280,7 @@ class TaskIndex:
 
     def _load(self, bundles: Bundles, progress: IndexProgress) -> None:
         """Rebuilds both generations from the journal."""
+        # Each record has at least one note, so this limit covers two overfull generations.
         for key, record in self._view.scan(keys.NOTED, None, 4 * GENERATION_COUNT):
             number, _ = keys.from_place(key[1:])
             if number > self._current.number:
@@ -297,6 +298,8 @@ class TaskIndex:
                 if (kind.queue, task_id) <= filed_to:
                     self._forget(task_id)
         elif self._current.is_full:
+            # A full generation with no filing in progress means that the next generation has begun.
+            # That generation has no journal records yet.
             self._previous = self._current
             self._current = Generation(self._current.number + 1)
 
@@ -366,13 +369,13 @@ class TaskIndex:
             return
         origin = self._forget(task.id)
         if origin is None:
-            origin = task.state
+            origin = task.state  # the task has no note, so the sets list it under its current state
         elif origin != NEW and self._changed:
             # Drop the unsaved note, because the same id may be submitted again in this log entry.
             note = task.id + bytes((origin,))
             self._changed = [other for other in self._changed if other != note]
         if origin == NEW:
-            return
+            return  # the task was never filed
         kind = _shared_kind(origin, task.queue, task.name)
         timeline = self.timeline
         self._gone.setdefault(kind, []).append(task.id)
@@ -407,7 +410,7 @@ class TaskIndex:
             self._fresh = []
             self._changed = []
             if current.is_full:
-                self._file_older(max(FILED_COUNT, 2 * count))
+                self._file_older(max(FILED_COUNT, 2 * count))  # see `FILED_COUNT`
 
     def _file_older(self, count: int) -> None:
         """Files `count` tasks of the previous generation, or all of them below feature level 5.
@@ -426,7 +429,7 @@ class TaskIndex:
         self._current = Generation(self._previous.number + 1)
         self._kinds = self._current.kinds
         if older.filed_to is not None:
-            self._save_progress()
+            self._save_progress()  # clears the stored progress of the generation just filed
 
     def _save_progress(self) -> None:
         filed_to = self._previous.filed_to
@@ -459,6 +462,7 @@ class TaskIndex:
             positions = generation.positions
             self._remove(_positions_of(gone, positions, timeline), POSITIONS)
             self._add(_positions_of(added, positions, timeline), POSITIONS)
+            # Only ids that are not timely have an entry in `positions`.
             timely_ids = list(filterfalse(positions.__contains__, kinds))
             timeline.save(timely_ids)
 
@@ -492,6 +496,7 @@ class TaskIndex:
         sets: dict[bytes, Places] = {}
         for kind, ids in sorted(kinds.items()):
             ids.sort()
+            # Group the ids by "place", which identifies the record of a set that stores them.
             places = by_place(ids, layout)
             for name in sets_of(kind):
                 set_places = sets.setdefault(name, {})
@@ -537,6 +542,7 @@ class TaskIndex:
         sets = [
             id_sets.ids_after(self._view, name, timeline.built_to) for name in _sets_for(EVERYTHING)
         ]
+        # Read one extra id to find out whether more tasks follow.
         ids = list(islice(merge(*sets), count + 1))
         added: dict[TaskKind, list[bytes]] = {}
         timely: list[bytes] = []
@@ -559,7 +565,7 @@ class TaskIndex:
                 kind = TaskKind(origin, task.queue, task.name)
                 added.setdefault(kind, []).append(position_of(task_id, task.submitted_wall))
         if done == len(ids):
-            timeline.built_to = None
+            timeline.built_to = None  # marks the timeline as complete
         self._add(added, POSITIONS)
         timeline.save(timely)
 
@@ -596,7 +602,8 @@ class TaskIndex:
         Each filter must name a state, and the timeline must be complete. `before` is an exclusive
         upper bound, or empty.
 
-        An id that is not timely may appear a second time, at its `timely_position`.
+        A task whose id is not timely may appear twice: at its real position, and at the position
+        that results from reading the start of its id as a time (`timely_position`).
         """
         timeline = self.timeline
         assert timeline is not None, "no timeline"
@@ -609,6 +616,7 @@ class TaskIndex:
         noted_timely = list(filterfalse(noted_positions.__contains__, noted))
         noted_untimely = sorted(filter(None, map(noted_positions.get, noted)))
         if before:
+            # `timely_end` converts the bound from a position to an id.
             del noted_timely[bisect_left(noted_timely, timely_end(before)) :]
             del noted_untimely[bisect_left(noted_untimely, before) :]
 

@@ -34,9 +34,9 @@ from taskq.messages.terms import NO_TERMS, Terms
 
 # A payload or result up to this size is stored in the head, so that most tasks have one record.
 CONTENT_SIZE_IN_HEAD: Final[int] = KIB
-# Payloads up to this size are read with `get_many`. Unlike `get`, it triggers no compactions in
-# LevelDB, but it also loads neighbouring records. Reads of larger payloads are too infrequent to
-# trigger many compactions.
+# Payloads up to this size are read with `get_many`, because frequent calls of `get` make LevelDB
+# compact its files. Larger payloads use `get`, because `get_many` would also load their large
+# neighbours. They are read too rarely to cause many compactions.
 _ITERATED_SIZE_MAX: Final[int] = 16 * KIB
 
 # A callback for prefetching. It returns up to the given number of ids that will be loaded next.
@@ -150,6 +150,7 @@ class TaskStore:
         )
 
     def _in_memory(self, task_id: bytes) -> Task | None:
+        # Recent tasks are in `held` until their heads are written, and in `written` afterwards.
         task = self._young.held.get(task_id) or self._young.written.get(task_id)
         if task is not None:
             return task
@@ -218,18 +219,21 @@ class TaskStore:
         lease = self.leases.by_task.get(task_id)
         if lease is None:
             return wanted.state == LEASED
-        # After a restart, the lease shows only that the task is running, and so is not ready.
+        # After a node restarts, `lease.task` is not loaded yet. The index lists running tasks as
+        # READY, so a search for ready tasks is the case to rule out.
         if lease.task is None:
             return wanted.state == READY
         return not wanted.fits(TaskKind(LEASED, lease.task.queue, lease.task.name))
 
     def payload_of(self, task: Task) -> bytes:
         """Returns a task's payload. The task must be unfinished, dead, or have `keeps_payload`."""
+        # A small payload has its own record only if an option in `terms` keeps it after the end.
         if task.payload_size > CONTENT_SIZE_IN_HEAD or (task.terms and has_payload_record(task)):
             key = keys.PAYLOAD + task.id
             if task.payload_size <= _ITERATED_SIZE_MAX:
                 return _content_of(self._view.get_many([key])[0])
             return _content_of(self._view.get(key))
+        # If the payload is empty, `content` may hold the result instead.
         return task.content if task.payload_size else b""
 
     def result_of(self, task: Task) -> bytes:
@@ -243,6 +247,7 @@ class TaskStore:
         is_large = task.payload_size > CONTENT_SIZE_IN_HEAD
         if not is_large:
             task.content = payload
+            # The head may never be written, so add the payload to the checksum that nodes compare.
             self._late.compare(payload)
         self._young.create_head(task)
         if is_large:
@@ -284,7 +289,7 @@ class TaskStore:
         task.payload_size = len(payload)
 
     def replace_terms(self, task: Task, terms: Terms) -> None:
-        """Replaces a waiting task's `terms`, and reindexes its tags. The caller must save it."""
+        """Sets a waiting task's options and reindexes its tags. The caller must save the task."""
         has_other_tags = terms.tags != (task.terms or NO_TERMS).tags
         if has_other_tags:
             tag_index.remove_tags(self._view, task)
@@ -360,8 +365,9 @@ class TaskStore:
             tag_index.remove_tags(view, task)
         if task.result_size > CONTENT_SIZE_IN_HEAD:
             view.delete(keys.RESULT + task_id)
+        # Only unsuccessful attempts have records, and the last `ATTEMPT_HISTORY_MAX` are kept. They
+        # end at `task.attempt` or at the attempt before it, so the range covers both cases.
         if task.attempt > 1 or task.state != COMPLETED:
-            # A successful attempt has no record, so the history may start one attempt earlier.
             for number in range(max(1, task.attempt - ATTEMPT_HISTORY_MAX), task.attempt + 1):
                 view.delete(keys.attempt_key(task_id, number))
         if known_until:

@@ -3,9 +3,9 @@
 The sets in `task_index.py` are sorted by id. Most ids are *timely*, which means that they begin
 with their submission time and so already sort by time.
 
-Each set has a companion set for its other tasks. The companion stores their *positions*, which are
-ids prefixed with the submission time (`position.py`). Tasks with similar times share a record
-there, so updates cause no random reads.
+Each set has a companion set for the tasks whose ids are not timely. The companion stores their
+*positions*, which are ids prefixed with the submission time (`position.py`). Tasks with similar
+times share a record there, so updates cause no random reads.
 
 Tasks from before level 3 are added gradually, in the order of their ids.
 """
@@ -34,7 +34,7 @@ class Timeline:
         fields: list[Any] = [b"", b"", b""] if record is None else unpack(record)
         # The build has processed the tasks up to this id. None means that it is complete.
         self.built_to: bytes | None = fields[0]
-        # The range of all timely ids in the sets. Scans use it to skip random or sequential ids.
+        # The range of all timely ids in the sets. Scans stay within it, and so skip most other ids.
         self._least: bytes = fields[1]
         self._greatest: bytes = fields[2]
 

@@ -4,7 +4,8 @@ A ready task has two records. Its *head* holds its attributes, and its *place* i
 queue. Most tasks end before the next flush to disk, so these records are written only when the
 store needs them (see `late_writes.py`).
 
-A task stays young during its first run. It stops being young when its head changes.
+A task stops being young when its head is saved again. Claiming a task does not save the head, so a
+task stays young during its first run.
 """
 
 from __future__ import annotations
@@ -35,13 +36,17 @@ class YoungTasks:
         self._left_out = 0  # the number of consecutive tasks that were not cached
 
     def create_head(self, task: Task) -> None:
-        """Writes or defers the head of a new task. A ready task must have just got its place."""
+        """Writes or defers the head of a new task.
+
+        For a ready task, call `create_place` immediately before, because it sets `_is_backlog`.
+        """
         if task.state == READY and task.head_size <= HEAD_SIZE_MAX:
             if self._is_backlog or len(self.held) + len(self.written) >= COUNT_MAX:
                 self._leave_out()
             else:
                 self._left_out = 0
-                # A claim changes the TTL fields, and `_first_head` could not restore them.
+                # A deferred head must be written as it was before any claim. A claim overwrites the
+                # TTL fields irreversibly, so the head of a task with a TTL is written now.
                 if self._writes.may_wait and task.ttl_left == NO_TTL:
                     self.held[task.id] = task
                     return
@@ -51,7 +56,8 @@ class YoungTasks:
     def _leave_out(self) -> None:
         """Counts a task that was not cached, and empties the cache after `COUNT_MAX` in a row.
 
-        By then, the cached tasks are stuck in a backlog, and newer tasks may be claimed sooner.
+        Tasks that are still cached by then are evidently not being claimed. Evicting them makes
+        space for new tasks in other queues.
         """
         self._left_out += 1
         if self._left_out % COUNT_MAX == 0:
@@ -82,7 +88,7 @@ class YoungTasks:
         head.expiries = task.expiries
         head.unknown_releases = task.unknown_releases
         head.has_output = task.has_output
-        if task.ttl_left == NO_TTL:
+        if task.ttl_left == NO_TTL:  # a workflow loses its TTL when it stores its first step
             head.ttl_left = NO_TTL
             head.ttl_deadline = 0
         self._writes.put(keys.TASK + task.id, head.encode())
@@ -142,6 +148,6 @@ def _first_head(task: Task) -> bytes:
     task.cancel_requested = False
     record = task.encode()
     task.state = LEASED
-    task.attempt = 1
+    task.attempt = 1  # a young task can only be in its first run
     task.token, task.worker, task.started_wall, task.started_ms, task.cancel_requested = run
     return record
