@@ -26,6 +26,7 @@ SILENT_MS = 6_000
 # A member that lacks more log entries than this cannot catch up quickly.
 LAG_COUNT_MAX = 1_000
 # A member with one of these conditions may still vote, but does not count as healthy.
+# TWICE only means that a second process with the member's id is being rejected.
 _UNRELIABLE = frozenset(Condition) - {Condition.TWICE}
 # The conditions that a setting or a command can fix without losing data.
 MENDABLE = frozenset(
@@ -47,8 +48,8 @@ _SENTENCE_CONDITIONS = MENDABLE - {Condition.ONE_WAY, Condition.DISK_FAILED}
 # Nodes of version 0.1.0 send no condition, so their `state` text is checked for these prefixes.
 _UNRELIABLE_PREFIXES = ("is being given the state", "its state is not that of")
 
-# The advice for when too few members can vote to elect a leader. A member that has lost its log has
-# no vote (rule A8 in `cluster/DESIGN.md`). Recovery can lose data, so it is the last resort.
+# The advice that follows the list of missing members when no leader can be elected. Recovery can
+# lose data, so it is the last resort.
 REMEDY = "Restart them. Only if their disks are permanently lost, use `taskq cluster recover`."
 
 
@@ -68,7 +69,8 @@ def relied_on(member: MemberView) -> bool:
         return False
     silent = member.heard_ms_ago is not None and member.heard_ms_ago > SILENT_MS
     has_large_lag = member.lag is not None and member.lag > LAG_COUNT_MAX
-    # The lag counts only once the member has confirmed a log entry.
+    # `match_index` is the last log entry that the member has confirmed. Until there is such an
+    # entry, the lag is not meaningful.
     behind = has_large_lag and bool(member.match_index)
     return not silent and not behind and not member.state.startswith(_UNRELIABLE_PREFIXES)
 
@@ -115,7 +117,9 @@ def missing(members: Sequence[MemberView]) -> str:
         if role in COUNTED:
             continue
         if member.condition in _SENTENCE_CONDITIONS:
+            # Printed as "n1 and n2: <sentence>".
             ids_by_text.setdefault(f": {member.state}", []).append(member.node_id)
         else:
+            # Printed as "n1 cannot be reached". The text contains the id, so no ids precede it.
             ids_by_text[f"{member.node_id} {member.state or _DEFAULT_REASONS[role]}"] = []
     return "; ".join(" and ".join(node_ids) + text for text, node_ids in ids_by_text.items())

@@ -63,7 +63,7 @@ class UnreachableNode(NamedTuple):
 
     # What the operator should check.
     hint: str
-    # The node's own port, if it has reported an address other than the one that the leader tried.
+    # The port that the new node says it listens on. None unless the leader tried another address.
     reported_port: str | None
 
 
