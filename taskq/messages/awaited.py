@@ -23,7 +23,7 @@ class AwaitedKind(StrEnum):
     CHILD = "c"  # the child task with this step name ends
     GATHER = "g"  # all children with the step names `name/N` have ended
     ANY_CHILD = "o"  # any child ends; used if there are too many children to list
-    ANSWER = "a"  # another workflow answers a signal; the name is that of the sender's timer
+    ANSWER = "a"  # another workflow answers a signal; the step is the timer that limits this wait
     TIME = "t"  # a timeout, a sleep or a retry
 
 

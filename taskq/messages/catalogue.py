@@ -34,8 +34,8 @@ from taskq.results import Count, Done, Flag, QueueName
 DEFINITION_SIZE_MAX = 64 * KIB
 # The maximum bytes of the whole catalogue. Its records never expire.
 CATALOGUE_SIZE_MAX = 64 * MIB
-# The maximum bytes that the API keys of one queue pattern may publish in total. The same limit
-# applies to a single command.
+# An API key can be limited to the queues that match a pattern. All keys with the same pattern may
+# together publish this many bytes. The same limit applies to a single command.
 SHARE_SIZE_MAX = 4 * MIB
 
 FunctionName = Annotated[str, Text(TASK_NAME_SIZE_MAX, 1), "name of the function's tasks"]
@@ -81,6 +81,7 @@ class Published(NamedTuple):
     reply=Published,
     since=CATALOGUE,
     scope=By.WORKER,
+    # The most functions affected: a full list may be added, and a full earlier list removed.
     weight=lambda command: 2 * BATCH_COUNT_MAX if command.functions else 1,
 )
 class PublishFunctions(NamedTuple):

@@ -2,9 +2,11 @@
 
 - *Terms* are a task's additional options, such as its lane, limits and unique key (`terms.py`).
 - A *limit* is a named rate or concurrency limit that applies across all workers.
+  While a limit is *closed*, none of its tasks can start.
 - A *lane* holds one tenant's tasks in a queue. Lanes share the workers' time.
 - A *block* prevents the tasks of a name or a lane from starting.
 - A *run* is one execution of a task. It is identified by the *token* of its lease.
+- A *Cause* is the part of a task's status that says why the task is waiting.
 
 `@message` registers a request under its wire code, and `@route` adds a REST endpoint
 (`taskq/registry.py`). The string in an annotation describes the field in the generated references.
@@ -113,7 +115,8 @@ Submit = SubmitTask | NewTask
 def ordered_lane(task: object) -> str:
     """Returns a new task's lane if that lane runs strictly in order, or else an empty string.
 
-    The tasks of such a lane must also reach the cluster in order.
+    A lane is strictly ordered if it has one slot, which each task keeps until it ends. The tasks of
+    such a lane must also reach the cluster in order.
     """
     if not isinstance(task, NewTask):
         return ""
@@ -384,7 +387,8 @@ class BlockPage(NamedTuple):
     reply=Done,
     since=2,
     scope=By.DENY,
-    weight=limits.ENTRY_WEIGHT,  # A lane may have tasks in thousands of queues.
+    # The command's cost. It fills a log entry, because a lane may span thousands of queues.
+    weight=limits.ENTRY_WEIGHT,
 )
 class BlockTasks(NamedTuple):
     """Prevents the tasks that match `name` and `lane` from starting, in all queues.

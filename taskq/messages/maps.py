@@ -42,7 +42,8 @@ from taskq.results import (
 KEY_SIZE_MAX = 600
 # The maximum number of keys in one query. A waiting query uses memory for each of its keys.
 KEY_COUNT_MAX = 100
-# This many bytes of a value count as one unit of work, because a large value may evict many others.
+# The cost (`weight`) of storing a value rises by one for this many bytes, because making space for
+# a large value may evict many small values.
 _SIZE_PER_WEIGHT = 512
 
 MapName = Annotated[str, NAME, "name of the map"]
@@ -56,7 +57,10 @@ Signed = Annotated[int, Int(-U63, U63)]
 
 
 def appended_key(version: int) -> str:
-    """Returns the key of an appended value. Zero padding makes such keys sort by version."""
+    """Returns the key that the cluster generates for a value that is stored without a key.
+
+    Every change has a version number. Zero padding makes the generated keys sort by version.
+    """
     return f"{version:019d}"
 
 

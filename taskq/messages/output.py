@@ -2,7 +2,7 @@
 
 A *run* is one execution of a task. Each time it writes output, it adds one *piece*. A task's pieces
 and its log lines are kept in two ring buffers, each numbered from 1. The cluster does not interpret
-their content.
+their content. A worker buffers pieces and lines, and sends them in batches called *writes*.
 
 `@message` registers a request under its wire code, and `@route` adds a REST endpoint
 (`taskq/registry.py`). The string in an annotation describes the field in the generated references.
@@ -48,13 +48,13 @@ VALUE_COUNT_MAX: Final = 32
 # The placeholder for one or more lost pieces or lines.
 LOST: Final = b""
 
-# A write's weight is its size plus an overhead for each item (`weight_of`). Limiting the weight
-# limits the work of a command. A write is much smaller than the output buffer, so that readers can
-# fetch it before it is overwritten.
+# A write's *weight* is its size plus an overhead for each item (`weight_of`). Limiting the weight
+# limits the work of a command. One write can fill only a quarter of the output buffer, so that
+# readers have time to fetch its pieces before later writes evict them.
 WRITE_WEIGHT_MAX: Final = 256 * limits.KIB
 COMMAND_WEIGHT_MAX: Final = limits.MIB
-# A named value must fit into one frame together with a full command, even if `result_size_max` is
-# higher.
+# The hard limit on a named value, however high `result_size_max` is. One network frame must hold
+# the value together with the rest of its command.
 NAMED_VALUE_SIZE_MAX: Final = limits.CONTENT_SIZE_MAX - COMMAND_WEIGHT_MAX
 # The overhead of each piece and log line.
 PIECE_WEIGHT: Final = 32
@@ -139,7 +139,7 @@ def weight_of(write: Write | ValueWrite) -> int:
 def large_value_size(write: ValueWrite) -> int:
     """Returns the size of a write's largest value if it exceeds `PIECE_SIZE_MAX`, or else 0.
 
-    A write and its command may exceed their weight limits by one such value.
+    This size is exempt from the weight limits, but only for one value per write and per command.
     """
     size = max([len(NewValue(*fields).data) for fields in write.values], default=0)
     return size if size > PIECE_SIZE_MAX else 0
