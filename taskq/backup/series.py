@@ -5,12 +5,12 @@ and the beginning of the cluster's id:
 
     taskq-20261226T021700.123Z-118fbd66351c.backup
 
-Each cluster's backups are counted separately, so clusters can share a store. In particular, the
-backups of a new, empty cluster never displace the backups of a lost cluster.
+When old backups are deleted, a chosen number is kept for each cluster, so clusters can share a
+store. For example, backing up a new, empty cluster never deletes the backups of a lost cluster.
 
-Other names do not identify the cluster. Version 0.2.0, for example, wrote
-`taskq-20261226T021700Z.backup`. For such files, the time and the cluster are read from the *head*,
-which is the file's first record.
+A store may also contain backups whose names lack the cluster's id. Version 0.2.0, for example,
+wrote `taskq-20261226T021700Z.backup`. For such files, the time and the cluster are read from the
+*head*, which is the file's first record.
 """
 
 from __future__ import annotations
@@ -44,8 +44,8 @@ class Backup(NamedTuple):
 
     taken: datetime
     name: str
-    # The beginning of the cluster's id. An archived S3 object cannot be read, so its cluster may be
-    # unknown. This field is then empty, and `taken` is meaningless.
+    # The beginning of the cluster's id. It is empty if the name lacks the id and the file cannot be
+    # read, because S3 has moved it to archive storage. `taken` is then unknown, too.
     cluster: str
     size: int
 
@@ -73,10 +73,11 @@ def backups(store: Store, wanted: Callable[[str], bool] = lambda name: True) -> 
 
 
 def is_complete(store: Store, backup: Backup) -> bool | None:
-    """Returns whether a backup has its end record. A copy by another program may be truncated.
+    """Returns whether a backup ends with the record that marks a complete file.
 
-    Returns None if S3 has archived the file, so that it cannot be read. Callers treat such a backup
-    as complete, because it was complete when taskq wrote it.
+    taskq publishes only complete backups, but a copy made by another program may be truncated.
+    Returns None if S3 has archived the file, so that it cannot be read. Callers treat None as
+    complete.
     """
     try:
         start = backup.size - END_SIZE
@@ -95,27 +96,27 @@ def newest(store: Store, cluster_id: str, on_skipped: Callable[[Backup], None]) 
     `on_skipped` is called for each backup that is skipped as incomplete or unidentifiable. Raises
     StoreError if no complete backup is found, or if several clusters match.
     """
-    by_cluster: dict[str, Backup] = {}
+    newest_by_cluster: dict[str, Backup] = {}
     id_prefix = cluster_id[:CLUSTER_LENGTH]
     for backup in backups(store):
         is_other_cluster = backup.cluster and not backup.cluster.startswith(id_prefix)
-        if backup.cluster in by_cluster or is_other_cluster:
+        if backup.cluster in newest_by_cluster or is_other_cluster:
             continue
         if backup.cluster and is_complete(store, backup) is not False:
-            by_cluster[backup.cluster] = backup
+            newest_by_cluster[backup.cluster] = backup
         else:
             on_skipped(backup)
-    if not by_cluster:
+    if not newest_by_cluster:
         of_cluster = f" of cluster {cluster_id}" if cluster_id else ""
         raise StoreError(f"there is no complete backup{of_cluster} (*{SUFFIX}) in {store.path('')}")
-    if len(by_cluster) > 1:
-        paths = [f"\n  {store.path(backup.name)}" for backup in by_cluster.values()]
+    if len(newest_by_cluster) > 1:
+        paths = [f"\n  {store.path(backup.name)}" for backup in newest_by_cluster.values()]
         raise StoreError(
-            f"There are backups of {len(by_cluster)} clusters in {store.path('')}. Specify a"
+            f"There are backups of {len(newest_by_cluster)} clusters in {store.path('')}. Specify a"
             " backup, or pass --cluster ID (restore.cluster in the Helm chart). The newest of each"
             f" cluster:{''.join(paths[:NAMED_MAX])}"
         )
-    return next(iter(by_cluster.values()))
+    return next(iter(newest_by_cluster.values()))
 
 
 def surplus(store: Store, new: BackupHead, keep: int) -> Iterator[Backup]:
@@ -124,7 +125,7 @@ def surplus(store: Store, new: BackupHead, keep: int) -> Iterator[Backup]:
     Backups taken after `new` are never deleted. Otherwise, two commands that run at the same time
     could delete each other's backups.
     """
-    kept = 1
+    kept = 1  # `new` is the first of the backups to keep.
     for backup in backups(store, is_generated):
         if backup.cluster != new.cluster_id[:CLUSTER_LENGTH] or backup.taken >= _time_taken(new):
             continue

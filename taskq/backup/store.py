@@ -16,8 +16,8 @@ from typing import BinaryIO, Protocol
 
 from taskq.errors import TaskqError
 
-# An unfinished backup that has not grown for this long was left by a command that was killed. A
-# running command cannot pause this long, because the node would have ended the transfer.
+# An unfinished backup that has not grown for this long was left by a killed `taskq backup create`.
+# The command cannot still be running, because the node that sends the data would have timed out.
 ABANDONED_SECS = 2 * 3600
 # The code of a StoreError for a connection that failed.
 BROKEN = "Broken"
@@ -34,7 +34,8 @@ class StoreError(TaskqError):
 
     @property
     def is_fatal(self) -> bool:
-        """Whether the store is missing or cannot be reached, as opposed to one refused request."""
+        """Whether the whole store is missing or unreachable. False if only one request failed."""
+        # The code is empty if no server has sent an error code.
         return self.code in ("", BROKEN, "NoSuchBucket")
 
 
