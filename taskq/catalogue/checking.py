@@ -1,15 +1,15 @@
 """Validates JSON arguments against the JSON Schema that a worker has published for a function.
 
-Schemas must first pass through `taskq.typed.schemas.cleaned`. A general validator is unsuitable for
-three reasons:
+Schemas must first pass through `taskq.typed.schemas.cleaned`. A general JSON Schema library is not
+used, for three reasons:
 
 - The schema is untrusted, so the work must be bounded.
 - Validation must not block the event loop. The methods here are generators (`Steps`), and the
   caller can pause at each `yield`.
 - Formats such as dates must be parsed exactly as a worker parses them.
 
-A doubtful value is accepted, because the worker validates it again. Error messages never quote a
-value, because arguments may be confidential.
+If a value cannot be checked completely, it is accepted, because the worker validates it again.
+Error messages never quote a value, because arguments may be confidential.
 """
 
 from __future__ import annotations
@@ -28,12 +28,13 @@ from taskq.typed.shape import Mismatch
 # limits is accepted without validation.
 WORK_MAX = 200_000
 DEPTH_MAX = 60
-# Deeply nested values count as more work. This many levels count as one further comparison.
+# Each comparison counts as one unit of work, plus one unit for every this many levels of nesting.
 _LEVELS_PER_COMPARISON = 8
 # Only this many characters of a string are parsed. That is more than any date, id or duration has.
 _PARSED_LENGTH_MAX = 100
 _NOT_BASE64 = re.compile("[^A-Za-z0-9+/=]")
-# For a value's JSON type, the other types that accept it. As in Python, a boolean is an integer.
+# Maps a JSON type to the other schema types that accept its values. As in Python, a boolean is also
+# an integer.
 _WIDER = {"boolean": ("integer", "number"), "integer": ("number",)}
 
 # Limits that keep error messages and descriptions of types short.
@@ -56,16 +57,21 @@ class Check:
         self._work = 0
 
     def require(self, schema: JsonSchema, data: object, place: str) -> Steps[None]:
-        """Raises ValueError if `data` does not match. `place` is its name in the message."""
+        """Raises ValueError if `data` does not match `schema`.
+
+        `place` is the name for `data` in the error message, such as the name of an argument.
+        """
         flaw = yield from self._flaw(schema, data, depth=0)
         if flaw:
             raise ValueError(f"{place}{flaw.place}: {flaw.problem}")
 
     def _flaw(self, schema: JsonSchema, data: object, depth: int) -> Steps[Mismatch | None]:
         """Returns the first mismatch between `data` and `schema`, or None."""
-        # If a worker accepts more than the schema says, `ACCEPTS` holds the more lenient schema.
+        # A worker may accept more values than a schema describes. Such a schema contains a second,
+        # more lenient schema under the keyword `ACCEPTS`, which is used instead.
         schema = schema.get(ACCEPTS, schema)
         self._work += 1 + depth // _LEVELS_PER_COMPARISON
+        # Each enum value and each required field may need a comparison of its own.
         self._work += len(schema.get("enum", ())) + len(schema.get("required", ()))
         yield
         if not schema or depth > DEPTH_MAX or self._work > WORK_MAX:
@@ -98,6 +104,7 @@ class Check:
             if flaw is None:
                 return None
             flaws.append(flaw)
+        # `place` is a path such as ".items[0]", and is empty for a mismatch at the top level.
         deepest = max(flaws, key=lambda flaw: len(flaw.place))
         if deepest.place:
             return deepest
@@ -123,7 +130,8 @@ def _wrong_kind(schema: JsonSchema, data: object) -> Mismatch | None:
     if not allowed_kinds or any(kind in allowed_kinds for kind in matching_kinds):
         return None
     alternatives = map(_with_article, allowed_kinds)
-    return _wrong_format(schema) or Mismatch(f"must be {' or '.join(alternatives)}")
+    # Name the format if there is one: "must be a valid date" helps more than "must be a string".
+    return _format_mismatch(schema) or Mismatch(f"must be {' or '.join(alternatives)}")
 
 
 def _with_article(kind: str) -> str:
@@ -134,7 +142,7 @@ def _with_article(kind: str) -> str:
     return f"{article} {kind}"
 
 
-def _wrong_format(schema: JsonSchema) -> Mismatch | None:
+def _format_mismatch(schema: JsonSchema) -> Mismatch | None:
     """Returns a mismatch that names the schema's format, or None if it has no known format."""
     if schema.get("format") in BY_FORMAT:
         return Mismatch(f"must be a valid {schema['format']}")
@@ -153,6 +161,7 @@ def _values_of(schema: JsonSchema) -> list[str]:
 def _wrong_content(schema: JsonSchema, data: object) -> Mismatch | None:
     """Checks required fields, array lengths and formats. Returns the mismatch, if any."""
     if isinstance(data, dict):
+        # This maps the name of a required field to another name that is also accepted.
         aliases = schema.get(REQUIRED_ALIASES, {})
         for name in schema.get("required", ()):
             if name not in data and aliases.get(name) not in data:
@@ -171,7 +180,7 @@ def _wrong_content(schema: JsonSchema, data: object) -> Mismatch | None:
             try:
                 parser.read(data)
             except Mismatch:
-                return _wrong_format(schema)
+                return _format_mismatch(schema)
     return None
 
 
@@ -195,7 +204,8 @@ def _members(schema: JsonSchema, data: object) -> Iterator[tuple[str, JsonSchema
 def type_text(schema: JsonSchema, definitions: Mapping[str, JsonSchema]) -> str:
     """Describes a schema in a notation like TypeScript's, such as `{id: integer, note?: string}`.
 
-    The first few classes are expanded where they first occur. Elsewhere, only a name is shown.
+    A `$ref` refers to a named type, such as a dataclass. The first few named types are spelled out,
+    each at its first occurrence. All other references show only the type's name.
     """
     expanded: set[str] = set()
 

@@ -6,8 +6,9 @@ worker's API key can publish one.
 
 A task's unique key, lane (its tenant) and tags can be computed from its arguments. Together they
 are called *keys* here. They must come out the same as in a submit from Python, so this module
-reuses the code in `taskq/app/`. The function's annotations are not available, so each argument is
-first normalized to the form in which Python would have serialized it.
+reuses the code in `taskq/app/`. JSON can spell the same value in several ways, such as a UUID in
+upper or lower case. An argument that a key uses is therefore *normalized* first, which means
+converting it to the spelling that a submit from Python would produce.
 
 Functions that return `Steps` are generators. The caller can pause at each `yield`, so that a large
 request does not block the event loop.
@@ -40,13 +41,15 @@ from taskq.typed.signature import CallArguments, Types
 
 # The query that lists the known functions for `with_similar`.
 ALL_NAMES = ListFunctions(limit=BATCH_COUNT_MAX, names_only=True)
-# The keys of a call may be computed from at most this many values, because that work cannot pause.
+# The keys of a call may be computed from at most this many values, because computing them blocks
+# the event loop.
 KEY_VALUE_COUNT_MAX = 1_000
 ARGUMENT_COUNT_MAX = 255
 # A function is suggested if its name has at least this `difflib` similarity, from 0 to 1.
 _SIMILARITY = 0.6
 _SUGGESTION_COUNT_MAX = 3
-# The end of the error message for an argument that cannot be normalized.
+# Completes the error message "... because it is made of ARGUMENT, ..." if that argument cannot be
+# normalized.
 _ONLY_PYTHON = "whose exact form only Python knows, as for all floats, objects and models"
 # The error codes that mean that no usable definition is available.
 _NOT_KNOWN = (ErrorCode.NOT_FOUND, ErrorCode.UNKNOWN_MESSAGE, ErrorCode.WRONG_STATE)
@@ -102,8 +105,8 @@ class Argument(NamedTuple):
     def bindable(self) -> Parameter:
         """Returns the parameter for use in a `Signature`.
 
-        An unknown default is replaced by a sentinel. The parameter then remains optional, and the
-        sentinel never appears in a key.
+        If the parameter is optional but its default was not published, a dummy object serves as the
+        default, so that the `Signature` still treats the parameter as optional.
         """
         parameter = self.parameter
         is_variadic = parameter.kind in (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
@@ -127,15 +130,19 @@ class PublishedFunction:
         self.refuses_clear = bool(data.get("refuses_clear"))
 
         self.options = dict(data["options"].items())
-        # The options whose value is a callable, as in `@app.task(unique=make_key)`.
+        # `MADE_OF_ARGUMENTS` names the key options: "unique", "lane" and "tags". This list has the
+        # key options whose value is a callable, as in `@app.task(unique=make_key)`.
         self._by_function = [option for option in MADE_OF_ARGUMENTS if option in data["computed"]]
-        # The options that each call must set, because a function or a submit hook may compute them.
+        # The options that the caller must set, because the app's code cannot run here. That is all
+        # key options if the app has a submit hook, which is code that may modify any submit.
         self.computed = list(MADE_OF_ARGUMENTS) if data.get("submit_hook") else self._by_function
 
-        # The JSON Schema of the result. The dicts hold the schemas of the classes in use, and of a
-        # workflow's signals, answers and published values, each by name.
+        # The JSON Schema of the function's result.
         self.result = cleaned(data["result"])
+        # The named schemas to which a `$ref` can refer.
         self.definitions = _cleaned_schemas(data["$defs"])
+        # For a workflow: the schemas of the signals that it receives, of its answers to signals,
+        # and of the values that it publishes, each by name.
         self.signals = _cleaned_schemas(data["signals"])
         self.answers = _cleaned_schemas(data["answers"])
         self.values = _cleaned_schemas(data["values"])
@@ -148,6 +155,7 @@ class PublishedFunction:
             self.further = arguments.pop()
         self.arguments = {argument.parameter.name: argument for argument in arguments}
 
+        # The real function is not available, so supply its signature by hand.
         types = Types(None)
         types.signature = self._signature
         is_raw = data["codec"] == "raw"
@@ -156,8 +164,8 @@ class PublishedFunction:
         # bytes.
         self._payload_serializer = Arguments(name, types, codec, raw=is_raw)
         self._key_serializer = Arguments(name, types, codec)
-        # An app can "carry" context variables from a caller to its tasks, in headers. These are
-        # the variables that are part of unique keys, and the names of their headers.
+        # An app can pass context variables from a caller to its tasks, in headers. `_carry` covers
+        # the variables that are part of unique keys, and `carried` lists their header names.
         self._carry = Carry.of_data(data["carry"])
         self.carried = [HEADER_PREFIX + name for name in data["carry"]]
         self._settings = GivenOptions.of_data(self.options, queue, self._key_serializer)
@@ -245,15 +253,15 @@ class PublishedFunction:
         """
         args: list[Any] = []
         kwargs = dict(named)
-        # The parameters so far that have not been moved to `args`.
-        pending: deque[Parameter] = deque()
+        # The parameters that the loop has visited, but not moved to `args`.
+        unmoved: deque[Parameter] = deque()
         positional_kinds = (Parameter.POSITIONAL_ONLY, Parameter.VAR_POSITIONAL)
         for name, argument in self.arguments.items():
-            pending.append(argument.parameter)
+            unmoved.append(argument.parameter)
             if name not in named or argument.parameter.kind not in positional_kinds:
                 continue
-            while pending:
-                parameter = pending.popleft()
+            while unmoved:
+                parameter = unmoved.popleft()
                 value = kwargs.pop(parameter.name, parameter.default)
                 if value is Parameter.empty:
                     raise ValueError(f"{parameter.name}: is required if {name} is given")
@@ -264,7 +272,10 @@ class PublishedFunction:
         return args, kwargs
 
     def by_name(self, args: list[Any]) -> dict[str, Any]:
-        """Names positional arguments for `spec`. Raises TypeError if there are too many."""
+        """Returns positional arguments as a dict by parameter name, which is what `spec` takes.
+
+        Raises TypeError if there are too many arguments.
+        """
         named = self._signature.bind_partial(*args).arguments
         # `*args` is bound as a tuple, but JSON data must be a list.
         return {
@@ -285,8 +296,9 @@ class PublishedFunction:
             return
         if len(named) > KEY_VALUE_COUNT_MAX:
             raise ValueError(f"{self.name} takes at most {KEY_VALUE_COUNT_MAX:,} arguments here")
-        # Arguments may be large, so first replace each by a tiny list with the same truth value.
-        # The second loop fills in the arguments that the keys really use.
+        # `CallKeys` serializes all arguments, even large ones that no key uses. So start with a
+        # small placeholder for each argument, and fill in only the needed values below. The
+        # placeholders are lists, because the value of `*args` must be a list.
         data: dict[str, Any] = {}
         for name, value in named.items():
             data[name] = [None] if value else []
@@ -317,7 +329,8 @@ class PublishedFunction:
         if names is None:
             return list(all_names)
         if option == "unique" and any(name not in all_names for name in names):
-            # The missing name may be misspelt, and `CallKeys` then uses all arguments.
+            # `unique` lists a name that is not an argument, perhaps because of a typo. `CallKeys`
+            # then builds the key from all arguments.
             return list(all_names)
         return names
 
@@ -326,7 +339,8 @@ class PublishedFunction:
     ) -> dict[str, Any]:
         """Returns `{name: normalized value}`, or an empty dict if the call omits the argument.
 
-        Raises Mismatch if the value that Python would use is not known.
+        Raises Mismatch if the value that Python would use is not known. The text of the Mismatch is
+        a clause, which `_add_keys` appends to the argument's name.
         """
         argument = self.arguments.get(name, self.further)
         if argument is not None and name in named:
@@ -334,7 +348,8 @@ class PublishedFunction:
         if argument is not None and argument.is_withheld:
             raise Mismatch("whose default is not published. Or pass that argument")
         if argument is self.further and name in self._key_serializer.parameters:
-            # The option names the whole `**kwargs` dict.
+            # The only parameter missing from `self.arguments` is `**kwargs`. So `name` refers to
+            # that whole dict, which cannot be normalized.
             raise Mismatch(_ONLY_PYTHON)
         return {}
 
@@ -372,7 +387,7 @@ def read_function(function: Function) -> PublishedFunction:
     """Parses a published definition. Raises RequestRefused if it is invalid or too new."""
     try:
         data = JSON.decode(function.definition)
-        flaw = JSON.flaw(data, "it")
+        flaw = JSON.flaw(data, "it")  # The error message below refers to the definition as "it".
         if flaw:
             raise ValueError(flaw)
         return PublishedFunction(function.queue, function.name, data)
@@ -402,6 +417,7 @@ def with_similar(error: NotFound, name: str, known: Iterable[Function]) -> Steps
     for function in known:
         matcher.set_seq1(_comparable_name(function.name))
         if matcher.quick_ratio() >= _SIMILARITY and matcher.ratio() >= _SIMILARITY:
+            # The ratio is negated, so that the most similar name sorts first.
             ranked.append((-matcher.ratio(), f"{function.name} in {function.queue}"))
         yield
     similar = ", ".join(text for _, text in sorted(ranked)[:_SUGGESTION_COUNT_MAX])
