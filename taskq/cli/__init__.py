@@ -2,6 +2,6 @@
 
 from taskq.primitives.interrupts import keep_interrupts
 
-# Commands import libraries and the user's app on demand. A Ctrl-C during one of these imports
-# must not be lost.
+# Commands import libraries and the user's app on demand. Python can swallow a KeyboardInterrupt
+# during an import, so install a hook that raises it again.
 keep_interrupts()

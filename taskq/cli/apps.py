@@ -31,7 +31,11 @@ def load_app(target: str) -> App:
 
 
 def url_of(app: App, url: str | None) -> str | None:
-    """Returns the cluster URL for `app`. The app's own URL is preferred unless `--url` is given."""
+    """Returns the URL of the cluster to use with `app`.
+
+    `url` comes from `--url` or from the environment. `--url` takes precedence over the app's own
+    URL, but the environment does not.
+    """
     if on_command_line("url"):
         return url
     return app.worker_url() or url

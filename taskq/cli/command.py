@@ -51,7 +51,8 @@ OTHER_DASHES = "\u2010\u2011\u2012\u2013\u2014\u2015\u2212"
 _TASK_ID = "taskq.task_id"
 # Matches a version 4 UUID, as Celery generates them. taskq generates version 7 UUIDs.
 _RANDOM_TASK_ID = re.compile(r"\btask ([0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[0-9a-f-]{17})")
-# Matches a message that begins with an identifier, such as "taskq-1" or "raft.peers".
+# Matches a message that begins with an identifier, such as "taskq-1" or "raft.peers". Such a
+# message must not be capitalized.
 _LEADING_NAME = re.compile(r"[\w-]*(\d|\.\w)")
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -90,7 +91,7 @@ class Command(click.Command):
 
     def invoke(self, ctx: click.Context) -> object:
         """Runs the command, and converts its exceptions to exit codes."""
-        # A shell replaces ~ only at the beginning of a word, not in --data=~/tasks.
+        # Expand ~ in paths, because a shell does not expand it in --data=~/tasks.
         for name, value in ctx.params.items():
             if isinstance(value, Path) and not value.exists():
                 ctx.params[name] = Path(os.path.expanduser(value))
@@ -119,6 +120,7 @@ class CommandGroup(click.Group):
         """Parses the arguments. If the group has a `list` subcommand, that is the default."""
         asks_for_help = bool(args) and args[0] in ctx.help_option_names
         has_subcommand = bool(args) and not args[0].startswith("-")
+        # Click sets `resilient_parsing` during shell completion.
         needs_default = not (asks_for_help or has_subcommand or ctx.resilient_parsing)
         if needs_default and "list" in self.commands:
             args = ["list", *args]
@@ -149,6 +151,7 @@ def report(error: BaseException, as_json: bool, task_id: UUID | None = None) -> 
     if as_json:
         document: dict[str, Any] = {"kind": type(error).__name__, "message": text, "exit": code}
         if isinstance(error, RequestRefused):
+            # `error.code` is either an enum member or a plain string.
             document |= {"code": str(getattr(error.code, "value", error.code))}
             document |= {"retry_after": error.retry_after}
         if task_id is not None:
@@ -326,8 +329,8 @@ def cluster_options(function: Function) -> Function:
 def _connection_setting_error(text: str) -> click.BadParameter:
     """Converts the client's message about an invalid setting to a usage error.
 
-    If the message begins with the names of environment variables, the error refers to those
-    variables. Otherwise it refers to the URL.
+    A message of the form "VARIABLE, VARIABLE: problem" blames environment variables for the API key
+    or TLS, and the usage error names these variables. Other messages are attributed to `--url`.
     """
     names, _, problem = text.partition(": ")
     if problem and set(names.split(", ")) <= {KEY_VARIABLE, *VARIABLES.values()}:

@@ -34,10 +34,11 @@ def completion_command(shell: str, as_json: bool) -> None:
     """
     completion_class = get_completion_class(shell)
     assert completion_class is not None, shell
-    # The script calls `taskq` when a key is pressed, so that it never gets out of date.
+    # The script asks `taskq` for completions whenever Tab is pressed, so it is never out of date.
     root_command = click.get_current_context().find_root().command
     completion = completion_class(root_command, {}, PROGRAM, VARIABLE)
-    # Click's `source()` would run the bash on PATH, which may differ from the user's shell.
+    # Fill in the template directly. Click's `source()` would also check the version of the bash on
+    # PATH, which may not be the user's shell.
     script = str(completion.source_template % completion.source_vars()).strip()
     print_answer({"shell": shell, "script": script}, script, as_json)
 
@@ -49,7 +50,8 @@ def queue_names(
     url: str | None = context.params.get("url")
     try:
         with connected(url, COMPLETION_TIMEOUT_SECS) as client:
-            # Queues are listed in order, so start just before the first name that can match.
+            # The list is sorted, and excludes the name `after`. Drop the last byte of the prefix,
+            # so that a queue named exactly `incomplete` is listed too.
             before = incomplete.encode()[:-1] or None
             page = client.call(ListQueues(after=before, limit=QUEUE_COUNT_MAX))
     except (TaskqError, click.UsageError):

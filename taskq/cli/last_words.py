@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import sys
 
-# A command sets this flag when it stops waiting for the user's code. `main` then calls `os._exit`,
-# because a normal exit might wait for the threads of that code forever.
+# A command sets this flag if it gives up on threads that still run the user's code. `main.py` then
+# exits with `os._exit`, because a normal exit might wait for these threads forever.
 has_stuck_threads = False
 
 
@@ -22,6 +22,7 @@ def drop_unwritten() -> None:
         try:
             stream.flush()
         except OSError:
+            # Redirect the stream, so that the final flush writes to the null device and succeeds.
             null_device = os.open(os.devnull, os.O_WRONLY)
             os.dup2(null_device, stream.fileno())
             os.close(null_device)

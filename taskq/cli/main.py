@@ -242,6 +242,7 @@ def run(arguments: Sequence[str]) -> int:
         if debugging():
             note(traceback.format_exc())
         return report(error, as_json=False)
+    # With `standalone_mode=False`, click returns the code that a command passed to `ctx.exit`.
     return outcome if isinstance(outcome, int) else exits.OK
 
 
@@ -250,6 +251,7 @@ def _with_advice(error: click.ClickException) -> click.ClickException:
     if not (isinstance(error, click.NoSuchOption) and error.option_name in ("-A", "--app")):
         return error
     if error.ctx is None or error.ctx.parent is None:
+        # The option came before any subcommand, as in `taskq -A shop worker`.
         usage = "taskq worker"
     else:
         app_params = [
@@ -257,6 +259,7 @@ def _with_advice(error: click.ClickException) -> click.ClickException:
         ]
         if not app_params:
             return error
+        # Some commands take the app as `--app`, and others as a positional argument.
         usage = "--app" if isinstance(app_params[0], click.Option) else error.ctx.command_path
     advice = f"Write {usage} MODULE:APP, such as shop:app."
     return click.UsageError(f"{error.message.rstrip('.')}. {advice}", error.ctx)

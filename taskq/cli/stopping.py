@@ -24,7 +24,10 @@ _HANG_UP = getattr(signal, "SIGHUP", None)
 
 
 class Interrupted(KeyboardInterrupt):
-    """A signal asked the command to stop. `code` is its exit code, as in shells: 130 for Ctrl-C."""
+    """Raised when a signal asks the command to stop.
+
+    `code` is the command's exit code. As in shells, that is 128 plus the signal's number.
+    """
 
     def __init__(self, number: int) -> None:
         super().__init__(number)
@@ -34,8 +37,9 @@ class Interrupted(KeyboardInterrupt):
 class StopSignals:
     """A context manager that raises `Interrupted` at the first SIGINT, SIGTERM or SIGHUP.
 
-    `is_hang_up` is called for each SIGHUP, and returns whether the terminal has been closed. If it
-    returns False, the signal requests a reload instead of a stop.
+    SIGHUP can mean that the terminal was closed, or that the user wants to reload the app.
+    `is_hang_up` is called to tell the two apart. If it returns False, the signal does not stop the
+    command, and only sets `is_reload_requested`.
     """
 
     def __init__(self, is_hang_up: Callable[[], bool] = lambda: True) -> None:
@@ -104,11 +108,12 @@ class StopSignals:
             loop = runner.get_loop()
             task = loop.create_task(work)
 
+            # `Runner.run` needs a coroutine, so wrap the task in one.
             async def finish() -> Result:
                 return await task
 
             with self._calling_on_stop(lambda: loop.call_soon_threadsafe(task.cancel)):
-                if self._first_signal:
+                if self._first_signal:  # A signal arrived while the loop was being created.
                     task.cancel()
                 try:
                     return runner.run(finish())

@@ -36,7 +36,7 @@ def list_backups(folder: str, as_json: bool) -> None:
     """
     store = locate_backup(folder, folder=True).store
     backups = series.backups(store)
-    # An entry is None if the backup is archived, so that it cannot be read.
+    # Whether each backup is complete, or None if it is unreadable because S3 has archived it.
     complete: list[bool | None] = []
     with status_line() as show_status:
         for backup in backups:
@@ -60,6 +60,7 @@ def list_backups(folder: str, as_json: bool) -> None:
         rows = [
             (
                 backup.name,
+                # If the cluster is unknown, the header was unreadable, so the time is unknown too.
                 time_text(backup.taken) if backup.cluster else "",
                 backup.cluster,
                 size_text(backup.size),
@@ -76,7 +77,7 @@ def _document(path: str, backup: series.Backup, complete: bool | None) -> dict[s
     """Returns the entry of a backup in the JSON output of `taskq backup list`."""
     return {
         "file": path,
-        # `cluster` is empty if the backup's header could not be read.
+        # If the cluster is unknown, the header was unreadable, so the time is unknown too.
         "taken": backup.taken if backup.cluster else None,
         "cluster": backup.cluster,
         "size": backup.size,

@@ -37,11 +37,13 @@ from taskq.cli.terminal.progress import status_line
 from taskq.cli.terminal.quantity import count_text, counted, size_text
 from taskq.limits import MIB
 
-# `Feed` reads from the node at full speed until this many bytes are buffered.
+# The backup is downloaded into a buffer, from which it is written to the store (see `Feed`). The
+# download runs at full speed until the buffer holds this many bytes.
 AHEAD_SIZE = 8 * MIB
-# With a fuller buffer, it waits this long between chunks.
+# Above `AHEAD_SIZE`, the download pauses for up to this long between chunks.
 TRICKLE_SECS = 10.0
-# Reading stops at this buffer size, which is reached after about half an hour without a write.
+# The download waits while the buffer holds this many bytes. If the store accepts no data at all,
+# that size is reached after about half an hour.
 AHEAD_SIZE_MAX = 64 * MIB
 
 
@@ -82,6 +84,7 @@ def create_backup(
     complete. A local file is readable only by you, because it contains all payloads and results.
     """
     target = None if file == STANDARD_STREAM else locate_backup(file)
+    # `target.name` is the file's name, and is empty if FILE is a folder or a prefix.
     if keep and (target is None or target.name):
         raise click.UsageError("--keep needs a folder or a prefix: end FILE with a slash.")
     if target is None and sys.stdout.isatty():
@@ -152,8 +155,8 @@ def _writer(target: Location, name: str, overwrite: bool) -> BackupWriter:
 def _remove_abandoned(target: Location) -> str:
     """Removes the partial files of earlier backup commands that were killed.
 
-    Returns a warning if the store refuses the removal, because that must not prevent the new
-    backup. Otherwise returns an empty string.
+    If the store refuses the removal, the new backup should still be taken, so a warning is returned
+    instead of an exception being raised. Otherwise returns an empty string.
     """
 
     def matches_name(name: str) -> bool:
@@ -201,6 +204,7 @@ def _delete_old(store: Store, head: BackupHead, keep: int) -> list[str]:
     deleted: list[str] = []
     try:
         with status_line() as show_status:
+            # `surplus` yields the newest backup first. Delete the oldest first.
             for backup in reversed(list(series.surplus(store, head, keep))):
                 store.delete(backup.name)
                 deleted.append(store.path(backup.name))
@@ -275,6 +279,8 @@ class Feed:
                 async for chunk in source.chunks():
                     self._buffered_size += len(chunk)
                     self._items.put(chunk)
+                    # Wait for the writer to catch up. After `TRICKLE_SECS`, read another chunk
+                    # anyway to keep the transfer alive, unless the buffer is at its maximum.
                     with suppress(TimeoutError):
                         async with asyncio.timeout(TRICKLE_SECS):
                             await self._wait_until_buffer_below(AHEAD_SIZE)

@@ -78,7 +78,7 @@ def opened(file: str, cluster_id: str) -> Iterator[Opened]:
     store, name = locate_backup(file)
     stream_and_size = _open_unless_prefix(file) if name else None
     if stream_and_size is None:
-        if name:
+        if name:  # `file` looked like an object's key, but is a prefix without its trailing slash.
             store = locate_backup(file, folder=True).store
         name = series.newest(store, cluster_id, partial(_warn_skipped, store)).name
         file = store.path(name)
@@ -93,6 +93,7 @@ def opened(file: str, cluster_id: str) -> Iterator[Opened]:
 
 
 def _warn_skipped(store: Store, backup: series.Backup) -> None:
+    # The cluster is unknown only if S3 has archived the file, which makes it unreadable.
     problem = "incomplete" if backup.cluster else "archived"
     warn(f"{store.path(backup.name)} is {problem}: skipped.")
 
@@ -107,10 +108,11 @@ def _open_unless_prefix(file: str) -> tuple[BinaryIO, int] | None:
     if isinstance(store, Bucket) and not name.endswith(series.SUFFIX):
         with suppress(FileNotFoundError):
             stream, size = store.open(name)
-            if size:
+            if size:  # Some S3 servers return an empty object when the key is a prefix.
                 return stream, size
             stream.close()
-        if locate_backup(file, folder=True).store.sizes(series.SUFFIX):
+        backups_under_prefix = locate_backup(file, folder=True).store.sizes(series.SUFFIX)
+        if backups_under_prefix:
             return None
     return store.open(name)
 
@@ -146,7 +148,7 @@ def head_document(head: BackupHead) -> dict[str, Any]:
         "node_id": head.node_id,
         "server_version": head.server_version,
         "index": head.index,
-        "term": head.terms[1],  # `terms` has the Raft terms of the last two log entries.
+        "term": head.terms[1],  # The Raft term of the last log entry in the backup.
         "stale": head.stale,
         "taken": datetime.fromtimestamp(head.wall_ms / 1000, UTC),
     }
@@ -170,7 +172,7 @@ def backup_table(title: str, document: dict[str, Any]) -> RenderableType:
         ("size", size_text(document["size"])),
         ("SHA-256", document["sha256"]),
     ]
-    if "states" in document:
+    if "states" in document:  # Only `taskq backup verify` reports the backup's contents.
         rows += [
             ("cluster time", duration_text(document["cluster_time"])),
             ("queues", count_text(document["queues"])),

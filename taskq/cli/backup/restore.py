@@ -124,6 +124,7 @@ def bootstrap_backup(file: str, path: Path | None, cluster: str, as_json: bool) 
         document = {"restored": None, "reason": reason}
         print_answer(document, f"Nothing was restored: {reason}.", as_json)
         return
+    # This node's Raft address. It is left empty unless the user has configured one.
     address = ""
     if group and (config.raft.advertise or config.raft.peers):
         address = group.members[node_id]
@@ -140,12 +141,14 @@ def _reason_to_skip_restore(group: GroupSettings | None, data_dir: Path) -> str:
     from cluster.storage.errors import StorageError
     from cluster.storage.offline.new_folder import clear_unfinished, is_unused
 
-    # The other nodes can start at once, because they cannot found a cluster without the first node.
+    # Only the node with the lowest id restores. The other nodes cannot found an empty cluster in
+    # the meantime, because founding needs that node.
     if group is not None:
         first = min(group.members)
         if first != group.node_id:
             return f"only the first node restores, which is {first}"
     try:
+        # Remove the remains of a restore that was killed. Such a folder is marked with `ACT`.
         clear_unfinished(data_dir, ACT)
         if not is_unused(data_dir):
             return f"{data_dir} is already in use"
@@ -222,6 +225,7 @@ def _discarded_on_failure(folder: Path) -> Iterator[Path]:
     try:
         yield folder
     except (FolderInUse, NotEmpty, Unfinished) as error:
+        # The restore refused to use the folder, so the content is not ours to remove.
         raise Failure(str(error)) from error
     except BaseException as error:
         # A failed removal is safe, because nodes refuse to start from an unfinished folder.

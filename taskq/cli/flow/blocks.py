@@ -26,10 +26,10 @@ def end_of(text: str, now: datetime) -> datetime:
     `text` is a time of day, a date, or a duration with a unit. The default time zone is the local
     one. Raises click.BadParameter if `text` is invalid.
     """
-    warn(duration_warning(text))
-    text = plain(text).upper()
+    warn(duration_warning(text))  # Warns only if the unit is ambiguous, as in "5M".
+    text = plain(text).upper()  # `plain` removes surrounding quotes and invisible characters.
     try:
-        if re.match("[0-9]{1,2}:", text):
+        if re.match("[0-9]{1,2}:", text):  # A time of day, such as 14:00.
             if text[1] == ":":
                 text = "0" + text  # The ISO format requires two digits for the hour.
             time_of_day = time.fromisoformat(text)
@@ -38,7 +38,7 @@ def end_of(text: str, now: datetime) -> datetime:
             if end.astimezone() <= now:
                 end += timedelta(days=1)
             return end.astimezone()
-        if "-" in text:
+        if "-" in text:  # A date, such as 2027-01-31.
             return datetime.fromisoformat(text).astimezone()
         return now + timedelta(milliseconds=int(parse_duration_ms(text)))
     except (ValueError, OverflowError):

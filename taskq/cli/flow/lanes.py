@@ -47,7 +47,7 @@ def list_lanes(client: Client, queue: str | None, limit: int | None, as_json: bo
                 f"{lane.started:,} of {lane.rate}" if lane.rate else "",
                 f"{lane.running:,}" + (f" of {lane.concurrency:,}" if lane.concurrency else ""),
                 count_text(lane.waiting),
-                lane.holding.replace("_", " "),
+                lane.holding.replace("_", " "),  # Why the lane cannot start tasks, if it cannot.
             )
             for lane in lanes
         ]

@@ -42,6 +42,7 @@ def list_limits(client: Client, as_json: bool) -> None:
                 f"{limit.started:,} of {limit.rate}" if limit.rate else "",
                 f"{limit.running:,}" + (f" of {limit.concurrency:,}" if limit.concurrency else ""),
                 count_text(limit.waiting),
+                # `holding` is a code that says why tasks cannot start. It is empty if they can.
                 limit.holding.removeprefix("limit_").replace("_", " ") or "open",
                 date_text(limit.until),
                 limit.note,
@@ -71,7 +72,7 @@ def put_limit(
     as_json: bool,
 ) -> None:
     """Create or replace a limit. An omitted option means unlimited."""
-    warn(duration_warning(rate or ""))
+    warn(duration_warning(rate or ""))  # Warns only if the unit is ambiguous, as in "5/M".
     try:
         if rate is not None:
             rate = rate_text(*parse_rate(plain(rate)))  # Validate and normalize the text.

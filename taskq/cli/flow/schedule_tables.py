@@ -28,7 +28,8 @@ def schedule_rows(schedules: list[ScheduleStatus]) -> RenderableType:
             _time_until_due(schedule),
             _state_cell(schedule.recent[0]) if schedule.recent else "",
             count_text(schedule.runs),
-            schedule.note or schedule.waits,  # `waits` says why the last submit was left out.
+            # If no task was submitted at the last due time, `waits` gives the reason.
+            schedule.note or schedule.waits,
         )
         for schedule in schedules
     ]

@@ -54,6 +54,7 @@ from taskq.text.duration import duration_warning, parse_duration_ms
 from taskq.text.spelling import plain
 from taskq.worker.declaration import sentences
 
+# Advice that is printed if a backfill's tasks were merged or replaced because they share a key.
 _REMEDY = "To run every due time, give the schedule a task without a unique key."
 
 
@@ -63,7 +64,8 @@ def _complete_name(
     """Returns the schedule names that begin with `incomplete`, or an empty list after an error."""
     try:
         with connected(context.params.get("url"), COMPLETION_TIMEOUT_SECS) as client:
-            # Schedules are listed in order, so start just before the first name that can match.
+            # The list is sorted, and excludes the name `after`. Drop the last byte of the prefix,
+            # so that a schedule named exactly `incomplete` is listed too.
             before = incomplete.encode()[:-1] or None
             page = client.call(ListSchedules(after=before))
     except (TaskqError, click.UsageError):
@@ -163,7 +165,7 @@ def show_schedule(client: Client, name: str, count: int, as_json: bool) -> None:
 )
 @click.option("--json-args", metavar="JSON", help="Arguments of the task, as for `taskq submit`.")
 @click.option("--file", type=click.File("rb"), help="File with the payload; - is standard input.")
-@task_flags(*SET_BY_SCHEDULE)
+@task_flags(*SET_BY_SCHEDULE)  # Adds a flag for every task option except these.
 @cluster_options
 def put_schedule(
     name: str,
@@ -232,6 +234,7 @@ def resume_schedule(client: Client, name: str, as_json: bool) -> None:
 @pass_client
 def delete_schedule(client: Client, name: str, as_json: bool) -> None:
     """Delete a schedule. Tasks that it has submitted are not affected."""
+    # The app that declares this schedule in its code, if any. `count=0` requests no due times.
     app = client.schedules[name].status(count=0).app
     client.schedules.delete(name)
     _print_outcome(as_json, name, "deleted")
@@ -316,7 +319,7 @@ def _replaced_count(created: Sequence[TaskHandle]) -> int:
         with contextlib.suppress(NotFound):  # The task has finished and been removed.
             status = handle.status()
             if status.terms.get("on_conflict") != REPLACE:
-                break
+                break  # All of these tasks have the same options, so none was replaced.
             if status.state is TaskState.CANCELLED:
                 count += 1
     return count
@@ -355,6 +358,8 @@ def sync_schedules(
     else:
         summary = "\n".join(sentence for _, sentence in sentences(command, answer))
         print_text(summary or f"{command.app} has no schedules.")
+    # `outdated` means that the cluster kept the schedules of newer code. `taken` lists the
+    # schedules that were rejected because their names are in use.
     has_rejections = answer.outdated or answer.taken
     ctx.exit(exits.FAILED if has_rejections else exits.OK)
 

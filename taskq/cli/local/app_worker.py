@@ -59,6 +59,7 @@ def checked_target(ctx: click.Context, arguments: Sequence[str]) -> str:
         similar = difflib.get_close_matches(error.option_name, known, n=1, cutoff=0.8)
         raise click.NoSuchOption(error.option_name, possibilities=similar, ctx=ctx) from None
     if parsed.get_parameter_source("url") is click.core.ParameterSource.COMMANDLINE:
+        # `taskq dev` uses this function too. `info_name` is the name of the running command.
         alternative = "taskq worker --reload" if ctx.info_name == "dev" else "taskq worker"
         raise click.UsageError(
             f"taskq {ctx.info_name} starts its own broker. With --url: {alternative}"
@@ -111,7 +112,7 @@ class AppWorker:
         self._retired: list[ReloadableWorker] = []
         # A retired worker that still holds a port or a lock, which its successor could not acquire.
         self._resource_holder: ReloadableWorker | None = None
-        # Whether the current reload was started by `_repeat_reload_if_due` rather than by SIGHUP.
+        # Whether the current reload was started because `_resource_holder` exited, not by SIGHUP.
         self._is_repeated_reload = False
         with stop_signals.held():
             scratch = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="taskq-up-")))
@@ -119,7 +120,8 @@ class AppWorker:
             self._worker = Supervised("worker", partial(self._start, is_replacement=False))
             cleanup.callback(self._stop)
         self._first_worker = self._worker.process
-        # The exit codes that mean that the app cannot be loaded.
+        # If the first worker exits early with one of these codes, the app cannot be loaded, and the
+        # command fails. The set is emptied to turn this check off.
         self._load_error_codes = {exits.USAGE}
         if any(map(is_django, arguments)):
             self._load_error_codes.add(exits.FAILED)
@@ -127,11 +129,15 @@ class AppWorker:
     def poll(self) -> None:
         """Restarts processes that have exited, and advances a reload that is in progress.
 
-        Raises Failure if the first worker cannot load the app. There is one exception: a broker
-        that other programs depend on keeps running, so that it can still accept their tasks.
+        Raises Failure if the first worker cannot load the app, which also stops the broker. If
+        other programs depend on the broker, the worker is restarted instead, so that the broker can
+        still accept their tasks.
         """
         self._poll_nodes()
-        self._stop_signals.is_hang_up()  # This records the time if the terminal has been closed.
+        # Called for its side effect of recording when the terminal was closed. A SIGHUP long after
+        # that time is a request to reload, not a hang-up.
+        self._stop_signals.is_hang_up()
+        # A worker's `status` is its exit code, or None while it is running.
         if (
             self._first_worker.status in self._load_error_codes
             and self._first_worker.age_secs < LIVED_SECS
@@ -140,7 +146,8 @@ class AppWorker:
                 raise Failure("The worker did not start.", exits.USAGE)
             self._load_error_codes.clear()
         with self._stop_signals.held():
-            self._worker.process.report()  # This records how long the worker took to start.
+            # Called for its side effect of measuring how long the worker took to start.
+            self._worker.process.report()
             if self._replacement is not None:
                 self._advance_reload(self._replacement)
             if self._stop_signals.is_reload_requested:
@@ -190,9 +197,11 @@ class AppWorker:
         """Checks the new worker, and completes or abandons the reload once the outcome is known."""
         old = self._worker.process
         new = replacement.worker
-        # Read the exit status before the start-up report, which is final once the worker exits.
+        # A worker writes a start-up report before it exits. Read the exit status first, so that the
+        # checks below cannot see an exit but miss the report that explains it.
         exit_status = new.status
         if new.is_serving:
+            # Repeat a reload only once. The new code may no longer use the port or the lock.
             if replacement.lacks_old_resource() and not self._is_repeated_reload:
                 self._resource_holder = old
             self._promote()
@@ -200,7 +209,7 @@ class AppWorker:
                 "The new worker is ready. The old one finishes its tasks, and then exits."
             )
         elif old.status is not None:
-            self._promote()
+            self._promote()  # The old worker has exited, so there is nothing to fall back on.
         elif replacement.needs_rehearsal():
             self._rehearse(replacement)
         elif old.is_serving and replacement.is_blocked():
@@ -230,7 +239,11 @@ class AppWorker:
             )
 
     def _rehearse(self, replacement: Replacement) -> None:
-        """Tests the import of the new code on other ports, before the old worker is retired."""
+        """Starts a trial worker after the new worker has failed because a port was in use.
+
+        The trial worker imports the app with free ports instead. This reveals any other errors in
+        the new code while the old worker is still serving.
+        """
         self._retire(replacement.worker)
         try:
             replacement.rehearse()

@@ -28,6 +28,7 @@ def broker(parent_pid: int, arguments: Sequence[str], scratch: str) -> None:
 
         main()
     finally:
+        # A process gets a new parent id when its parent dies.
         if scratch and os.getppid() != parent_pid:
             shutil.rmtree(scratch, ignore_errors=True)
 
@@ -43,7 +44,8 @@ def worker(parent_pid: int, arguments: Sequence[str], _: str) -> None:
     from taskq.worker.executors import signals
 
     signals.is_supervised = True
-    # This has an effect only if the parent wants a trial import of the app (see `replacement.py`).
+    # A rehearsal is a trial import of the app, which the parent can request (see `replacement.py`).
+    # In a normal worker, this call does nothing.
     supervision.begin_rehearsal()
     if arguments[0] == "worker":
         sys.exit(run(arguments))

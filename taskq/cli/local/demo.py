@@ -44,7 +44,7 @@ from taskq.typed.codec import CONTENT_TYPE_HEADER, CONTENT_TYPE_JSON
 NODE_COUNT = 3
 # How often the child processes are checked.
 WATCH_SECS = 0.2
-# The interval between the requests that measure the outage.
+# The interval between the requests that measure how long the cluster is down without a leader.
 PROBE_SECS = 0.01
 # The demo fails if there is no new leader after this time.
 RECOVERY_SECS = 30.0
@@ -127,6 +127,8 @@ def _start(
             remove_scratch=True,
         )
         cleanup.callback(cluster.stop)
+        # Callbacks run in reverse order. Registering `ignore` last turns signals off before the
+        # clean-up begins.
         cleanup.callback(stop_signals.ignore)
     cluster.wait_ready()
     # Use a concurrency of at least 2, so that the worker can fetch tasks while another task runs.
@@ -347,7 +349,8 @@ async def _kill_leader(cluster: LocalCluster, half_done: asyncio.Event) -> _Outa
         try:
             await half_done.wait()
             killed = await _wait_for_leader(client, other_than="")
-            await probe.wait_for_probe_sent_after(0.0)  # The measurement needs an earlier reply.
+            # An outage is a gap between two replies, so wait for a first reply before the kill.
+            await probe.wait_for_probe_sent_after(0.0)
             killed_at = time.perf_counter()
             cluster.kill(killed)
             leader = await _wait_for_leader(client, other_than=killed)
@@ -399,7 +402,7 @@ class _Probe:
         sent = time.perf_counter()
         try:
             await self._client.call(CancelTask(uuid.uuid4().bytes), RECOVERY_SECS)
-        except NotFound:
+        except NotFound:  # This is the expected reply, so the probe has succeeded.
             self._latest_sent = max(self._latest_sent, sent)
             self.answers.append(time.perf_counter())
             self._answered.set()
@@ -413,7 +416,10 @@ class _Probe:
             await self._answered.wait()
 
     def longest_gap(self, since: float) -> float:
-        """Returns the longest gap between two replies that ended after `since`, in seconds."""
+        """Returns the longest gap between consecutive replies, in seconds.
+
+        Gaps that ended before the time `since` are ignored.
+        """
         before = [moment for moment in self.answers if moment <= since]
         after = [moment for moment in self.answers if moment > since]
         # The first gap begins at the last reply before `since`.

@@ -48,6 +48,7 @@ def dev_command(
     taskq dev shop:app
     taskq dev shop:app --data tasks --concurrency 1
     """
+    # This command does the reloading itself, so the worker must not do it too.
     arguments = [argument for argument in worker_args if argument != "--reload"]
     target = checked_target(ctx, arguments)
     require_broker("dev")
@@ -66,7 +67,9 @@ def dev_command(
             while broker.status is None:
                 reloader.poll()
                 time.sleep(POLL_SECS)
-            reloader.stop(drain_secs=POLL_SECS)  # Without a broker, tasks cannot report results.
+            # The broker has exited. Running tasks could not report their results, so give them
+            # almost no time to finish.
+            reloader.stop(drain_secs=POLL_SECS)
             raise Failure(f"The broker exited unexpectedly with status {broker.status}.")
         except Interrupted:
             events.log("stopping", "\nStopping the worker and the broker ...")

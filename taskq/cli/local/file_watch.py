@@ -20,7 +20,7 @@ class FileWatch:
     """Watches `paths` until `close` is called. On systems without inotify, it detects nothing."""
 
     def __init__(self, paths: Collection[str]) -> None:
-        self._descriptor = -1
+        self._descriptor = -1  # The inotify file descriptor, or -1 if nothing is being watched.
         if sys.platform == "linux" and paths:
             libc = ctypes.CDLL(None)
             self._descriptor = libc.inotify_init1(os.O_CLOEXEC)
@@ -31,6 +31,7 @@ class FileWatch:
         """Returns whether any of the files has been opened since the watch began."""
         if self._descriptor < 0:
             return False
+        # Events are never read, so the descriptor stays readable after the first event.
         readable, _, _ = select.select([self._descriptor], [], [], 0)
         return bool(readable)
 

@@ -46,7 +46,7 @@ class LocalCluster:
     - `data`: the cluster's folder.
     - `scratch`: a folder for temporary files.
     - `ports`: the client port of each node.
-    - `held`: returns a context manager that defers stop signals.
+    - `held`: a function that returns a context manager, within which Ctrl-C is deferred.
     - `monitoring_ports`: the metrics port of each node, or None to use free ports.
     - `rest_ports`, `grpc_ports`: the API ports of each node, or None to disable that API.
     - `remove_scratch`: whether the nodes remove `scratch` if this process is killed.
@@ -177,7 +177,7 @@ def claim(data: Path, count: int) -> None:
 
     Raises Failure if the folder belongs to a single broker or to a cluster of another size.
     """
-    if (data / "node.json").exists():
+    if (data / "node.json").exists():  # A node writes this file into its own data folder.
         raise Failure(
             f"{data} holds the tasks of a single broker. Omit --nodes, or choose another folder"
             " with --data."

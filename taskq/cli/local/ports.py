@@ -28,13 +28,13 @@ PORT_DEFAULT = 6379
 MONITORING_PORT_DEFAULT = 9091
 REST_PORT_DEFAULT = 8080
 GRPC_PORT_DEFAULT = 9090
-# Free ports are picked from this range. Operating systems use higher ports for outgoing
-# connections, so no such connection takes a node's port while the node restarts.
+# Free ports are picked from this range, which lies below the ports that operating systems assign
+# to outgoing connections. Otherwise a connection could take a node's port while the node restarts.
 _PORTS = range(15_000, 32_000)
 
 
 _PORT_MAX = 65_535
-_HOSTS = ("broker.host", "api.host", "monitoring.host")
+_HOST_SETTINGS = ("broker.host", "api.host", "monitoring.host")
 
 
 def choose_port(wanted: int | None, cleanup: contextlib.ExitStack) -> int:
@@ -104,7 +104,8 @@ def other_ports(
     return (
         choose("monitoring.prometheus_port", MONITORING_PORT_DEFAULT, count),
         choose("api.rest_port", REST_PORT_DEFAULT, count),
-        # Only the first node gets a fixed gRPC port, because the next port is used for metrics.
+        # Only the first node gets a fixed gRPC port. The second node would get 9091 by default,
+        # which is the first node's metrics port.
         choose("api.grpc_port", GRPC_PORT_DEFAULT, 1) + [0] * (count - 1),
     )
 
@@ -142,7 +143,7 @@ def take(ports: Sequence[int], cleanup: contextlib.ExitStack) -> bool:
     with contextlib.ExitStack() as locks:
         if not all(_lock_port(port, locks) and is_free(port) for port in ports):
             return False
-        cleanup.push(locks.pop_all())
+        cleanup.push(locks.pop_all())  # Keep the locks beyond this `with` block.
     return True
 
 
@@ -208,7 +209,7 @@ def _ports_from_environment(path: str, count: int = 1) -> list[int] | None:
 
 def note_overridden(data: os.PathLike[str] | None, log_level: str) -> None:
     """Prints a note for each environment variable that this command overrides."""
-    for path in _HOSTS:
+    for path in _HOST_SETTINGS:
         setting = _environment_setting(path)
         if setting and setting.value != LOCAL_HOST:
             note(f"The {setting.source} has no effect: this command listens only on {LOCAL_HOST}.")

@@ -47,8 +47,9 @@ BROKER_MODULES = {
 # 1. It reads its parameters from a JSON argument. It appends `path` to `sys.path` if `extend` is
 #    true, and otherwise replaces `sys.path`.
 # 2. It imports taskq and calls `gc.freeze`, so that garbage collection skips taskq's modules.
-# 3. It deletes the worker's start-up report file if this taskq is too old to write a report, which
-#    can happen after a rollback. The missing file tells the parent not to wait for the report.
+# 3. A worker reports the outcome of its start-up in a file that the parent has created. After a
+#    rollback, the child may run a taskq version that writes no such report. The program then
+#    deletes the file, which tells the parent not to wait for a report.
 # 4. It calls the function `entry` in `child.py`.
 _BOOT = (
     "import gc, importlib.util, json, os, sys; gc.disable(); "
@@ -83,7 +84,8 @@ class ChildProcess:
     - `scratch`: a temporary folder that a broker removes if this process is killed.
     - `environment`: additional environment variables.
     - `output`: the stream for the child's standard output, if there is no `log`.
-    - `folder`: the working folder. The child runs the release that is currently deployed there.
+    - `folder`: the working folder. If it is given, the child uses the Python environment that is
+      currently deployed there, which may be newer than this process's environment.
     """
 
     def __init__(
@@ -98,7 +100,8 @@ class ChildProcess:
     ) -> None:
         self.log = log
         self.python = folder.python() if folder else sys.executable
-        # With `folder`, the child builds its own `sys.path`, because a deploy may add packages.
+        # With `folder`, the child keeps its own `sys.path`, because a deploy may add packages. Only
+        # the deployed counterpart of `ROOT`, the folder that contains taskq, is appended.
         path = [folder.follow(ROOT)] if folder else sys.path
         keeps_own_path = bool(folder)
         boot = [keeps_own_path, path, entry, os.getpid(), list(arguments), str(scratch or "")]
@@ -212,7 +215,7 @@ class NodeProcess(ChildProcess):
     ) -> None:
         self.name = name
         self.address = ""
-        # Recreate the folder, in case the system has cleaned up temporary files in the meantime.
+        # On a restart, `scratch` may be gone, because the system removes old temporary files.
         scratch.mkdir(mode=0o700, exist_ok=True)
         self._ready_file = scratch / f"{name}.json"
         # The node creates this file when it is ready, so remove any file left by a killed node.

@@ -1,7 +1,6 @@
 """Restarts a worker when a source file changes, for `taskq worker --reload` and `taskq dev`.
 
-The worker is a child process. The parent never imports the app, so an error in the app cannot crash
-it.
+The worker is a child process. The parent never imports the app, so it survives errors in the app.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from taskq.cli.terminal.output import Events
 DRAIN_SECS = 2.0
 # The minimum pause between two scans of the source files.
 SCAN_SECS = 0.25
-# The pause is also at least this multiple of a scan's duration, to limit CPU use in large projects.
+# In a large project, the pause grows to this many times the duration of a scan, to limit CPU use.
 PAUSE_FACTOR = 10
 _IGNORED_FOLDERS = {"__pycache__", "node_modules", "site-packages", "dist-packages"}
 # A folder that contains one of these names is a venv or conda environment.
@@ -185,7 +184,7 @@ def folders_of(target: str) -> list[Path]:
     package = target.partition(":")[0].partition(".")[0]
     if not package.isidentifier():
         return [cwd]
-    # `importlib.util.find_spec` also finds packages that are installed in editable mode.
+    # Search the import path first. The fallback finds packages that are installed in editable mode.
     spec = PathFinder.find_spec(package, [str(cwd), *sys.path]) or importlib.util.find_spec(package)
     if spec is None:
         return [cwd]

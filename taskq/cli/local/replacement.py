@@ -22,7 +22,8 @@ from taskq.worker.supervision import Failed, Ready
 
 # A new worker is overdue once its start-up has taken this many times as long as the old worker's.
 LOCK_WAIT_FACTOR = 2
-# A worker that has opened a locked file, and is overdue by this long, probably waits for the lock.
+# If a new worker is overdue by this long, and has opened a file that the old worker has locked, it
+# is probably waiting for that lock.
 LOCK_WAIT_SECS = 5.0
 # A lock may also be held in a server, such as PostgreSQL. The only evidence is that both workers
 # connected to the same server at start-up. That is weak evidence, so this wait is longer.
@@ -46,6 +47,7 @@ class Replacement:
         self._old = old
         self._start = start
         self._has_rehearsed = False
+        # A `Ready` report lists a worker's ports and locks. An empty `Ready()` lists none.
         self._old_resources = report if isinstance(report, Ready) else Ready()
         self._locked_files = FileWatch(self._old_resources.locked_files)
         self._server_ports = set(self._old_resources.server_ports).difference(broker_ports)
@@ -99,7 +101,8 @@ class Replacement:
         if isinstance(report, Failed):
             return self._was_refused(report)
         if report is not None:
-            return False
+            return False  # The new worker is ready.
+        # There is no report yet, so the new worker is either slow or waiting for a lock.
         overdue_secs = self.worker.age_secs - LOCK_WAIT_FACTOR * self._old.start_secs
         if overdue_secs > LOCK_WAIT_SECS and self.has_opened_lock():
             return True
@@ -109,11 +112,13 @@ class Replacement:
         """Returns whether the new worker is connected to a server port that the old worker uses."""
         if not self._server_ports:
             return False
+        # `of_family` inspects the process and all its descendants.
         return bool(self._server_ports & holdings.of_family(self.worker.pid, ()).server_ports)
 
     def _was_refused(self, failure: Failed) -> bool:
         """Returns whether a port, a file or a lock of the old worker explains `failure`."""
         if failure.is_port_in_use:
+            # A port conflict counts only once the rehearsal has checked the rest of the code.
             return self._old_resources.holds_port and not self._may_rehearse()
         if failure.existing_file:
             return self._was_written_at_old_start(failure.existing_file)

@@ -116,7 +116,8 @@ def _refuse_other_files(config: Config) -> None:
     from cluster.storage.folder.identity import IDENTITY_NAME
 
     data = config.persistence.data_dir
-    # A node creates the file "lock" first, so even a partly initialized folder is recognized.
+    # The folder belongs to taskq if it contains a node's lock file or identity file, or a local
+    # cluster. Hidden files and "lost+found" are ignored.
     names = {entry.name for entry in data.glob("[!.]*")} - {"lost+found"}
     is_foreign = names and names.isdisjoint({"lock", IDENTITY_NAME}) and nodes_in(data) is None
     if is_foreign and not _is_set(config, "persistence.data_dir"):
@@ -130,7 +131,10 @@ def _is_set(config: Config, path: str) -> bool:
 
 
 def _choose_hosts(config: Config) -> dict[str, str]:
-    """Returns the hosts to listen on. Raises Failure if any is exposed without API keys."""
+    """Returns the hosts to listen on.
+
+    Raises Failure if other machines can reach a host (`is_open`), but API keys are not required.
+    """
     from cluster.config.checks import is_open
 
     if config.raft.enabled and not _is_set(config, "broker.host"):
@@ -161,16 +165,18 @@ def _choose_ports(
     """
     ports: dict[str, int] = {path: attrgetter(path)(config) for path in _PORT_SETTINGS}
     enabled = {"api.rest_port": config.api.enable_rest, "api.grpc_port": config.api.enable_grpc}
+    # Fail early if the broker's port is in use. `choose_port` tests only 127.0.0.1, and its error
+    # mentions `--port`, so it is skipped if the configuration sets the host or the port.
     is_option_or_default = "broker.port" in options or not _is_set(config, "broker.port")
     if is_option_or_default and not _is_set(config, "broker.host"):
-        choose_port(config.broker.port, cleanup)  # This raises Failure if the port is in use.
+        choose_port(config.broker.port, cleanup)
     for path, port in ports.items():
         may_move = path != "broker.port" and enabled.get(path, True) and not _is_set(config, path)
         is_duplicate = list(ports.values()).count(port) > 1
         if may_move and (is_duplicate or not take([port], cleanup)):
             note(f"Port {port} is in use; using a free port (choose one with {path}).")
             port = 0
-        if not port:
+        if not port:  # 0 means any free port. Pick one now, so that restarts use the same port.
             used_ports = {*ports.values(), config.raft.port}
             [port] = free_ports(1, but=used_ports)
         ports[path] = port
@@ -202,7 +208,8 @@ def _prepare_worker_key(config: Config) -> None:
     if url_key:
         # The worker's URL must not contain the key, because other users can read a command line.
         os.environ[KEY_VARIABLE] = url_key
-    # In a cluster, prefer an admin key. Nodes on other machines would not know a relay key.
+    # The worker may need a second key to submit tasks (see `issue_relay_key`). Only the local node
+    # would know that key, so in a cluster, a worker with an admin key uses the admin key instead.
     if not (config.raft.enabled and role == "admin"):
         issue_relay_key()
 
@@ -210,7 +217,7 @@ def _prepare_worker_key(config: Config) -> None:
 def issue_relay_key() -> None:
     """Generates a relay key, and exports it to the child processes that start afterwards.
 
-    The worker uses this key to submit the tasks in an outbox, which is a table in the app's
-    database. The worker's own key may lack the permission to submit.
+    An app can write tasks to an outbox, which is a table in its database. The worker relays these
+    tasks to the broker. It uses the relay key for that, because its own key may not allow submits.
     """
     os.environ[RELAY_KEY_VARIABLE] = secrets.token_urlsafe()

@@ -79,8 +79,9 @@ class Supervised(Generic[Child]):
         uptime_secs = now - self._started_at
         if uptime_secs > LIVED_SECS:
             self.short_lives = 0
-        self.short_lives += 1
-        pause = PAUSES_SECS[min(self.short_lives, len(PAUSES_SECS)) - 1]
+        self.short_lives += 1  # Even after a long run, this exit is the first of a new series.
+        pause_index = min(self.short_lives, len(PAUSES_SECS)) - 1
+        pause = PAUSES_SECS[pause_index]
         self._restart_at = now + pause
         if self._killed:
             return f"{self.name} was killed."

@@ -41,8 +41,9 @@ NODES_MAX = 7
 WATCH_SECS = 0.3
 # How long to wait for a leader before the addresses are printed anyway.
 LEADER_SECS = 20.0
-# A SIGHUP counts as a hang-up only within this time after the terminal was closed. The limit is
-# needed because a process that was detached with `disown` outlives its terminal.
+# A SIGHUP stops the command if the terminal was closed at most this long ago. Any other SIGHUP
+# reloads the worker. Without the time limit, a command that outlives its terminal (as after
+# `disown`) could never be reloaded.
 HANG_UP_SECS = 3.0
 # Maps each option of this command to the node setting that it overrides.
 _SETTINGS = {
@@ -145,7 +146,7 @@ def up_command(
     from cluster.unread_streams import unread_streams
 
     with (
-        unread_streams(),
+        unread_streams(),  # Printing must not block if nobody reads the output.
         StopSignals(_hang_up_detector()) as stop_signals,
         contextlib.ExitStack() as cleanup,
     ):
@@ -156,7 +157,7 @@ def up_command(
             if count > 1:
                 if worker_arguments:
                     data = WorkingFolder().checked_data_folder(data)
-                    issue_relay_key()
+                    issue_relay_key()  # The API key with which the worker submits outbox tasks.
                 ports = choose_ports(port, count, cleanup)
                 _run_cluster(
                     events, stop_signals, cleanup, data, ports, log_level, worker_arguments
@@ -200,7 +201,8 @@ def _hang_up_detector() -> Callable[[], bool]:
     from cluster.early_signals import has_terminal
 
     had_terminal = has_terminal()
-    # Because of the cache, this function always returns the time of its first call.
+    # `cache` makes `closed_at()` always return the time of its first call. That call happens below,
+    # when the terminal is first found to be closed.
     closed_at = cache(time.monotonic)
 
     def is_hang_up() -> bool:
@@ -288,12 +290,14 @@ def _run_service(
     _refuse_cluster(data)
     with stop_signals.held():
         broker = Supervised("broker", partial(service.start, _temporary_folder(cleanup)))
-        cleanup.callback(lambda: broker.process.stop())  # noqa: PLW0108 - the process changes
+        # The lambda looks up `broker.process` late, because each restart replaces the process.
+        cleanup.callback(lambda: broker.process.stop())  # noqa: PLW0108 - see above
     served = broker.process.wait_ready()
     url = service.url(served["broker"])
     service.check_address(url)
     tls = {"api_tls": config.api.enable_tls, "metrics_tls": config.monitoring.enable_tls}
     node = _node_fields(raft.node_id, served, **tls)
+    # A single broker is its own leader. With Raft, the leader is not known yet.
     leader = "" if raft.enabled else raft.node_id
     _announce(events, node, url, data, leader)
     host = service.settings["broker.host"]
@@ -313,7 +317,8 @@ def _keep_running(
     folder: WorkingFolder,
 ) -> None:
     """Restarts the broker if it has exited, or if a deploy has deleted its Python environment."""
-    # Without its environment, the broker would fail at its next import.
+    # A broker whose Python environment was deleted would fail at its next import. Stop the broker
+    # as soon as the new environment exists, and `poll` will restart it there.
     if not os.path.lexists(broker.process.python) and os.path.lexists(folder.python()):
         broker.process.terminate()
     with stop_signals.held():
@@ -349,11 +354,12 @@ def _node_fields(
 
 
 def _api_lines(nodes: list[dict[str, Any]]) -> list[str]:
-    """Returns lines with the first available address of REST, gRPC and the web UI."""
+    """Returns one line each for REST, gRPC and the web UI, with the first node that serves it."""
     rest = [node["rest"] for node in nodes if node["rest"]]
     grpc = [f"gRPC: {node['grpc']}" for node in nodes if node["grpc"]]
     if not rest:
         return grpc[:1]
+    # The web UI ("Page") is served on the REST port.
     return [f"REST: {rest[0]}", *grpc[:1], f"Page: {rest[0]}"]
 
 
@@ -381,7 +387,8 @@ def _run_cluster(
             ports,
             held=stop_signals.held,
             log_level=log_level,
-            monitoring_ports=monitoring if monitoring[0] else None,  # Port 0 means any free port.
+            # The ports are all 0 if free ports are to be used. `LocalCluster` takes None for that.
+            monitoring_ports=monitoring if monitoring[0] else None,
             rest_ports=rest,
             grpc_ports=grpc,
         )

@@ -2,6 +2,7 @@
 
 A worker can end in two ways. A *terminated* worker gives its running tasks a limited time to
 finish. A *retired* worker claims no new tasks, and waits until all its running tasks have finished.
+SIGTERM terminates a worker, and SIGHUP retires it.
 """
 
 from __future__ import annotations
@@ -90,14 +91,16 @@ class ReloadableWorker(WorkerProcess):
         is_replacement: bool,
         is_rehearsal: bool = False,
     ) -> None:
-        # Recreate the folder, in case the system has cleaned up temporary files in the meantime.
+        # On a restart, `scratch` may be gone, because the system removes old temporary files.
         scratch.mkdir(mode=0o700, exist_ok=True)
         self._report_file = scratch / f"worker-{uuid.uuid4().hex}"
         self._report_file.touch()
         self._report: Ready | Failed | None = None
+        # False if the worker runs an old taskq version that does not support retirement.
         self._can_retire = True
         self._retired_at: float | None = None
-        # During the app's import, a SIGHUP may be lost to the app's own handler or to `nohup`.
+        # Whether SIGHUP was sent before the worker was ready. At that stage, the signal may be
+        # ignored because of `nohup`, or be caught by a handler that the app has installed.
         self._may_have_missed_signal = False
         self._started_at = time.monotonic()
         # The wall-clock time of the start, for comparison with the modification times of files.
@@ -133,7 +136,8 @@ class ReloadableWorker(WorkerProcess):
         try:
             self._report = supervision.read_report(self._report_file)
         except FileNotFoundError:
-            # The child deletes the file if its taskq is too old to report (see `process._BOOT`).
+            # The child deletes the file if its taskq version is too old to write a report (see
+            # `process._BOOT`). Assume that such a worker is ready.
             self._report = Ready()
             self._can_retire = False
         if self._report is not None:
@@ -152,7 +156,9 @@ class ReloadableWorker(WorkerProcess):
     def terminate(self) -> None:
         """Asks the worker to stop within its shutdown timeout."""
         if not isinstance(self.report(), Ready):
-            self.retire()  # Unlike SIGTERM, this does not wait for the app's start hooks.
+            # The worker is still starting. After SIGTERM alone, it would first finish the app's
+            # start-up hooks. Retiring it avoids that wait.
+            self.retire()
         super().terminate()
 
     def enforce_retirement(self) -> None:

@@ -20,14 +20,14 @@ CURRENT = "current"
 class WorkingFolder:
     """The command's working folder.
 
-    `path` contains the unresolved release link, if there is one, so it always refers to the active
-    release.
+    If there is a link to the active release, `path` goes through that link. For example, `path` is
+    /srv/shop/current instead of /srv/shop/releases/7, and so stays correct after a deploy.
     """
 
     def __init__(self) -> None:
         self.path = Path.cwd()
-        # Maps the initial folders of the release and of the virtual environment to their stable
-        # paths. A stable path may contain a link that a deploy changes.
+        # Maps a folder as it was at start-up (/srv/shop/releases/7) to the path that stays correct
+        # after a deploy (/srv/shop/current). It covers the virtual environment and the release.
         self._stable_paths: dict[Path, Path] = {}
         link = _find_release_link(self.path)
         if link is not None:
@@ -42,8 +42,8 @@ class WorkingFolder:
     def follow(self, path: str) -> str:
         """Translates a path in the initial release or environment to the currently deployed one.
 
-        The release link is resolved, so that a later deploy does not affect a running worker. Paths
-        outside the release and the environment are returned unchanged.
+        The result names the release's real folder instead of the link, so that a later deploy does
+        not affect a running worker. Paths outside the release and the environment are unchanged.
         """
         for initial, stable in self._stable_paths.items():
             for root in (initial, stable):
@@ -78,7 +78,8 @@ class WorkingFolder:
         for link in (unresolved, *unresolved.parents):
             if link.is_symlink() and not link.exists():
                 raise Failure(f"{link} is a link to a missing folder. Is its disk mounted?")
-            # Other links, such as that of a home folder, are not changed by deploys.
+            # Only a link named "current", or a working folder that is itself a link, is taken for a
+            # release link. Deploys do not change other links, such as a linked home folder.
             is_release = link.is_symlink() and (link.name == CURRENT or link == self.path)
             if is_release and link.resolve() in real.parents:
                 raise Failure(
@@ -92,8 +93,8 @@ class WorkingFolder:
 def _find_release_link(real: Path) -> Path | None:
     """Returns a symbolic link to the folder `real` or to one of its parents, or None.
 
-    A shell keeps the link in PWD. A process supervisor does not set PWD, so the parent folders are
-    also searched for a link named "current".
+    If the user entered the folder through a link, the shell's PWD variable contains that link. A
+    process supervisor does not set PWD, so each parent is also searched for a link named "current".
     """
     candidates = [parent / CURRENT for parent in real.parents]
     shell_folder = Path(os.environ.get("PWD", real))

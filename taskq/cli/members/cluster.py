@@ -67,6 +67,7 @@ def cluster_status(ctx: click.Context, client: Client, watch: bool, as_json: boo
     This queries all nodes in the URL and all members. If no leader is found, the exit code is 1.
     With --watch and --json, it prints one JSON document per line.
     """
+    # The two watch functions never return. They end with KeyboardInterrupt.
     if watch and as_json:
         _watch_json(client)
     elif watch:
@@ -89,7 +90,8 @@ def transfer_lead(client: Client, node: str, as_json: bool) -> None:
     No request fails during the transfer. The command waits until the new leader has taken over.
     """
     if node:
-        _check_target(node, ask(client))
+        status = ask(client)
+        _check_target(node, status)
     reply = client.call(TransferLeadership(node))
     print_answer(reply, f"{reply.leader} is now the leader (term {reply.term}).", as_json)
 
@@ -101,6 +103,7 @@ def _check_target(node: str, status: ClusterStatus) -> None:
     if not roles:
         names = list_text(member.node_id for member in members)
         raise Failure(f"{node} is not a member of the cluster; the members are {names}.")
+    # `OUTSIDE` contains the roles of nodes that are still being added or have been removed.
     if roles[0] in (MemberRole.UNREACHABLE, MemberRole.NON_VOTING, *OUTSIDE):
         raise Failure(f"{node} cannot become the leader now: it is {roles[0]}.")
 

@@ -46,7 +46,7 @@ timeout_option = click.option(
 # The pause before a request is repeated.
 AGAIN_SECS = 0.3
 # The minimum interval between two progress messages.
-TELL_SECS = 1.0
+PROGRESS_INTERVAL_SECS = 1.0
 # How long to wait for a leader. This allows for a restart of all nodes and an election.
 LEADERLESS_SECS = 30.0
 NO_LEADER = (
@@ -176,8 +176,10 @@ def _repeat_until_done(
     last_reply_at = time.monotonic()
     deadline = last_reply_at + timeout
     progress = ChangeProgress(f"{change.node_id}: ")
+    # Whether a node has answered "no leader" since the last progress reply.
     leaderless = False
-    # Set while the leader cannot reach the new node. It is shown instead of the "connecting" stage.
+    # While the leader cannot reach the new node, this message says why. It is printed instead of
+    # the less informative stage name "connecting".
     waiting_message = ""
     while True:
         try:
@@ -224,9 +226,10 @@ def _waiting_message(change: AddMember | RemoveMember, refusal: RequestRefused) 
     if unreached is None or not isinstance(change, AddMember):
         return ""
     host, _, port = change.address.rpartition(":")
+    # The leader may know the address that the new node reports for itself. Waiting is useless if
+    # the user gave another port, or a wrong IP address. But if the user gave a host name, the name
+    # may be an alias that DNS does not resolve yet.
     reported_port = unreached.reported_port
-    # If the node reports another port or IP address, the user's address is wrong. A different
-    # host name may still be right: a node can have several names, and DNS may lag behind.
     if reported_port and (reported_port != port or is_number(host.strip("[]"))):
         return ""
     return f"waiting for it at {change.address}. {unreached.hint}"
@@ -238,7 +241,7 @@ class ChangeProgress:
     def __init__(self, prefix: str = "") -> None:
         self._prefix = prefix
         self._last_text = ""
-        self._last_printed_at = -TELL_SECS
+        self._last_printed_at = -PROGRESS_INTERVAL_SECS  # The first message is never throttled.
         self._printed_problems: set[str] = set()
 
     def report(self, text: str) -> None:
@@ -254,7 +257,7 @@ class ChangeProgress:
     def _print_throttled(self, text: str) -> bool:
         """Prints `text` unless it is a repetition or comes too soon. Returns True if it printed."""
         now = time.monotonic()
-        if text == self._last_text or now - self._last_printed_at < TELL_SECS:
+        if text == self._last_text or now - self._last_printed_at < PROGRESS_INTERVAL_SECS:
             return False
         self._last_text = text
         self._last_printed_at = now

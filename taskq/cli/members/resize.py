@@ -43,7 +43,8 @@ from taskq.text.duration import duration_text
 COUNT_MAX = 99
 # How long to wait for unhealthy members before refusing a removal. A busy member may lag briefly.
 RECOVERY_SECS = 5.0
-# If the cluster is unreachable, this many pod names after the last desired pod are tried in DNS.
+# If the cluster is unreachable, DNS shows whether there are more pods than desired. This many names
+# are looked up, such as NAME-3 to NAME-10 for a desired count of 3.
 SURPLUS_LOOKUP_COUNT = 8
 # How long a removed node keeps serving, so that the Kubernetes Service has time to drop it.
 GRACE_MS = 15_000
@@ -117,8 +118,8 @@ def resize_cluster(
     if members:
         text += f" The members are {list_text(member.node_id for member in members)}."
     print_text(text)
-    # Advise the user to update `raft.peers`, unless the newest pod already lists all members there.
-    # In that case the other pods get the same setting when they restart.
+    # `configured` lists the members whose `raft.peers` setting names all members. If the newest pod
+    # is among them, the StatefulSet already has the right setting, and no advice is needed.
     if run.last_change and run.added and run.added[-1] not in run.last_change.configured:
         print_text(advice(run.last_change))
     unhealthy = [member.node_id for member in members if not relied_on(member)]
@@ -161,7 +162,7 @@ class _Resizing:
     def run_to_completion(self) -> ClusterStatus | None:
         """Performs all steps and returns the final status. Raises TaskqError if a step fails.
 
-        Returns None if the cluster is unavailable, but no member has to be removed (see `_status`).
+        Returns None if `only_remove` is set, the cluster is unavailable, and no member has to go.
         """
         last_step_at = time.monotonic()
         while (status := self._status()) is not None:
@@ -196,29 +197,33 @@ class _Resizing:
 
     def _step(self, status: ClusterStatus, plan: _Plan) -> None:
         """Performs the first step of `plan`."""
-        if plan.cancel:
+        if plan.cancel:  # An unwanted node is being added. Removing it cancels the addition.
             self._change(RemoveMember(plan.cancel[0]))
         elif plan.add:
-            # Wait until all new nodes run. Adding only some would make an outage more likely.
+            # Wait until all new nodes are running. Stopping half-way could leave an even number of
+            # members, which needs a larger majority but tolerates no more failures.
             absent = _describe_absent_nodes(self.client, status, plan.add)
             if absent:
                 self._wait(absent)
             else:
                 self._change(AddMember(plan.add[0], self._address_of(plan.add[0])))
                 self.added.append(plan.add[0])
-        elif plan.successor:
+        elif plan.successor:  # The leader will be removed, so another member must lead first.
             try:
                 transfer = self.client.call(TransferLeadership(plan.successor))
                 note(f"{transfer.leader}: now leads")
             except _NO_ANSWER as error:
                 self._wait(str(error))
         else:
-            # Old releases, with feature level 1 or 2, do not support the grace period.
+            # `level_max` tells how recent a member's taskq version is. Versions with level 1 or 2
+            # do not support the grace period.
             knows_grace = all(member.level_max not in (1, 2) for member in status.members)
             self._change(RemoveMember(plan.remove[0], GRACE_MS if knows_grace else 0))
             self.removed.append(plan.remove[0])
 
     def _change(self, change: AddMember | RemoveMember) -> None:
+        """Adds or removes a member, and waits until the change is complete."""
+        # A resize changes each node once. A second change is planned only if the first was undone.
         if change.node_id in self._changed:
             raise Failure(
                 f"Another command has undone the change of {change.node_id}. Wait until it has"
@@ -232,9 +237,9 @@ class _Resizing:
     def _status(self) -> ClusterStatus | None:
         """Waits for a leader, and returns the cluster's status as the leader reports it.
 
-        With `only_remove`, the command runs before a Helm upgrade, which may be meant to repair the
-        cluster. It must not block such an upgrade. So if there is no leader and no member would
-        lose its pod, this returns None immediately.
+        With `only_remove`, the command runs before a Helm upgrade. That upgrade may be meant to
+        repair a broken cluster, and must not be blocked. So if there is no leader, and scaling down
+        would stop no member, this method returns None immediately.
         """
         deadline = time.monotonic() + LEADERLESS_SECS
         while True:
@@ -244,13 +249,16 @@ class _Resizing:
                 with suppress(*_NO_ANSWER):
                     status: ClusterStatus = self.client.call(GetCluster())
                     return status
+                # No leader has answered. With `stale=True`, a node reports what it last knew.
                 stale_status = survey(self.client, self.client.call(GetCluster(stale=True))).status
                 reason = _why_leaderless(stale_status)
             except (*_NO_ANSWER, PermissionDenied) as failed:
                 error = failed
                 reason = f"the cluster does not answer ({failed})"
             if self.only_remove and NO_TLS in reason:
-                raise Failure(_TLS_DIFFERS)  # Nothing else detects this during a Helm rollback.
+                # The Helm release that is being applied uses TLS, but the running nodes do not.
+                # During a rollback, no other check detects this mismatch.
+                raise Failure(_TLS_DIFFERS)
             if self.only_remove and self._is_safe_to_scale(stale_status):
                 warn(f"{reason}. No member would lose its pod.")
                 return None
@@ -273,7 +281,9 @@ class _Resizing:
             if not leaving:
                 return True
             if len(members) - len(leaving) < majority(members):
-                return False  # Do not rely on DNS. A pending pod has no address, but may yet start.
+                # The remaining members would be no majority. That is too dangerous to decide by
+                # DNS, which does not list a pod that is still waiting to start.
+                return False
         if self.name is None:
             return False
         for number in range(self.count, self.count + SURPLUS_LOOKUP_COUNT):
@@ -293,9 +303,10 @@ def _resolves(address: str) -> bool:
 def _describe_absent_nodes(client: Client, status: ClusterStatus, new: Sequence[str]) -> str:
     """Returns a message that names the `new` nodes that are not running yet, or an empty string.
 
-    The new nodes' addresses are derived from the leader's address. If no node is reachable, as
-    happens outside Kubernetes, all nodes are assumed to be running. Raises Failure if a new node
-    has the data of another cluster.
+    The new nodes' addresses are derived from the leader's: "taskq-0.peers:6379" becomes
+    "taskq-3.peers:6379". If that is not possible, or if no node is reachable (as from outside
+    Kubernetes), all nodes are assumed to be running. Raises Failure if a new node has the data of
+    another cluster.
     """
     addresses = {
         member.node_id: member.address for member in voters(status.members) if member.address
@@ -367,6 +378,7 @@ def _stateful_set_name(status: ClusterStatus, expected_name: str | None) -> str:
     members = [member.node_id for member in voters(status.members)]
     matches = [_POD_NAME.fullmatch(node_id) for node_id in members]
     names = {match["name"] if match else "" for match in matches}
+    # `names` must have exactly one element, which is checked below. `min` merely picks it.
     name = expected_name or min(names, default="")
     if not name or names != {name}:
         example = name or "NAME"
@@ -388,7 +400,7 @@ def _next_steps(status: ClusterStatus, name: str, count: int, *, adds: bool) -> 
     # Finish any addition that is in progress first, because it blocks all other changes.
     add.sort(key=lambda node_id: node_id not in learners)
     staying = [members[node_id] for node_id in wanted if node_id in members]
-    # Remove unhealthy members first, so that no step needs more healthy members than the last step.
+    # Remove unhealthy members first, so that the healthy ones keep a majority after every removal.
     # Among equally healthy members, start with the highest pod number.
     leaving = sorted(
         (member for member in members.values() if member.node_id not in wanted),

@@ -1,7 +1,7 @@
 """Formats the status of a cluster as tables, as JSON, and as a short verdict on its health.
 
 `taskq cluster status`, `taskq top` and the web UI all use this module, so that they always agree.
-The module sends no requests.
+The module sends no requests. The *reporting node* is the node from which a status was obtained.
 
 `COUNTED` contains the roles that count toward a majority. `OUTSIDE` contains the roles of nodes
 that are still being added or have been removed. `relied_on` tests whether a member is healthy.
@@ -110,6 +110,7 @@ def render_status(
         summary,
         *_waiting_node_lines(members),
     ]
+    # `REMEDY` is the advice to recover the cluster from a surviving node, which may lose data.
     if summary.endswith(REMEDY):
         parts.append(_RECOVERY_HINT)
     for member in members:
@@ -119,7 +120,11 @@ def render_status(
 
 
 def _waiting_node_lines(members: list[MemberView]) -> list[str]:
-    """Returns the commands that add any waiting nodes, one per line so that they can be copied."""
+    """Returns a `taskq cluster add` command for each node that is waiting to become a member.
+
+    The commands are extracted from `member.state`, a free-text status. Each gets a line of its own,
+    so that it can be copied.
+    """
     for member in members:
         commands = parse_waiting_nodes(member.state)
         if commands:
@@ -142,6 +147,7 @@ def _row(member: MemberView) -> tuple[object, ...]:
         known_text(member.heard_ms_ago, lambda ms: f"{duration_text(ms / 1000)} ago"),
         known_text(member.free_bytes, size_text),
         known_text(member.log_bytes, size_text),
+        # A state that lists waiting nodes is printed below the table instead.
         "" if parse_waiting_nodes(member.state) else member.state,
     )
 
@@ -200,10 +206,10 @@ def verdict(
     nodes = f"{healthy} of {count}" if healthy < count else f"All {count}"
     text = f"{nodes} nodes {'is' if healthy == 1 else 'are'} healthy"
     more = " more" if healthy < count else ""
-    spare = healthy - needed
-    if spare < 1:
+    tolerated_failures = healthy - needed
+    if tolerated_failures < 1:
         return f"{text}; the cluster stops if one{more} fails."
-    return f"{text}; {'one' if spare == 1 else spare}{more} may fail."
+    return f"{text}; {'one' if tolerated_failures == 1 else tolerated_failures}{more} may fail."
 
 
 def _disk_problem_text(leader: MemberView, members: list[MemberView]) -> str:
@@ -289,6 +295,8 @@ def level_text(status: ClusterStatus, members: Sequence[MemberView]) -> str:
     upgrade.
     """
     text = f"{status.level}"
+    # A member's version is empty if it has not responded. `level_possible` is the highest level
+    # that all members support, or 0 if that is unknown.
     silent = [member.node_id for member in members if not member.version]
     if not status.level_possible and silent:
         return f"{text} (no response from {list_text(silent)})"
@@ -297,7 +305,6 @@ def level_text(status: ClusterStatus, members: Sequence[MemberView]) -> str:
             f"{text}; all members can run {status.level_possible}: taskq cluster upgrade raises it"
         )
     highest = max((member.level_max or 0 for member in members), default=0)
-    # This list may be empty, because a member can reply to this command but not to the leader.
     older = [member.node_id for member in members if (member.level_max or 0) < highest]
     if highest > status.level and older:
         return f"{text}; {list_text(older)} cannot run {highest} yet"
@@ -305,14 +312,18 @@ def level_text(status: ClusterStatus, members: Sequence[MemberView]) -> str:
 
 
 def clock_text(status: ClusterStatus) -> str:
-    """Describes a clock problem or the last clock correction, or returns an empty string."""
+    """Describes a clock problem or the last clock correction, or returns an empty string.
+
+    The cluster keeps its own wall time, which normally follows the members' clocks. The text is
+    shown after the label "clocks", and says how these clocks differ from the wall time.
+    """
     offset = duration_text(abs(status.clock_ahead_ms) / 1000)
     if status.clock == ClockState.JUMPED:
         return (
             f"{offset} ahead of the cluster's wall time: the clocks were changed, or all nodes were"
             " down. Tasks scheduled for a date wait until the clocks have been stable for 30 s"
         )
-    if status.clock == ClockState.AHEAD:
+    if status.clock == ClockState.AHEAD:  # The wall time is ahead, so the clocks are behind.
         return (
             f"{offset} behind the cluster's wall time: tasks scheduled for a date start too early."
             " Run taskq cluster upgrade to let the wall time be corrected"

@@ -6,6 +6,9 @@ leader. Each member's own answer shows whether that member is running.
 
 Two sets of roles are used below. `COUNTED` contains the roles that count toward a majority.
 `OUTSIDE` contains the roles of nodes that are still being added or have been removed.
+
+`GetCluster()` is answered by the leader, and `GetCluster(stale=True)` by the node that receives it.
+An answer has one `MemberView` per member, whose `state` describes any problem in free text.
 """
 
 from __future__ import annotations
@@ -30,10 +33,11 @@ from taskq.results import ClusterStatus, MemberRole, MemberView
 
 # The timeout for each node's answer. A running node answers within milliseconds.
 ANSWER_SECS = 1.5
-# A shorter timeout for a member that the leader reports as healthy and that has a DNS name. The
-# name may still resolve to an old address, and this member's answer is not worth a long wait.
+# A shorter timeout for a member that the leader reports as healthy and that has a DNS name. An
+# outdated DNS entry would make the query hang, and the leader has already described the member.
 HEALTHY_SECS = 0.25
-# If a node with one of these conditions answers this command, the fault is in the network.
+# The conditions of a member that cannot communicate with another node. If such a member answers our
+# query, it is running, so the fault must be in the network between the nodes.
 _LINK_PROBLEMS = (Condition.SILENT, Condition.ONE_WAY)
 # Each answer may name further nodes, which are asked in the next round.
 ROUNDS_MAX = 3
@@ -97,7 +101,11 @@ def _sender_if_removed(status: ClusterStatus) -> MemberView | None:
 
 
 def _ask_another_node(client: Client, local_status: ClusterStatus) -> ClusterStatus:
-    """Queries the node to which the client switched after a removed node refused its request."""
+    """Returns another node's answer, or `local_status` if no node answers.
+
+    This is called after a removed node has refused a request. The refusal makes the client switch
+    to another node, so repeating the query is enough.
+    """
     try:
         other: ClusterStatus = client.call(GetCluster(stale=True))
     except (Unavailable, ConnectionFailed, OutcomeUnknown):
@@ -133,9 +141,11 @@ def survey(client: Client, first: ClusterStatus) -> Survey:
         for member in members
         if not member.address and member.node_id not in answered_ids
     ]
+    # The addresses that did not answer, and that are not known to belong to any member.
     unidentified = silent_addresses - set(_parse_addresses(member.address for member in members))
     if len(unidentified) >= len(unasked):
-        # These members may have been queried after all, at the addresses that did not answer.
+        # Every member without a known address may be at one of these addresses. In that case it was
+        # queried, and did not answer.
         unasked = []
 
     silent_ids = []
@@ -148,7 +158,8 @@ def survey(client: Client, first: ClusterStatus) -> Survey:
 
     remarks = _remarks(status, by_address)
     address_remarks = _wrong_addresses(status, by_address)
-    # Ignore a mismatch if the URL has only one address, which is often a load balancer or a tunnel.
+    # A URL with a single address often leads to a load balancer or a tunnel. It is then normal that
+    # the members' advertised addresses are unreachable, so do not warn about them.
     if address_remarks and not remarks and len(client.core.channel.addresses) > 1:
         remarks = address_remarks
     return Survey(status, unasked, remarks, silent_ids)
@@ -157,6 +168,7 @@ def survey(client: Client, first: ClusterStatus) -> Survey:
 def _remarks(status: ClusterStatus, answers: Answers) -> list[str]:
     """Returns warnings about nodes of other clusters, duplicate nodes and shared addresses."""
     remarks = []
+    # The addresses that each node id reports for itself. Two addresses mean two processes.
     addresses_by_node: dict[str, set[str]] = {}
     for address, answer in sorted(answers.items(), key=str):
         if answer is None:
@@ -304,6 +316,7 @@ def merged(answers: list[ClusterStatus]) -> ClusterStatus:
 
     ordered = sorted(answers, key=reliability)
     best = ordered[-1]
+    # If a node has answered more than once, its most reliable answer comes last and is kept.
     by_node = {answer.node_id: answer for answer in ordered if answer.cluster_id == best.cluster_id}
     if best.leader:
         members = [_merge_with_leader(member, best, by_node) for member in best.members]
@@ -356,10 +369,11 @@ def _merge_with_leader(
         return member
     if own.state:
         return member._replace(state=own.state, condition=own.condition)
-    view = _view_of(answers[member.node_id], best.leader)
-    if view is not None and view.state and view.condition not in _LINK_PROBLEMS:
-        text = f"is reachable from here; it reports for {view.node_id}: {view.state}"
-        return member._replace(state=text, condition=view.condition)
+    # The member reports no problem with itself, so check what it reports about the leader.
+    leader = _view_of(answers[member.node_id], best.leader)
+    if leader is not None and leader.state and leader.condition not in _LINK_PROBLEMS:
+        text = f"is reachable from here; it reports for {leader.node_id}: {leader.state}"
+        return member._replace(state=text, condition=leader.condition)
     text = f"is reachable from here, but cannot reach {best.leader}: check the network between them"
     return member._replace(state=text, condition=Condition.ONE_WAY.value)
 
@@ -374,8 +388,9 @@ def _merge_without_leader(
     """
     own = _view_of(answers.get(member.node_id), member.node_id)
     if own is not None:
-        # A member that joined later and then lost its data wrongly reports that it is still being
-        # added (a learner). Without a leader, nothing corrects that report.
+        # A member that was added to a running cluster, and then lost its data, no longer knows that
+        # it was added. It reports itself as a learner (a node that is still being added). Correct
+        # the role if `best` is more recent and lists the node as a member.
         behind = answers[member.node_id].commit_index < best.commit_index
         if behind and own.role == MemberRole.LEARNER and member.role not in OUTSIDE:
             own = own._replace(

@@ -145,7 +145,7 @@ def init_certificates(
         print_json(_document(issued, nodes))
         return
     print_text("\n".join(_settings_lines(issued, nodes)))
-    if issued.new:
+    if issued.new:  # A new CA was created.
         note(f"Keep {issued.ca_file.with_suffix('.key')} separate: it can sign more certificates.")
 
 
@@ -169,6 +169,7 @@ def _files_document(signed: Signed) -> dict[str, Any]:
 
 def _urls(issued: Issued, nodes: dict[str, list[str]]) -> list[str]:
     """Returns a URL for each client, or one URL without a certificate if there are no clients."""
+    # Use the first host of each node, without duplicates. Without nodes, show a placeholder.
     hosts = dict.fromkeys(_url_host(names[0]) for names in nodes.values()) or ["HOST"]
     url = f"taskqs://{','.join(hosts)}?ca_file={quote(str(issued.ca_file))}"
     client_urls = (
@@ -296,7 +297,7 @@ def print_secret(
         print_text(yaml.safe_dump(secret, sort_keys=False).rstrip())
     if issued.new:
         note(f"Created a new CA in {issued.ca_file.parent}. Keep the folder: renewals need it.")
-    if issued.nodes:
+    if issued.nodes:  # The folder also has certificates for individual nodes, from `certs init`.
         nodes = list_text(signed.name for signed in issued.nodes)
         note(
             f"The Secret also has the files of {nodes}, for pods that still use them. When none"
@@ -374,6 +375,7 @@ def _load_certificates(target: str) -> list[Certificate]:
     try:
         return [certificate_at(address.host, address.port, CONNECT_TIMEOUT_SECS)]
     except ssl.SSLError as error:
+        # `NO_TLS` reads "this port does not use TLS: ADVICE". Its advice on URLs is of no use here.
         problem, _, _advice = NO_TLS.partition(":")
         raise Failure(f"{address} has no certificate: {problem}.") from error
     except OSError as error:

@@ -78,6 +78,6 @@ def _check_certificates(config: Config) -> None:
     from cluster.config_translation import port_security_of
 
     try:
-        port_security_of(config)
+        port_security_of(config)  # This loads the certificates, as a starting node does.
     except CertificatesRefused as error:
         raise Failure(f"The certificates cannot be used: {error}") from error

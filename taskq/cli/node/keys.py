@@ -25,13 +25,13 @@ from taskq.text.spelling import trimmed
 
 # This prefix lets people and secret scanners recognise a key.
 PREFIX = "tq_"
-# The number of random bytes in a key. 192 bits cannot be guessed, so a plain hash is safe to store.
+# The number of random bytes in a key. That is too many to guess, so the hash needs no salt.
 RANDOM_SIZE = 24
 # A key with fewer characters might be guessed from its hash, so `taskq keys hash` warns about it.
 LENGTH_SAFE = 22
 # The maximum number of characters that the protocol allows in a key.
 LENGTH_MAX = 500
-# The broker's configuration applies the same rules to a key's name and queue pattern.
+# The rules for a key's name and queue pattern. They match the rules of `auth.api_keys`.
 _NAME = re.compile(NAME_PATTERN)
 _QUEUES_SIZE_MAX = 200
 

@@ -73,6 +73,7 @@ def repair_command(
                 "Nothing was changed. Pass --yes to repair if no data is lost, or --accept-loss to"
                 " repair in any case."
             )
+        # If data will be lost, the user has just confirmed that, by an option or at the prompt.
         result = repair(folder, accept_loss=not findings.lossless)
     except StorageError as error:
         raise Failure(str(error)) from error

@@ -52,7 +52,8 @@ def _parse_key(argument: str, is_json: bool) -> str:
     try:
         text = os.fsencode(argument).decode()  # Decode as UTF-8, regardless of the locale.
         key = json.loads(text) if is_json else text
-        # `encode` raises UnicodeError if a JSON escape has produced a lone surrogate.
+        # This rejects an empty key. `encode` also raises UnicodeError for invalid Unicode, which a
+        # JSON escape such as "\ud800" can produce.
         if isinstance(key, str) and key.encode():
             return key
     except UnicodeError:
@@ -126,6 +127,7 @@ def list_keys(
     client: Client, name: str, prefix: str, after: str | None, limit: int, as_json: bool
 ) -> None:
     """Show the keys of a map in order, with the beginning of each value."""
+    # Fetch one extra key to find out whether the list is truncated.
     pairs = list(islice(client.maps[name].pairs(prefix=prefix, after=after), limit + 1))
     has_more = len(pairs) > limit
     pairs = pairs[:limit]
@@ -224,6 +226,7 @@ def append_value(
     The new key sorts after all previously appended keys.
     """
     key = client.maps[name].append(_read_value(value, file), ttl=ttl)
+    # The generated key is the value's version number, as text.
     print_answer({"map": name, "key": key, "version": int(key)}, key, as_json)
 
 
@@ -271,7 +274,8 @@ def clear_map(client: Client, name: str, yes: bool, as_json: bool) -> None:
     """
     version = None
     if not yes:
-        # Reading any key also returns the current version and the map's number of keys.
+        # The key "any" is arbitrary. Every read also returns the map's key count and the latest
+        # version. Keys that are written later get higher versions, so `clear` keeps them.
         snapshot = client.call(GetKeys(name, ["any"]))
         version = snapshot.version
         if snapshot.key_count:

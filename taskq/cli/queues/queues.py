@@ -31,7 +31,10 @@ NO_REASONS: Mapping[str, WaitReason] = MappingProxyType({})
 def queue_rows(
     title: str, queues: list[QueueStatus], reasons: Mapping[str, WaitReason] = NO_REASONS
 ) -> RenderableType:
-    """Returns a table with the task counts and settings of each queue."""
+    """Returns a table with the task counts and settings of each queue.
+
+    `reasons` says why the next task of a queue is waiting, by queue name.
+    """
     from taskq.cli.terminal.table import table
 
     # These columns appear only if some queue has a value for them.
@@ -46,6 +49,7 @@ def queue_rows(
     for queue in queues:
         cells = _cells_by_column(queue, reasons)
         rows.append([cells[column] for column in columns])
+    # These columns are hidden, in this order, if the terminal is too narrow.
     spare = ("ageing", "lease", "retrying", "scheduled", "low", "high", *suspended, *caps)
     return table(title, columns, rows, numbers=numbers, spare=spare)
 
@@ -191,7 +195,7 @@ def purge_queue(client: Client, name: str, yes: bool, as_json: bool) -> None:
     """
     outcome = verbs.purge(client, name, yes=yes)
     count = outcome.done
-    exact = outcome.exact
+    exact = outcome.exact  # False if a reply was lost, so that the count may be too low.
     cancelled = f"{'' if exact else 'at least '}{counted(count, 'task')} cancelled"
     text = f"Queue {name} purged, {cancelled}."
     document = {"queue": name, "done": "purged", "count": count, "exact": exact}

@@ -47,6 +47,7 @@ def stats_document(
     document["cluster_time"] = document.pop("elapsed_ms") / 1000
     document["wall_at"] = datetime_of(document.pop("wall_ms"))
     document["kept_since"] = datetime_of(document.pop("kept_since_wall_ms"))
+    # `stats.durations` is a histogram of run times. Its last bucket has no upper bound.
     bounds = [bound / 1000 for bound in DURATION_BUCKETS_MS]
     document["durations"] = [
         {"up_to_secs": bound, "count": count}
@@ -67,7 +68,7 @@ def by_state(stats: Stats) -> dict[str, int]:
     """
     if not stats.suspended:
         return stats.states
-    # The first two keys determine the order of the rows.
+    # List "scheduled" first with a placeholder, so that "suspended" is shown directly below it.
     counts = {"scheduled": 0, "suspended": stats.suspended, **stats.states}
     counts["scheduled"] = stats.states["scheduled"] - stats.suspended
     return counts
@@ -136,6 +137,7 @@ def names_command(client: Client, queue: str | None, as_json: bool) -> None:
     if report.names:
         from taskq.cli.terminal.table import table
 
+        # These columns are hidden, in this order, if the terminal is too narrow.
         spare = ("max", "scheduled", "median", "running", "runs", "retrying")
         columns = ("name", *_NAME_NUMBERS)
         rows = map(_name_row, report.names)

@@ -20,7 +20,7 @@ def parse_arguments(text: str) -> list[Any] | dict[str, Any]:
     # Pasted text may be surrounded by a byte order mark or by non-breaking spaces.
     text = text.strip("\ufeff \t\r\n\u00a0")
     if text and not text.startswith('"') and is_quoted(text):
-        text = text[1:-1]  # cmd.exe does not remove single quotes.
+        text = text[1:-1]  # Remove the quotes of '[1, 2]', which cmd.exe passes on to the program.
     if not text:
         raise ValueError("is empty; a call without arguments is []")
     values = parse_value(_as_utf8(text))
@@ -40,6 +40,7 @@ def parse_value(text: str, hint: str = "") -> object:
         raise ValueError(f"not JSON: {error}{hint or _quoting_hint(text)}") from None
     except RecursionError:
         raise ValueError("is nested too deeply") from None
+    # `json.loads` accepts some values that taskq cannot encode. `flaw` describes the first of them.
     flaw = JSON.flaw(value, "the value")
     if flaw:
         raise ValueError(flaw)

@@ -90,12 +90,13 @@ def _flag(name: str, option: Option) -> Callable[[Function], Function]:
     if type_name not in _BY_TYPE:
         raise TypeError(f"taskq/cli/submit/option_flags.py: add the type of {name} to _BY_TYPE")
     settings = _parsed_with(_parse_priority) if name == "priority" else dict(_BY_TYPE[type_name])
-    rule = RULES.get(option.wire)  # The values that the cluster accepts, if it restricts them.
+    # The cluster restricts the values of some options. `wire` is the option's name in the protocol.
+    rule = RULES.get(option.wire)
     if rule and rule.choices:
         settings["type"] = click.Choice(rule.choices, case_sensitive=False)
     elif rule and type_name == "int":
-        settings["type"] = click.IntRange(rule.kind.low)
-    _, _, placeholder = option.flag.partition(" ")
+        settings["type"] = click.IntRange(rule.kind.low)  # The minimum. There is no maximum here.
+    _, _, placeholder = option.flag.partition(" ")  # `flag` has the form "--name PLACEHOLDER".
     if placeholder:
         settings["metavar"] = placeholder
     if option.default is not None:
@@ -117,6 +118,7 @@ def task_flags(*excluded: str) -> Callable[[Function], Function]:
     """
 
     def add(command: Function) -> Function:
+        # Click lists the flag that was added last at the top of the help, so add them in reverse.
         for name, option in reversed(OPTIONS.items()):
             if name not in excluded and not option.alias_of:
                 command = _flag(name, option)(command)

@@ -3,7 +3,8 @@
 The receiver is identified by its task id or by its unique key. With `--start`, the workflow is
 submitted first if necessary. With `--ask`, the command waits for the workflow's answer.
 
-Each signal also has a key of its own (`--key`), which makes it safe to send the same signal again.
+A signal also has a deduplication key (`--key`), which is unrelated to the receiver's unique key. A
+signal that is sent again with the same name and `--key` is delivered only once.
 """
 
 from __future__ import annotations
@@ -123,7 +124,7 @@ def signal_command(
         url = url_of(app, url)
     size_max = CONTENT_SIZE_MAX
     if encryption is not None:
-        size_max -= sealed.OVERHEAD
+        size_max -= sealed.OVERHEAD  # Encryption adds this many bytes.
     value = _encode_value(value_text, is_text, size_max)
     with connected(url, request_timeout) as client:
         signal = Deliver(
@@ -136,18 +137,19 @@ def signal_command(
             queue=queue,
             unique=unique or "",
         )
+        # `arguments[0]` is the ID. With --unique or --start, these functions ignore it.
         if is_checked:
             _check_type(client, signal, arguments[0])
         signal = _address_and_encrypt(client, signal, arguments[0], encryption, is_clear)
-        task_id, is_known = _send(client, signal)
+        task_id, is_duplicate = _send(client, signal)
         set_current_task(task_id)
-        document = {"id": task_id, "name": name, "key": key, "known": is_known}
+        document = {"id": task_id, "name": name, "key": key, "known": is_duplicate}
         if ask:
             answer = _wait(client, ReadAnswer(task_id.bytes, name, key), timeout)
             _print_reply(answer, encryption, document if as_json else None)
             return
     text = f"Signal {name} sent to task {task_id}."
-    if is_known:
+    if is_duplicate:
         text = f"Task {task_id} already has the signal {name} with this key; nothing has changed."
     print_answer(document, text, as_json)
 
@@ -183,6 +185,7 @@ def _workflow_to_start(
 
     arguments = [] if json_args is None else json_arguments(json_args)
     options = {} if unique is None else {"queue": queue, "unique": unique}
+    # `app_spec` takes the two positional arguments of `taskq submit`. Here only a name is given.
     spec, app = app_spec(app_name, (name, ""), arguments, options)
     if app.tasks[name].rules.workflow is None:
         raise click.UsageError(f"{name} is not a workflow, so it cannot read signals.")
@@ -193,15 +196,19 @@ def _workflow_to_start(
 
 def _check_type(client: Client, signal: Deliver, id_argument: str) -> None:
     """Validates the signal's value against the type that the receiving workflow has published."""
+    # The receiver is the workflow to start, or an existing task. Both have a queue and a name.
     receiver = signal.start or client.status(
         _find_receiver(client, id_argument, signal.queue, signal.unique or None), args=False
     )
-    # `finish` and `slices.finish` run an operation to its end, without an event loop.
-    function = finish(find_function(through_call(client).call, receiver.queue, receiver.name))
+    # `find_function` is a coroutine. Given this blocking `send_query`, it never suspends, so
+    # `finish` can run it without an event loop.
+    send_query = through_call(client).call
+    function = finish(find_function(send_query, receiver.queue, receiver.name))
     if function is None or signal.name not in function.signals:
         note(f"The value is not checked: {receiver.name} has published no type for {signal.name}.")
         return
     try:
+        # `check_signal` is a generator, which `slices.finish` runs to its end.
         slices.finish(function.check_signal(signal.name, JSON.decode(signal.value)))
     except ValueError as error:
         raise click.UsageError(f"{error}.") from None
@@ -222,12 +229,14 @@ def _address_and_encrypt(
     elif not keeps_unique_key:
         signal = signal._replace(task_id=find_receiver().bytes, queue=None, unique="")
     if encryption is not None:
+        # Encrypt with the app's first key. Decryption requires the same signal name and task id.
         encrypted = encryption.first.seal(
             signal.value, sealed.SIGNAL, signal.name.encode(), signal.task_id or b""
         )
         return signal._replace(value=encrypted)
     if not (signal.start or is_clear):
-        # Let the send report a missing task, because a repeated signal may still succeed.
+        # A missing task is not an error yet. If this signal was sent before, the cluster may still
+        # have its answer. Otherwise, sending it will raise NotFound.
         with suppress(NotFound):
             task_id = UUID(bytes=signal.task_id) if signal.task_id else find_receiver()
             _refuse_if_encrypted(client, task_id)
@@ -251,12 +260,13 @@ def _send(client: Client, signal: Deliver) -> tuple[UUID, bool]:
     receiver = None if signal.task_id is None else UUID(bytes=signal.task_id)
     try:
         if receiver and not signal.ask:
-            # Older clusters (feature level 3) also support this simpler request.
+            # Use the simpler request where it suffices, because older clusters lack `Deliver`.
             is_new = client.steps.signal(receiver, signal.name, signal.value, key=signal.key)
             return receiver, not is_new
         sent = client.call(signal)
     except InvalidRequest as error:
         is_too_large = error.code == ErrorCode.PAYLOAD_TOO_LARGE
+        # Every cluster accepts values up to `VALUE_SIZE_MAX`, so a smaller value is not the cause.
         is_caused_by_value = is_too_large and len(signal.value) > VALUE_SIZE_MAX
         if not is_caused_by_value:
             raise
@@ -313,8 +323,8 @@ def _print_reply(
 def _refuse_if_encrypted(client: Client, task_id: UUID) -> None:
     """Raises click.UsageError if the task is encrypted, to prevent an unencrypted signal.
 
-    The cluster would store the plaintext, and most encrypted workflows would fail when they read
-    it.
+    An unencrypted signal would be stored as plaintext. It would also make the workflow fail, unless
+    the app has `accept_clear=True`.
     """
     if sealed.is_encrypted(client.status(task_id, args=False).headers):
         raise click.UsageError(
@@ -336,7 +346,8 @@ def _encode_value(argument: str | None, is_text: bool, size_max: int) -> bytes:
     """Returns VALUE as encoded JSON. Raises click.BadParameter if it is invalid or too large."""
     if argument is None:
         return JSON.encode(None)
-    # Allow more input than `size_max`, because the value may shrink when it is encoded again.
+    # Allow more input than `size_max`, because encoding removes whitespace from JSON. One extra
+    # byte is read to detect input that is too large.
     input_size_max = 2 * CONTENT_SIZE_MAX
     data = sys.stdin.buffer.read(input_size_max + 1) if argument == "-" else os.fsencode(argument)
     too_large = f"is too large: a signal may have {size_max:,} bytes"

@@ -66,8 +66,8 @@ def payload_of(json_args: str | None, file: BinaryIO | None) -> tuple[bytes, dic
 def with_headers(payload_headers: dict[str, str], user_headers: dict[str, str]) -> dict[str, str]:
     """Merges the headers from `payload_of` with the headers from `--header`.
 
-    For a binary file, a `Content-Type` header sets the payload's type regardless of its letter
-    case, as in HTTP.
+    A binary file has the generic content type `BYTES`. The user can override that type with a
+    header named `Content-Type`, in upper or lower case.
     """
     headers = dict(payload_headers)
     if payload_headers.get(CONTENT_TYPE_HEADER) == BYTES:
@@ -85,7 +85,7 @@ def json_arguments(text: str) -> list[Any] | dict[str, Any]:
         raise click.BadParameter(str(error), param_hint="--json-args") from None
 
 
-def _check_terms(options: dict[str, Any]) -> None:
+def _check_flow_options(options: dict[str, Any]) -> None:
     """Raises click.UsageError if flow control options, such as `--unique`, are inconsistent."""
     try:
         # Building a dummy request runs the client's validation.
@@ -160,8 +160,8 @@ def submit_command(
     """
     payload, headers = payload_of(json_args, file)
     _check_waiting(wait, timeout, no_output)
-    spec: TaskSpec | None = None
-    keys = AppKeys()
+    spec: TaskSpec | None = None  # The task to submit. Only --app and --function build one.
+    keys = AppKeys()  # Decrypts the output and the result. Without --app, it has no keys.
     explicit_options = {
         option: value for option, value in options.items() if on_command_line(option)
     }
@@ -172,7 +172,7 @@ def submit_command(
         url = url_of(app, url)
         keys = AppKeys(app.encryption)
     elif not is_function:
-        _check_terms(options)
+        _check_flow_options(options)
         options["headers"] = with_headers(headers, options["headers"])
         warn_unless_json(file, payload, options["headers"])
     with connected(url, request_timeout) as client:
@@ -190,9 +190,9 @@ def submit_command(
         # Always print the id, so that the task can be found if the wait is interrupted.
         note(f"Task {handle.id}: waiting for it to end.")
         set_current_task(handle.id)
-        waiting = partial(wait_for_result, client, handle.id, timeout)
+        await_result = partial(wait_for_result, client, handle.id, timeout)
         watch = TaskWatch(client, handle.id, keys, request_timeout, timeout)
-        result = waiting() if no_output else watch.show_during(waiting)
+        result = await_result() if no_output else watch.show_during(await_result)
         result = keys.result(result, handle.id)
     if as_json:
         print_json(result_document(handle.id, result) | joined_fields)
@@ -239,6 +239,7 @@ def _function_spec(
         function = read_function(client.call(request))
     except NotFound as error:
         known = client.call(ALL_NAMES).functions
+        # Suggest similar names. `with_similar` is a generator, which `finish` runs to its end.
         raise finish(with_similar(error, request.name, known)) from None
     # An empty flag, such as --unique "", removes the published option.
     options = dict(overrides)
@@ -261,6 +262,7 @@ def app_spec(
 ) -> tuple[TaskSpec, App]:
     """Loads the app at `target`, and returns the task to submit together with the app.
 
+    `names` holds the positional arguments of `taskq submit`. The queue is optional with `--app`, so
     `names` is either (queue, task name) or (task name, ""). `overrides` replaces options of the
     task. Raises click.UsageError if the task is unknown or the arguments are invalid.
     """

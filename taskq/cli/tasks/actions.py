@@ -46,7 +46,7 @@ def _action(name: str) -> Callable[[Callable[..., None]], click.Command]:
         every = click.option("--all", "every", is_flag=True, help="Select all eligible tasks.")
         ids = click.argument("ids_or_prefixes", metavar="[ID]...", type=TASK_ID, nargs=-1)
         command = click.command(name, cls=Command, epilog=_EPILOG)
-        # The innermost decorator comes first.
+        # Click lists parameters in the reverse of the order in which they are added here.
         function = pass_client(function)
         function = yes(function)
         function = every(function)
@@ -70,9 +70,10 @@ def from_options(function: Function) -> Function:
 
 
 def first_step(step: str | None, from_start: bool) -> str | None:
-    """Returns the step from which to redrive: its name, "" for the start, or None for the default.
+    """Returns the name of the first workflow step that a redrive runs again.
 
-    Raises click.UsageError if `--from` is empty or is combined with `--from-start`.
+    An empty string means all steps, and None means only the failed step. Raises click.UsageError if
+    `--from` is empty or is combined with `--from-start`.
     """
     if step == "" or (step is not None and from_start):
         raise click.UsageError("--from requires a step's name, and excludes --from-start.")
@@ -118,6 +119,7 @@ def cancel_command(
 def _cancel_by_id(client: Client, task_ids: Sequence[UUID], *, force: bool, as_json: bool) -> None:
     """Cancels the tasks, prints the effect on each task and its undos, and exits."""
     initial_statuses = undos.read_workflows(client, task_ids)
+    # Cancelling a dead workflow makes it run its pending undos. These are their names, by task id.
     undos_of_dead = undos.pending_undos(
         task for task in initial_statuses if task.state is TaskState.DEAD
     )
@@ -126,13 +128,16 @@ def _cancel_by_id(client: Client, task_ids: Sequence[UUID], *, force: bool, as_j
         at_risk = undos.pending_undos(undos.with_descendants(client, initial_statuses))
     answers, errors, code = verbs.cancel_each(client, task_ids, force=force)
     dropped = {task_id: names for task_id, names in at_risk.items() if task_id not in errors}
-    may_be_deferred = []  # The workflows that may finish shielded work before they stop.
-    # "requested" means that the task was asked to stop, but has not ended yet.
+    # A workflow can shield work from cancellation, and then stops only after that work. Collect the
+    # tasks to which this may apply.
+    may_be_deferred = []
+    # `answer["requested"]` is true if the task was asked to stop, but has not ended yet.
     for answer in answers:
         if answer["requested"] and answer["id"] in undos_of_dead:
             answer["due_undos"] = undos_of_dead[answer["id"]]
         elif answer["requested"] or answer["id"] in undos_of_dead:
             may_be_deferred.append(answer["id"])
+    # Wait briefly for these workflows to run. Their `cancel_note` then describes any shielded work.
     workflows = deferred.settled_workflows(client, may_be_deferred)
     notes = {status.id: status.cancel_note for status in workflows if status.cancel_note}
     for answer in answers:
@@ -157,6 +162,7 @@ def _cancel_line(answer: Mapping[str, Any]) -> str:
     if "due_undos" in answer:
         return f"{line}; it was dead, and now runs its undos: {', '.join(answer['due_undos'])}"
     if answer["requested"]:
+        # A task is "leased" while a worker is running it.
         recipient = "its worker" if answer["state"] == "leased" else "the workflow"
         return f"{line}; {recipient} was asked to stop"
     return line
@@ -165,7 +171,7 @@ def _cancel_line(answer: Mapping[str, Any]) -> str:
 def _cancel_matching(client: Client, where: Mapping[str, Any], *, yes: bool, as_json: bool) -> None:
     outcome = verbs.act(client, verbs.CANCEL, Selection(None, where), yes=yes)
     _print_outcome(outcome, as_json)
-    if outcome.stopping:
+    if outcome.stopping:  # Some tasks were asked to stop, but have not ended yet.
         task_ids = deferred.matching_ids(client, where)
         deferred.print_deferrals(deferred.settled_workflows(client, task_ids))
     raise click.exceptions.Exit(_exit_code(outcome))
@@ -190,7 +196,8 @@ def redrive_command(
     filter skips the children of workflows that have run their undos.
     """
     from_step = first_step(step, from_start)
-    # With --from, `taskq dead redrive` would also fail on an old cluster, so do not suggest it.
+    # If the cluster is too old for this command, the error suggests `taskq dead redrive`. With
+    # --from, that command would fail too, so it is not suggested.
     error_context = _suggesting_dead_command("redrive") if from_step is None else nullcontext()
     with error_context:
         outcome = verbs.redrive(client, _selection(client, **selection_options), from_step, yes=yes)
@@ -258,6 +265,8 @@ def _exit_code(outcome: Outcome) -> int:
 
 
 def _print_outcome(outcome: Outcome, as_json: bool) -> None:
+    # `outcome.done` includes the tasks that were only asked to stop. `verb.done` is a word such as
+    # "cancelled".
     text = f"{counted(outcome.done - outcome.stopping, 'task')} {outcome.verb.done}"
     if outcome.stopping:
         text += f"; {counted(outcome.stopping, 'task')} asked to stop"
@@ -272,13 +281,15 @@ def _print_outcome(outcome: Outcome, as_json: bool) -> None:
         **outcome.workflow_fields(),
     }
     print_answer(document, f"{text}." if outcome.exact else f"At least {text}.", as_json)
-    if not outcome.exact:
+    if not outcome.exact:  # A reply was lost, so the counts may be too low.
         note(f"{verbs.INEXACT} It may have acted on tasks that are now reported as skipped.")
     for error in list(outcome.errors.values())[:_ERROR_COUNT_SHOWN]:
         note(f"{error[:1].upper()}{error[1:]}.")
     skipped = outcome.skipped
     # Summarize the skipped tasks, unless the errors above have already listed all of them.
     are_all_listed = bool(outcome.errors) and skipped.total() <= _ERROR_COUNT_SHOWN
+    # A redrive skips the children of workflows that have run their undos. With a filter, that is
+    # not an error, so these children may be missing from the errors above.
     has_unlisted_children = skipped[SkipReason.UNDONE] > len(outcome.errors)
     if skipped and (not are_all_listed or has_unlisted_children):
         reasons = [

@@ -66,24 +66,29 @@ class AppKeys:
         payload = status.payload
         size = status.size
         headers = status.headers
-        decrypts = self._encryption is not None and sealed.is_encrypted(headers)
+        will_decrypt = self._encryption is not None and sealed.is_encrypted(headers)
         is_truncated = payload is not None and len(payload) < size
-        if is_truncated and (whole or decrypts):
+        if is_truncated and (whole or will_decrypt):
+            # Fetch the complete payload. A truncated payload could not be decrypted.
             payload = client.call(DescribeTask(status.id.bytes, DESCRIBED_SIZE_MAX)).payload
         if payload is None:
             return None
-        if decrypts:
-            payload = decrypted(self._encryption, payload, *place_of_payload(status.name, headers))
+        if will_decrypt:
+            context = place_of_payload(status.name, headers)
+            payload = decrypted(self._encryption, payload, *context)
             size = len(payload)
+            # `clear_type` returns the content type of the plaintext.
             headers = {CONTENT_TYPE_HEADER: sealed.clear_type(headers) or ""}
         return shown_arguments(payload, size, headers, None if whole else ARGS_LENGTH_MAX)
 
     def values(self, client: Client, task_id: UUID) -> dict[str, bytes | None]:
         """Returns the named values that a task has published, decrypted where possible.
 
-        A value that the cluster hides is returned as None.
+        A value is None if the cluster has withheld its content.
         """
 
+        # `read_values` needs an async function. This one blocks instead of suspending, so `finish`
+        # can run `read_values` without an event loop.
         async def ask(request: ReadValues) -> Any:
             return client.call(request)
 
@@ -114,6 +119,8 @@ class AppKeys:
         return find_key(self._encryption, sealed.key_id_of(step.value)) is not None
 
     def _displayable_step(self, step: StepStatus, task_id: UUID, value_size: int) -> StepStatus:
+        # Some steps only record a compensation, which is a task that reverses earlier work. These
+        # steps have a serial number, and `serial_of` returns 0 for all others.
         is_compensation = bool(serial_of(step.kind, step.name))
         if is_compensation:
             return step  # The record of a compensation task is never encrypted or truncated.
@@ -133,18 +140,22 @@ class AppKeys:
         if step.kind == StepKind.SIGNAL:
             return opened_signal(self._encryption, data, task_id, step.name)
         if step.kind == StepKind.TIMER and step.child_id is not None:
+            # This is no ordinary timer. It holds the answer of the workflow with the id `child_id`.
             return self._decrypt_answer(step, step.child_id.bytes)
         if step.child_id is not None:
             return decrypted(self._encryption, data, sealed.RESULT, step.child_id.bytes)
         return decrypted(self._encryption, data, sealed.STEP, task_id, step.name.encode())
 
     def _decrypt_answer(self, timer: StepStatus, receiver: bytes) -> bytes:
-        """Decrypts another workflow's answer to a signal, which is stored in a timer step.
+        """Decrypts the answer to a signal that was sent to the workflow `receiver`.
 
-        The signal's name is part of the encryption context. The timer's name may fit several signal
-        names, so each is tried.
+        The sender stores the answer in a timer step named "ask SIGNAL of RECEIVER". Decryption
+        needs SIGNAL. Both parts may contain " of " themselves, so every way to split the name is
+        tried.
         """
         for signal in possible_asked_signals(timer.name):
+            # Rebuild the name of the receiver's step that stored the answer. In this kind of timer,
+            # `child_name` holds the part of that name that follows the signal's name.
             step = signal + SEPARATOR + timer.child_name
             with suppress(DecryptionError):
                 context = sealed.STEP, receiver, step.encode()

@@ -32,7 +32,7 @@ class SearchProgress:
         if self.last is None:
             return "0 tasks examined"
         seen = self.last.seen
-        total = self.last.total
+        total = self.last.total  # This is an estimate, so `seen` may exceed it.
         if total is None or total <= seen:
             return f"{counted(seen, 'task')} examined"
         return f"{count_text(seen)} of about {counted(total, 'task')} examined"

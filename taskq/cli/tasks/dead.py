@@ -74,6 +74,7 @@ def list_dead(
             _show_failures(client, queue, since, limit, as_json=as_json)
         return
     with connected(url, request_timeout) as client:
+        # Fetch one extra task to find out whether the list is truncated.
         tasks = list(client.dead(queue=queue, limit=limit + 1))
     has_more = len(tasks) > limit
     tasks = tasks[:limit]
@@ -82,7 +83,7 @@ def list_dead(
         return
     if not tasks:
         note("No dead tasks.")
-    elif sys.stdout.isatty() or "COLUMNS" in os.environ:
+    elif sys.stdout.isatty() or "COLUMNS" in os.environ:  # A set width counts as a terminal.
         _show_by_error(tasks, complete=not has_more)
     else:
         _show_rows(tasks)
@@ -108,6 +109,7 @@ def _show_rows(tasks: list[TaskStatus]) -> None:
         for task in tasks
     ]
     columns = ("id", "queue", "name", "attempts", "died", "ago", "reason")
+    # These columns are hidden, in this order, if the table is too wide.
     spare = ("died", "attempts", "queue", "ago", "name")
     numbers = ("attempts", "died", "ago")
     show(table("Dead tasks", columns, rows, numbers=numbers, keep=("id",), spare=spare))
@@ -135,7 +137,7 @@ def _show_by_error(tasks: Iterable[TaskStatus], *, complete: bool) -> None:
 
 
 def _cause(task: TaskStatus) -> str:
-    """Returns why a task died, preceded by its error if the reason does not already include it."""
+    """Returns a dead task's error and the reason for its death, without repeating the error."""
     error = first_line(task.error)
     if error in task.reason:
         return task.reason
@@ -181,11 +183,13 @@ def _show_failures(
         if not failures.complete:
             began += " or earlier"
         lines = [latest, began]
-        # Some groups are formed by the error's place in the code, regardless of its message.
+        # A group can combine all errors from one place in the code, whatever their messages. Its
+        # `message` is then a wildcard pattern, which `any_message` builds.
         if group.place and group.message == any_message(group.place):
             lines.insert(0, "the messages differ; this is the latest")
         for title, names in (("releases", group.releases), ("workers", group.workers)):
             if names:
+                # Both lists are truncated at `FAILURE_WORKERS_SHOWN` names.
                 others = ", and maybe others" if len(names) == FAILURE_WORKERS_SHOWN else ""
                 lines.append(f"{title}: {', '.join(names)}{others}")
         _show_group(group.name, counts, group.example, lines)
@@ -280,12 +284,13 @@ def _selection(
 ) -> Selection:
     """Returns the selected dead tasks as a list of ids.
 
-    A filter is not used, because older clusters (below feature level 3) cannot act on filters.
+    The ids are collected here, because older clusters cannot select the tasks by a filter.
     """
     selectors = [bool(ids_or_prefixes), queue is not None, every]
     if selectors.count(True) != 1:
         raise click.UsageError("Specify task ids, --queue NAME or --all.")
-    # The dict removes duplicates. A task that is redriven and dies again may be listed twice.
+    # The dict serves as an ordered set. The listing below can return a task twice, if someone
+    # redrives the task meanwhile and it dies again.
     task_ids = dict.fromkeys(resolve_ids(client, ids_or_prefixes))
     if not ids_or_prefixes:
         with status_line() as show_status:
@@ -297,7 +302,7 @@ def _selection(
 
 def _report_and_exit(outcome: Outcome, as_json: bool) -> None:
     """Prints the outcome and exits. The exit code is 1 if the action failed for any task."""
-    action = outcome.verb.done
+    action = outcome.verb.done  # A word such as "deleted".
     done_count = outcome.selected - len(outcome.errors)
     document = {action: done_count, "errors": outcome.errors, **outcome.workflow_fields()}
     undone_count = outcome.skipped[SkipReason.UNDONE]

@@ -22,7 +22,8 @@ from taskq.client.views import TaskStatus
 from taskq.errors import TaskqError
 from taskq.results import TaskState, WaitCode
 
-# How long to wait for cancelled workflows to run. Only a run reveals whether they shield any work.
+# How long to wait for a worker to resume the cancelled workflows. Whether a workflow shields any
+# work is known only after its code has seen the cancellation.
 _SETTLE_TIMEOUT_SECS = 1.0
 _POLL_SECS = 0.05
 # If the tasks were selected by a filter, at most this many are examined per state.
@@ -32,12 +33,14 @@ _SHOWN_COUNT = 20
 
 def matching_ids(client: Client, where: Mapping[str, Any]) -> list[UUID]:
     """Returns the ids of the newest tasks that match `where` and have a pending cancellation."""
-    # The cancellation resumed the workflows, so these two conditions may no longer match.
+    # Cancelling a suspended workflow resumes it, which changes its state and what it waits for. So
+    # drop the filter's conditions on these two fields.
     conditions = {
         name: value for name, value in where.items() if name not in ("state", "waits_for")
     }
     task_ids: list[UUID] = []
-    # Search the states in the order in which a workflow passes through them, so none is missed.
+    # A workflow may move on to its next state between two searches. Searching the states in that
+    # same order ensures that a later search finds it.
     for state in ("ready", "leased", "retrying", "suspended"):
         with suppress(TaskqError):
             tasks = client.search(**conditions, state=state, limit=_EXAMINED_COUNT, args=False)
@@ -52,6 +55,7 @@ def settled_workflows(client: Client, task_ids: Sequence[UUID]) -> list[TaskStat
     with suppress(TaskqError):
         while task_ids:
             statuses = client.statuses(task_ids, args=False)
+            # Only workflows have steps.
             current = [status for status in statuses if status is not None and status.has_steps]
             workflows.update((status.id, status) for status in current)
             task_ids = [status.id for status in current if _is_active(status)]
@@ -68,6 +72,7 @@ def _is_active(status: TaskStatus) -> bool:
 
 def print_deferrals(workflows: Sequence[TaskStatus]) -> None:
     """Prints to standard error why these workflows have not ended yet."""
+    # `cancel_note` describes a workflow's shielded work, if it has any.
     deferring = [status for status in workflows if status.cancel_note]
     for status in deferring[:_SHOWN_COUNT]:
         note(f"Task {status.id}: {status.cancel_note}")

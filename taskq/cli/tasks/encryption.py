@@ -47,7 +47,7 @@ class _KeyUsage(NamedTuple):
 
     column: str  # The table column in which the task is counted.
     key_ids: set[str]  # An empty id stands for data that is not encrypted.
-    is_complete: bool  # False if the task has hidden data, which may need other keys.
+    is_complete: bool  # False if `hide_args` hides some of the data, whose keys are then unknown.
 
 
 @click.group("encryption", cls=CommandGroup)
@@ -84,6 +84,8 @@ def usage(client: Client, queue: str | None, as_json: bool) -> None:
                 hidden_count += 1
             for key_id in key_ids:
                 counts[key_id][column] += 1
+    # The payloads of schedules are not examined. So name the schedules that were created at run
+    # time, and not declared in an app's code, because they may still use an old key.
     runtime_schedules = [schedule for schedule in client.schedules.list() if schedule.app is None]
     schedules = [schedule.name for schedule in runtime_schedules if queue in (None, schedule.queue)]
     if as_json:
@@ -136,27 +138,32 @@ async def _key_usage(client: AsyncClient, task: FoundTask, status: TaskStatus | 
     if status is None:
         return _KeyUsage(column, key_ids, is_complete=True)
     is_complete = True
-    may_have_restarted = False
+    may_have_restarted = False  # Whether the workflow may have dropped its steps and begun again.
     with suppress(NotFound):
         if status.has_steps:
+            # The key id is in a value's header, so the rest of the value is not fetched.
             history = await client.steps.read(task.id, value_size=sealed.HEAD_SIZE)
             step_key_ids = [sealed.key_id_of(step.value) for step in history.steps]
             key_ids.update(key_id for key_id in step_key_ids if key_id)
-            may_have_restarted = history.generation > 0
+            may_have_restarted = history.generation > 0  # It increases when steps are dropped.
             if column != "ended" and history.hidden:
-                is_complete = history.count == 0  # Hidden steps may use any key.
+                # The steps are hidden, so their keys are unknown, unless there are no steps at all.
+                is_complete = history.count == 0
             elif column != "ended":
-                # Also count unencrypted signals, which the workflow may still have to read.
+                # Empty ids were left out above. Include them for signals, because the workflow may
+                # still have to read an unencrypted signal.
                 signals = [step.value for step in history.steps if step.kind == StepKind.SIGNAL]
                 key_ids.update(map(sealed.key_id_of, signals))
-        # A task normally writes with the key of its payload. But a restarted workflow may have
-        # changed keys, and an unencrypted task in a batch writes with another task's key.
+        # A task's output, log and published values normally use the same key as its payload, so
+        # they need not be read. There are two exceptions:
+        # - A workflow that has restarted may have changed keys.
+        # - An unencrypted task that runs in a batch with encrypted tasks uses one of their keys.
         if may_have_restarted or not payload_key_id:
             key_ids |= await _written_keys(client, status)
             if status.started_at or status.has_steps:
                 values = await read_values(client.call, ReadValues(task.id.bytes, reveal=True))
                 key_ids.update(sealed.key_id_of(entry.value) for entry in values if entry.value)
-                if any(entry.value is None for entry in values):
+                if any(entry.value is None for entry in values):  # None marks a hidden value.
                     is_complete = False
         if may_have_restarted and status.has_result:
             key_ids.add(sealed.key_id_of(await client.result(task.id, timeout=0)))
@@ -170,6 +177,7 @@ async def _written_keys(client: AsyncClient, status: TaskStatus) -> set[str]:
     def note_key(data: bytes, _content_type: str) -> None:
         key_ids.add(sealed.key_id_of(data))
 
+    # A `Follower` reads the output page by page, and calls `decode` for each piece.
     follower = Follower(status.id.bytes, decode=note_key)
     while status.has_output and not follower.is_current:
         follower.take(await client.send(follower.request(wait_ms=0)))
