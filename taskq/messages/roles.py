@@ -6,7 +6,8 @@ from taskq.messages.mailbox import ReadAnswer
 from taskq.registry import Message, Role, Sort
 
 VIEWER = "viewer"
-# Each message requires a `Role`. This maps a key's role to the requirements that it satisfies.
+# Each message requires a `Role`. This table lists the `Role` values that each kind of key
+# satisfies.
 _GRANTED_ROLES = {
     VIEWER: {Role.ANYONE},
     "producer": {Role.ANYONE, Role.PRODUCER},
@@ -17,19 +18,18 @@ ROLES = tuple(_GRANTED_ROLES)
 
 
 def only_looks(message: Message) -> bool:
-    """Returns whether a message is a read-only query that a viewer may send.
-
-    Backups are excluded, because only admins may read all data at once. `ReadAnswer` is excluded,
-    because it returns a signal's answer even if the task hides its values.
-    """
-    is_query = message.role is Role.PRODUCER and message.sort in (Sort.READ, Sort.CLUSTER)
-    return is_query and message.shape is not ReadAnswer
+    """Returns whether a message is a read-only query that a viewer may send."""
+    # Viewers share the queries of producers, but not the queries that require another role.
+    is_producer_query = message.role is Role.PRODUCER and message.sort in (Sort.READ, Sort.CLUSTER)
+    # `shape` is the message's class. `ReadAnswer` is excluded, because it returns a workflow's
+    # answer to a signal even if the workflow is set to hide its data.
+    return is_producer_query and message.shape is not ReadAnswer
 
 
 def may_send(role: str, message: Message) -> bool:
     """Returns whether a key with this role may send a message. Unknown roles may send nothing."""
     if message.sort in (Sort.INTERNAL, Sort.PUSH):
-        return False
+        return False  # Only nodes create these messages.
     if message.role in _GRANTED_ROLES.get(role, ()):
         return True
     return role == VIEWER and only_looks(message)

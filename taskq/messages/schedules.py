@@ -4,6 +4,9 @@ A schedule is either created through the API, or *declared* by the workers of an
 defines it. A *release* is one deployed version of that code. The handlers are in
 `taskq/machine/schedules`.
 
+A *backfill* submits tasks for due times in the past. The *feature level* is the version of the
+cluster's rules, and `since` is the lowest level that supports a message.
+
 `@message` registers a request under its wire code, and `@route` adds a REST endpoint
 (`taskq/registry.py`). The string in an annotation describes the field in the generated references.
 """
@@ -67,17 +70,20 @@ from taskq.results import (
 
 # Every node keeps all schedules in memory. Each takes about 1 KiB, excluding its task.
 SCHEDULE_COUNT_MAX = 100_000
-# The maximum total bytes of the task definitions in all schedules. They never expire.
+# The maximum total bytes of the task definitions in all schedules. A limit is needed because
+# schedules never expire.
 SCHEDULES_SIZE_MAX = 256 * limits.MIB
-# The payload is copied for each run, and one log entry may start a hundred runs.
+# Payloads must be small, because each run gets a copy, and one log entry may start a hundred runs.
 SCHEDULE_PAYLOAD_SIZE_MAX = 64 * limits.KIB
 # The shortest interval. Each due time requires one round of replication.
 EVERY_MS_MIN = 100
-# How late a run may be by default. A leader election is much shorter, so it causes no missed runs.
+# The default grace period: a due time still runs if it is at most this late. A leader election
+# takes much less time, and therefore causes no missed runs.
 GRACE_MS_DEFAULT = 10_000
 # With a shorter grace period, a slow disk would cause missed runs.
 GRACE_MS_MIN = 1_000
-# The maximum number of due times in a query or backfill. They take the leader a few milliseconds.
+# The maximum number of due times in a query or backfill. Computing this many takes the leader a few
+# milliseconds.
 TIME_COUNT_MAX = 100
 # The number of recent runs that a schedule remembers.
 RECENT_COUNT = 10
@@ -87,7 +93,7 @@ MODULE_COUNT_MAX = 10_000
 MODULE_NAME_SIZE_MAX = 500
 # The maximum number of warnings in one reply. Users would not read more.
 WARNING_COUNT_MAX = 20
-# The maximum number of other apps that one `ReviewWorker` query examines.
+# The maximum number of other apps that a `ReviewWorker` query checks for conflicting task names.
 RIVAL_COUNT_MAX = 20
 _DAY_MS = 86_400_000
 
@@ -386,13 +392,15 @@ class DeclareRelease(NamedTuple):
 def probe_of(command: DeclareRelease) -> DeclareRelease:
     """Returns an empty declaration that tests whether the cluster supports the command.
 
-    A node of version 0.2.0 closes the connection if an unknown message contains a long list.
+    The real declaration is unsuitable for this test. A node of version 0.2.0 would close the
+    connection if the unknown message contained a long list.
     """
     return DeclareRelease(command.app, [], probe=True)
 
 
 def older_form(command: DeclareRelease) -> DeclareSchedules:
     """Converts a declaration for a cluster below feature level 3."""
+    # `DeclareRelease` begins with the same fields as `DeclareSchedules`.
     return DeclareSchedules._make(command[: len(DeclareSchedules._fields)])
 
 
@@ -491,7 +499,7 @@ class Firing(NamedTuple):
     # The firing is ignored unless the schedule still has this revision and this due time.
     revision: Count
     due_wall_ms: WallMs
-    # The due time for which a task is submitted, or 0.
+    # The due time for which a task is submitted, or 0 to submit no task.
     run_wall_ms: WallMs = 0
     # The time from which the next due time was computed.
     since_wall_ms: WallMs = 0

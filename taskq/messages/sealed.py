@@ -40,11 +40,11 @@ LOG: Final = b"log"
 VALUE: Final = b"value"
 
 CONTENT_TYPE: Final = "application/vnd.taskq.encrypted"
-# Appended to an encrypted task's name when a worker claims it. Workers up to version 0.2.0 cannot
-# decrypt. They do not recognize the changed name, so they release the task.
+# Appended to an encrypted task's name when a worker claims the task. Workers up to version 0.2.0
+# cannot decrypt. They do not recognize the changed name, so they return the task to its queue.
 NAME_SUFFIX: Final = "+encrypted"
-# From this feature level (version of the cluster's rules) on, restarting a workflow with an
-# encrypted payload also updates the task's header.
+# A workflow can restart itself with a new payload, which may use another key. From this feature
+# level (version of the cluster's rules) on, the restart writes that key's id to the task's header.
 RESTART_LEVEL: Final = 4
 
 _HEADER: Final = "content-type"
@@ -94,7 +94,8 @@ def with_key(headers: Mapping[str, str], key_id: str) -> dict[str, str]:
         return dict(headers)
     plain_type = clear_type(headers) or _JSON
     if not task_key_id(headers):
-        # The header can contain any text, so sanitize it before quoting it.
+        # The task was unencrypted, so its content type is arbitrary text from a user. Remove
+        # parameters and quotes, so that the type can be embedded in the new header.
         plain_type = plain_type.partition(";")[0].replace('"', "")[:_TYPE_SIZE_MAX]
     return {**headers, _HEADER: content_type(key_id, plain_type)}
 

@@ -43,7 +43,8 @@ SEARCHED_SIZE_MAX = 256 * limits.KIB
 
 _FilterText = Annotated[str | None, Maybe(Text(TEXT_SIZE_MAX))]
 
-# The types of the filter's fields. Every message that takes a filter repeats all `Filter` fields.
+# The types of the fields of `Filter`. They have names because each message that takes a filter
+# declares the same fields again.
 OfQueue = MaybeQueue
 OfName = Annotated[MaybeName, "only tasks of this name; nil: any"]
 OfTag = Annotated[

@@ -4,9 +4,10 @@ Every signal to a workflow has a key, by which the cluster detects duplicates. I
 provides no key, taskq generates one. A generated key is a UUIDv8 in hex, with a fixed mark in the
 middle.
 
-A generated key only has to cover the automatic retries of one request. After a workflow restarts,
-the cluster therefore keeps such a key only for as long as retries are possible. If the signal was
-sent a second time, its key is kept for as long as a key that a user has chosen.
+The cluster recognizes generated keys so that it can forget them early. When a workflow restarts,
+its processed signals are deleted, but their keys are kept to detect late duplicates. A generated
+key is normally reused only by the automatic retries of one request, so it is kept only briefly. The
+exception is a generated key that has already arrived twice, which is kept like a user's key.
 """
 
 from __future__ import annotations

@@ -8,6 +8,10 @@
 - A *redrive* runs a dead task again. Redrives and restarts *drop* steps, which discards them.
 - An *undo* is a task that compensates for earlier steps.
 - The *repeat window* is the period in which the cluster recognizes a retried request.
+- The *feature level* is the version of the cluster's rules.
+- A workflow *closes* a signal name to refuse further signals of that name.
+- Two counters decide when a waiting task resumes. `ended` counts the children that have ended.
+  `told` counts the signals, timers and cancellations that the task has received.
 
 `@message` registers a request under its wire code, and `@route` adds a REST endpoint
 (`taskq/registry.py`). The string in an annotation describes the field in the generated references.
@@ -48,32 +52,35 @@ from taskq.results import (
 
 # The maximum length of `LoadSteps.yields_to`. Raising it would require a new message.
 YIELD_QUEUE_COUNT_MAX: Final = 32
-# The feature level (version of the cluster's rules) that introduced workflows.
+# The feature level that introduced workflows.
 LEVEL: Final = 3
-# How many keys of dropped signals a task keeps. Older keys last only for the repeat window.
+# A task remembers the deduplication keys of this many dropped signals. Older keys are remembered
+# only for the repeat window.
 SIGNAL_KEY_COUNT_MAX: Final = 10_000
 # The maximum number of names in `StepPage.read_to`. Beyond that, workers reload all signals.
 READ_NAME_COUNT_MAX: Final = 32
-# The maximum number of signal names that one result may close. It also limits the number of newer
-# steps that are checked for such signals.
+# The maximum number of signal names that can be closed at once. Before closing them, the cluster
+# checks the steps that the run has not loaded for such signals. The number of those steps has the
+# same limit.
 CLOSE_COUNT_MAX: Final = 32
-# Appended to a step's name for the note that the workflow's own code has cancelled the step.
+# A note with this suffix after a step's name records that the workflow's code cancelled the step.
 INTERRUPTED_SUFFIX: Final = "/(interrupted)"
-# Appended to a claimed task's name if the task has already stored a step or waited.
+# Appended to a claimed task's name if the task has already stored a step or waited. Workers that
+# predate workflows do not recognize the changed name, and so return the task to its queue.
 STEPS_SUFFIX: Final = "+steps"
-# Appended instead if the task has undos or repeats step names, so that older workers release it.
+# Replaces `STEPS_SUFFIX` if the task has undos or repeats step names, which need a newer worker.
 NEW_STEPS_SUFFIX: Final = "+v5"
 WORKFLOW_NAME_SIZE_MAX: Final = limits.TASK_NAME_SIZE_MAX - len(STEPS_SUFFIX)
 # The maximum characters in the name of a step or signal, and in the key of a signal.
 NAME_SIZE_MAX: Final = 200
 # The parts of a step are named `name/part`. A signal is stored as the step `name/key`.
 SEPARATOR: Final = "/"
-STEP_NAME_SIZE_MAX: Final = 2 * NAME_SIZE_MAX + 1
+STEP_NAME_SIZE_MAX: Final = 2 * NAME_SIZE_MAX + 1  # two names and the separator
 # Every cluster accepts step and signal values of this size. From feature level 5 on, the setting
 # `result_size_max` can raise the limit.
 VALUE_SIZE_MAX: Final = limits.MIB
-# From that level on, notes and entries of the undo log may exceed the limit by this many bytes,
-# because they wrap a whole result or payload in further fields.
+# From feature level 5 on, notes and stored undos may exceed the limit on values by this many bytes,
+# because they contain a whole result or payload plus further fields.
 WRAPPING_SIZE_MAX: Final = 32 * limits.KIB
 # A step's error is truncated to this many bytes, keeping the end.
 ERROR_SIZE_MAX: Final = 8 * limits.KIB
@@ -84,9 +91,9 @@ STEP_COUNT_MAX: Final = 20_000
 STEPS_SIZE_MAX: Final = 32 * limits.MIB
 # The maximum nesting depth of children.
 DEPTH_MAX: Final = 32
-# Describes the wait of a task whose children exceed a limit on waiting tasks.
+# The status text of a task that cannot submit its children yet, because too many tasks are queued.
 ROOM_NOTE: Final = "room for its children"
-# The built-in workflow whose payload is a plan of other tasks.
+# The task name of a *graph*, the built-in workflow whose payload is a plan of other tasks.
 GRAPH_NAME: Final = "taskq.graph"
 # If a graph's API key is limited to a queue pattern, the node stores the pattern in this header.
 # The queues of the graph's children must match it.
@@ -106,10 +113,10 @@ DIGEST_SIZE: Final = 4
 REPEATS_NOTE: Final = "(repeated names)"  # the workflow has repeated the name of a step
 RESERVE_NOTE: Final = "(reserve)"  # the workflow has reached the limits of its steps
 SWALLOWED_NOTE: Final = "(cancellation swallowed)"  # it caught its cancellation and continued
-# Appended to a step's name for the note that sending a signal raised an uncaught error.
+# A note with this suffix after a step's name records an uncaught error from sending a signal.
 UNCAUGHT_SUFFIX: Final = "/(uncaught)"
-# A worker adds this header to a task that already has steps. Its value is the cluster's id, which
-# the cache of steps needs.
+# A worker adds this header to a task that already has steps. The header's value is the cluster's
+# id, which the worker needs for caching steps.
 RESUMED_HEADER = "taskq-resumed"
 
 
@@ -159,13 +166,15 @@ class StepKind(StrEnum):
     # Records where the workflow's code received the cancellation. Only the children that were
     # created before this point are cancelled.
     CANCEL_POINT = "cancel_point"
-    # Reports in a `Wait` that a step is waiting for its retry. It is not stored as a step.
+    # The next three kinds are not stored as steps. A run uses them to pass information to the
+    # cluster. This kind reports in a `Wait` command that a step is waiting for its retry.
     BACKOFF = "backoff"
-    # Reports in a `Wait` how far the run has come (`StepPage.passed`). It is not stored as a step.
+    # Reports in a `Wait` command which results the run has processed (`StepPage.passed`).
     PASSED = "(passed)"
-    # Reports that tasks of this name are workflows. It is sent alone, and not stored as a step.
+    # Reports that all tasks with this task's name are workflows.
     WORKFLOW = "(workflow)"
-    # The results of waits. The value {"signal": "name/key"} marks that signal as read.
+    # These two kinds store what ended a wait. The value {"signal": "name/key"} marks that signal as
+    # read.
     WAIT = "wait"
     FIRST = "first"
     # Information for later runs. From level 4 on, a note does not reset the task's retry count.
@@ -260,14 +269,16 @@ def _weight_of(command: PutSteps | Wait) -> int:
     """Estimates the work of a command, in units of one stored step."""
     # A child counts twice, because it is both a step and a task.
     weight = 2 * len(command.children) + len(command.timers)
-    results: Any = command.results  # Nested records arrive as lists, which may omit the kind.
+    results: Any = command.results
     for fields in results:
+        # Each `StepResult` is still a list, `[name, kind, ...]`, in which the kind is optional.
         kind = fields[1] if len(fields) > 1 else ""
         weight += _WEIGHTS.get(kind, 1)
     return weight or 1
 
 
-# The kinds of results that cause extra work. An answer is stored twice, and may resume the sender.
+# The weights of the result kinds that cause extra work. An answer is stored twice, and may resume
+# the signal's sender. Closing signals checks up to `CLOSE_COUNT_MAX` steps.
 _WEIGHTS: Final = {StepKind.ANSWER.value: 3, StepKind.CLOSE.value: CLOSE_COUNT_MAX}
 
 
@@ -427,10 +438,11 @@ class PutSteps(NamedTuple):
     From feature level 4 on, three kinds of results have a special meaning.
 
     A `(workflow)` result that is sent alone is not stored. It only registers the task's name as a
-    workflow, so that a task that is cancelled during its first step can still compensate for it.
+    workflow. A task that is cancelled during its first step can then still compensate for that
+    step.
 
     A `(close)` result with the value `17/a/b` closes the signals `a` and `b`, unless such a signal
-    has arrived after number 17. It increases `told` in either case.
+    has arrived after number 17. The counter `told` increases whether or not the signals are closed.
 
     An `answer` result named `a/(answer 9)` answers the signal `a` with number 9. ReadAnswer returns
     this result.
@@ -438,8 +450,8 @@ class PutSteps(NamedTuple):
     From feature level 5 on, the last result may have the kind `(digests)`, and is then not stored.
     Its value holds a 4-byte `digest` for each other result, and then for each child.
 
-    Also from level 5 on, `drops` may contain `child/(if failed)`. This applies even to an open
-    child, if the child fails before the task's next run.
+    Also from level 5 on, `drops` may contain a child's name followed by `/(if failed)`. That child
+    may still be open. The entry takes effect only if the child fails before the task's next run.
     """
 
     task_id: TaskId
@@ -503,7 +515,7 @@ class Wait(NamedTuple):
 def without_children(wait: Wait, pause_ms: int = 1_000) -> Wait:
     """Returns a command that waits for capacity instead of creating children and timers.
 
-    The next run creates them again.
+    The omitted children and timers are not lost, because the next run requests them again.
     """
     return wait._replace(
         ended=0, children=[], timers=[], until="", note=ROOM_NOTE, pause_ms=pause_ms
@@ -593,6 +605,7 @@ class LoadSteps(NamedTuple):
     reply=OutcomeReply,
     since=LEVEL,
     scope=By.TASK,
+    # The restart counts as one unit of work, and every eight signals count as another.
     weight=lambda command: 1 + len(command.read) // 8,
 )
 class Restart(NamedTuple):
@@ -638,9 +651,9 @@ class RedriveFrom(NamedTuple):
 class FindKey(NamedTuple):
     """Finds the unfinished task that holds a unique key.
 
-    If the holder is being cancelled and another task waits for the key, that task is returned. From
-    feature level 4 on, a free key returns its last holder if that workflow died while expecting
-    signals. If there is no such task, the request is refused with `NOT_FOUND`.
+    If the holder is being cancelled and another task waits for the key, the waiting task is
+    returned. From feature level 4 on, if no task holds the key, its last holder is returned if that
+    workflow died while expecting signals. Otherwise, the request is refused with `NOT_FOUND`.
     """
 
     queue: QueueName

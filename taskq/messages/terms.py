@@ -32,14 +32,16 @@ REFUSE = "refuse"
 REPLACE = "replace"
 
 # The next two options are sent in the same map as the terms, but are not stored with the task.
-# The lease tokens of the running task that submits the new task. Requires feature level 3.
+#
+# If a running task submits the new task, this option identifies the submitter by its lease tokens
+# (the numbers of its claims). Requires feature level 3.
 SUBMITTER = "submitted_by"
 # Exempts the task from the caps on waiting tasks in its queue and lane. Requires feature level 4.
 PAST_CAPS = "past_caps"
 
 # The bytes that size limits charge for a task's terms, in addition to their texts.
 _TERMS_SIZE = 64
-# The bytes that size limits charge for a tag's two index keys, in addition to its text.
+# The bytes that size limits charge for a tag's two index keys, in addition to the tag's text.
 _TAG_KEYS_SIZE = 80
 # The feature level that introduced terms.
 _FIRST_LEVEL = 2
@@ -106,7 +108,8 @@ assert tuple(RULES) == Terms._fields, (
     "taskq/messages/terms.py: Terms and RULES must list the same terms"
 )
 _LEVELS = [rule.since for rule in RULES.values()]
-# The number of original terms. They are always stored, so this number must never change.
+# The number of terms at `_FIRST_LEVEL`. Every stored `Terms` record has at least these fields, so
+# this number must never change.
 _FIRST_COUNT = _LEVELS.count(_FIRST_LEVEL)
 assert sorted(_LEVELS) == _LEVELS and _FIRST_COUNT == 9, (  # noqa: PT018
     "taskq/messages/terms.py: add a new term at the end,"
@@ -118,7 +121,7 @@ assert all(isinstance(rule.kind, (Text, Int, Bool, ListOf)) for rule in RULES.va
 )
 
 NO_TERMS = Terms()
-# The positions of the terms whose length counts towards the size of a task.
+# The positions of the free-text terms, whose length counts towards the size of a task.
 _SIZED_INDICES = [
     index for index, rule in enumerate(RULES.values()) if NO_TERMS[index] == "" and not rule.choices
 ]
@@ -176,6 +179,7 @@ def terms_size(terms: Terms) -> int:
     texts = "".join([values[index] for index in _SIZED_INDICES])
     size = len(texts.encode()) + _TERMS_SIZE if texts else 0
     if terms.tags:
+        # A tag's text is charged twice more, once for each of its index keys.
         size += 2 * len(terms.tags.encode()) + _TAG_KEYS_SIZE * len(read_tags(terms.tags))
     return size
 
@@ -194,7 +198,7 @@ def write_tokens(tokens: Iterable[int]) -> str:
     for token in sorted(tokens):
         if ranges:
             first, last = ranges[-1]
-            if token <= last + 1:
+            if token <= last + 1:  # The token continues the previous range.
                 ranges[-1] = (first, token)
                 continue
         ranges.append((token, token))

@@ -3,8 +3,9 @@
 An *undo* is a task that compensates for earlier steps if the workflow fails or is cancelled. It is
 *pending* from its declaration until it runs or is discarded. Undos require feature level 5.
 
-Each log entry is stored as a workflow step, named `(undos)/1`, `(undos)/2` and so on. The step's
-kind is the `UndoState` after that entry, so the cluster has to read only the last entry.
+The log is stored among the workflow's *steps*, which are records with a name, a kind and a value.
+The entries are named `(undos)/1`, `(undos)/2` and so on. Each entry's kind is the resulting
+`UndoState`, so the cluster has to read only the last entry.
 
 Running the workflow again from an earlier step (a *redrive*) deletes the later entries, and thereby
 restores the earlier state.
@@ -18,12 +19,14 @@ from typing import Final, NamedTuple
 
 # Marks a child task that runs an undo.
 UNDO_HEADER: Final = "taskq-undo"
-# Marks a child task whose ancestors have undos pending. The undos must not overlap with the child's
-# work, so cancelling such a child waits for its own children and threads to finish.
+# Marks a child task whose ancestors have undos pending. Those undos must not run while the child is
+# still working. So if such a child is cancelled, it ends only after its own children and threads
+# have finished.
 BEFORE_UNDOS_HEADER: Final = "taskq-before-undos"
 # The maximum number of pending undos that an entry names.
 PENDING_NAME_COUNT_MAX: Final = 10
-# Appended to a dead child's `reason`. It is stored in the child, which may outlive its parent.
+# Appended to the failure reason of a child whose parent has run its undos. This fact is stored in
+# the child, because the parent may be deleted first.
 PARENT_ROLLED_BACK: Final = " (its workflow has run its undos)"
 
 _ENTRY_PREFIX: Final = "(undos)/"
@@ -39,7 +42,7 @@ class UndoState(StrEnum):
     PENDING = "(undos pending)"
     COMMITTING = "(committing)"  # an irreversible step may have happened, so no undo may run
     ROLLING_BACK = "(rolling back)"  # the workflow failed or was cancelled, so all undos must run
-    CLEANING_UP = "(cleaning up)"  # it returned or restarted, so only undos with `always` must run
+    CLEANING_UP = "(cleaning up)"  # the workflow returned or restarted; only `always` undos run
     ROLLED_BACK = "(rolled back)"
     CLEANED_UP = "(cleaned up)"
 
@@ -47,7 +50,7 @@ class UndoState(StrEnum):
 UNDO_STATES: Final = frozenset(UndoState)
 RUNNING_STATES: Final = frozenset({UndoState.ROLLING_BACK, UndoState.CLEANING_UP})
 FINISHED_STATES: Final = frozenset({UndoState.ROLLED_BACK, UndoState.CLEANED_UP})
-# In these states, the workflow must run again before it can end.
+# In these states, a worker must deal with the undos before the workflow can end.
 OWING_STATES: Final = RUNNING_STATES | {UndoState.PENDING, UndoState.COMMITTING}
 
 
@@ -68,7 +71,7 @@ class UndoEntry(NamedTuple):
     redrive_from: str = ""
     # What has happened, as JSON that only workers read. Empty if the cluster wrote the entry.
     event: bytes = b""
-    # The packed task of a new undo. Only workers receive it, because its arguments may be secret.
+    # For a new undo, the serialized task. Only workers may read it, as its arguments may be secret.
     task: bytes = b""
     # The latest step from which the workflow may be redriven, if that is not `redrive_from`.
     redrive_limit: str = ""
@@ -108,6 +111,7 @@ def serial_of(kind: str, name: str) -> int:
     if not (digits.isascii() and digits.isdigit()) or len(digits) > _SERIAL_DIGITS_MAX:
         return 0
     serial = int(digits)
+    # The comparison rejects a name that lacks the prefix, or whose number has leading zeros.
     return serial if name == entry_name(serial) else 0
 
 

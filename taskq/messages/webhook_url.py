@@ -1,6 +1,7 @@
 """Parses webhook URLs, and rejects those that are forbidden under every configuration.
 
-The gateway decides whether to call the remaining URLs, based on the node's `webhooks` settings.
+The node's gateway process delivers webhooks. It checks the URLs that pass here against the node's
+`webhooks` settings.
 """
 
 from __future__ import annotations
@@ -23,7 +24,8 @@ _NAME = re.compile(r"\*|(\*\.)?([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}")
 _ENDS_AS_NUMBER = re.compile(r"(.*\.)?(0x[0-9a-f]*|[0-9]+)")
 # A NAT64 gateway forwards these addresses to the IPv4 address in their last 32 bits (RFC 6052).
 _NAT64 = ip_network("64:ff9b::/96")
-# The addresses of cloud metadata services that are not link-local.
+# Cloud metadata services can reveal credentials, so webhooks must not reach them. Most have
+# link-local addresses, which are forbidden anyway. These are the remaining addresses.
 _METADATA = tuple(map(ip_network, ("100.100.100.200", "168.63.129.16", "fd00:ec2::/32")))
 
 
@@ -87,7 +89,7 @@ def why_never_called(url: str) -> str | None:
     except NotAllowed as error:
         return str(error)
     except ValueError:
-        return None  # The host is a name, which is resolved at each delivery attempt.
+        return None  # `ip_address` failed, so the host is a name. It is checked at each delivery.
     return None
 
 
