@@ -2,6 +2,9 @@
 
 The outbox is a table of tasks and signals that are waiting to be sent. `add` inserts a row within
 the application's transaction. After the commit, a *relay* sends the row to the cluster.
+
+A task may have a *unique key*. If another task already holds that key, the cluster normally treats
+the new task as a duplicate, and merges the two.
 """
 
 from __future__ import annotations
@@ -44,7 +47,7 @@ R = TypeVar("R")
 class _NewRow(NamedTuple):
     """A row that is about to be inserted."""
 
-    # Rows with the same subject are sent in order; see `subject_of`.
+    # Identifies the task or unique key. Rows with the same subject are sent in order.
     subject: str
     body: bytes
     # The client that can send the row right after the commit. With None, only a relay sends it.
@@ -145,7 +148,8 @@ def _insert(connection: Any, row: _NewRow, wake: bool) -> None:
     """Inserts a row. If possible, arranges for it to be sent right after the commit."""
     table, on_added = _join(connection)
     if on_added is None or row.client is None:
-        # The row's id is not needed. Not fetching it saves a wait in psycopg's pipeline mode.
+        # Only the relay will send the row, so its id is not needed. Unlike `table.insert`, this
+        # statement does not fetch the id, which saves a wait in psycopg's pipeline mode.
         table.run(insertion(table.dialect, wake=wake), subject=row.subject, body=row.body)
         return
     inserted = table.insert(row.subject, row.body, wake=wake)
@@ -168,7 +172,7 @@ def _new_row(
             entry, subject = _signal_entry(spec)
             yield _NewRow(subject, encode(entry), client, handle=None)
             return
-        # The signal has `start=True`, so its row also holds the workflow to submit.
+        # The signal starts its workflow if necessary, so the row also holds that workflow.
         with sending([spec.start.command()], spec.addressee.async_core().channel.name) as sent:
             key = spec.key or uuid4().hex
             start = StartEntry(spec.name, key, spec.sealed(), NewTask(*sent.commands[0]))
@@ -197,8 +201,9 @@ def _signal_entry(signal: SignalSpec) -> tuple[Entry, str]:
     key = signal.key or uuid4().hex
     source = signal.source
     if isinstance(source, InOutbox):
-        # The receiver was added to the outbox, too. If it has a unique key, it may be merged with
-        # an existing task that has another id. The encryption must then not be tied to the id.
+        # The receiver was added to the outbox, too. `sealed` ties an encrypted value to the
+        # receiver's id. If the receiver may be merged with another task (`may_join`), its final id
+        # is unknown, so an empty id is passed.
         value = signal.sealed(b"" if source.may_join else source.submit_id)
         entry = SignalEntry(
             to=source.submit_id,
@@ -211,7 +216,7 @@ def _signal_entry(signal: SignalSpec) -> tuple[Entry, str]:
         return entry, source.subject
     if isinstance(signal.to, UUID):
         task_id = signal.to.bytes
-        queue = "default"
+        queue = "default"  # a placeholder, because the receiver's queue is unknown
         unique = ""
     else:
         task_id = b""

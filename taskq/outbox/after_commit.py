@@ -1,7 +1,10 @@
 """Sends new outbox rows in the background, from the process that has just committed them.
 
-This only reduces latency. The rows stay in the table until a *relay* sends them again and deletes
-them, so any row may be skipped here.
+The outbox is a database table of tasks and signals. A separate *relay* sends every row to the
+cluster and deletes it, and the cluster ignores duplicates. This module only reduces latency, so it
+may skip any row.
+
+A row's *subject* identifies its task or unique key. Rows with the same subject are sent in order.
 
 A framework may report a commit even for a row that was rolled back. The rows are therefore read
 back before they are sent. That read never uses a serializable transaction, where it would conflict
@@ -35,11 +38,11 @@ STUCK_SECS = 60.0
 _ROW_COUNT_MAX = 100
 # The rows of at most this many transactions are being sent at a time.
 _SENDING_COUNT_MAX = 32
-# On PostgreSQL, at most this many rows with the same subject (such as a unique key) are sent.
-# Reading a row back searches for earlier rows of its subject. While a long transaction such as a
-# dump is open, that search also scans all deleted rows of the subject.
+# On PostgreSQL, this process sends at most this many rows of one subject. Reading a row back
+# searches for earlier rows of its subject. That search can become slow for a frequent subject,
+# because PostgreSQL keeps deleted rows while a long transaction, such as a dump, is open.
 _REPEAT_COUNT_MAX = 100
-# `_repeats` is cleared when it has this many subjects.
+# To bound memory, the counts per subject are cleared when there are this many subjects.
 _SUBJECT_COUNT_MAX = 10_000
 # How long an exiting program waits for the sends that are in progress.
 _EXIT_SECS = 1.0
@@ -108,14 +111,17 @@ class AddedRows:
     def _check_relay(cls, table: Table, row_id: int) -> None:
         """Periodically warns if an old row suggests that no relay is running.
 
-        Only recent ids are examined. During a dump, a search from the lowest id would scan all
-        deleted rows.
+        `row_id` is the row that this process has just added.
         """
         if time.monotonic() >= cls._next_check:
-            after = min(cls._checked_id, row_id) - BATCH_COUNT
+            # The row from the previous check should be gone by now, so search near its id. The
+            # first check uses `row_id` instead. Starting at id 0 could scan many deleted rows.
+            reference_id = min(cls._checked_id, row_id)
+            # Start one batch of rows earlier, so that even the first check can find older rows.
+            search_after_id = reference_id - BATCH_COUNT
             cls._next_check = time.monotonic() + STUCK_SECS
             cls._checked_id = row_id
-            oldest = table.first(RowState.NEW, after)
+            oldest = table.first(RowState.NEW, search_after_id)
             if oldest is not None and oldest.age > STUCK_SECS:
                 _log.warning("A row of the outbox is %d s old. Is a relay running?", oldest.age)
 
@@ -123,7 +129,9 @@ class AddedRows:
 def leave_to_relay(error: Exception) -> None:
     """Logs that the new rows could not be read back, so that only the relay will send them.
 
-    It logs each reason once, because `SET LOCAL search_path` causes this error at every commit.
+    Each reason is logged only once, because the read may fail after every commit. For example, the
+    table may be visible only through a `search_path` that the application sets for each
+    transaction.
     """
     reason = str(error).partition("\n")[0]
     warn_once(_log, f"The new rows of the outbox are left to the relay: {reason}")

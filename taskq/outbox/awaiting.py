@@ -46,8 +46,8 @@ class _Watched(Coroutine[Any, Any, Any]):
             weak_self = weakref.ref(self)
             # `__del__` is not enough, because the caller may keep a reference to this object.
             loop.call_later(_REPORT_AFTER_SECS, lambda: _report(weak_self()))
-            # Mark the call as late after two iterations of the loop. If the caller wraps it in an
-            # asyncio task now, as `gather` does, that task starts in the first iteration.
+            # Mark the call as late after two iterations of the loop. One would be too few, because
+            # `asyncio.gather` wraps the coroutine in a task, which needs one iteration to start.
             loop.call_soon(loop.call_soon, lambda: _note_late(weak_self()))
 
     @property  # type: ignore[misc]
@@ -76,8 +76,9 @@ class _Watched(Coroutine[Any, Any, Any]):
         return self._settled()
 
     def __await__(self) -> Generator[Any, None, Any]:
-        # An empty transaction commits without an iteration of the event loop. So an `await` on a
-        # later line of the calling function also counts as late.
+        # Counting loop iterations can miss a late `await`, because an empty transaction commits
+        # without yielding to the loop. So an `await` on a later line than the call also counts as
+        # late.
         code, line = _place_of_caller()
         if code is self._code and line > self._line:
             self._is_late = True

@@ -93,7 +93,8 @@ def _unscoped(candidate: Any) -> Any:
         raise TypeError(
             f"connection: must be a session or a connection, not {type(candidate).__name__}"
         )
-    # SQLAlchemy's events need the real object. If this is a proxy, a bound method leads to it.
+    # `candidate` may be a proxy, but event listeners must be registered on the real object. A
+    # forwarded method is still bound to the real object, which is therefore its `__self__`.
     return getattr(candidate.in_transaction, "__self__", candidate)
 
 
@@ -101,7 +102,7 @@ def _wrapped_by(wrapper: Any) -> Any:
     """Returns the connection or cursor inside an unknown wrapper, or None.
 
     A method that the wrapper forwards is still bound to the wrapped object. If there is no such
-    method, a cursor may reveal its connection.
+    method, this function opens a cursor and returns that cursor's connection.
     """
     for name in ("cursor", "rollback", "execute", "fetchone"):
         method = getattr(wrapper, name, None)

@@ -25,8 +25,9 @@ from taskq.outbox.table import NAME, SQLITE, Table, has_rows
 _log = logging.getLogger("taskq.outbox")
 
 # How often SQLite is polled for commits or for a free lock. Polling does not read the table.
-_VERSION_SECS = 0.005
-# How long a relay waits for SQLite to be idle, before it waits for the lock like any other writer.
+_SQLITE_POLL_SECS = 0.005
+# How long a relay polls for SQLite to become idle. After that, it blocks on the lock like any other
+# writer.
 _YIELD_SECS = 2.0
 # The value of `sqlite3.LEGACY_TRANSACTION_CONTROL`. In this mode, reads begin no transaction.
 _LEGACY_TRANSACTION_CONTROL = -1
@@ -36,9 +37,10 @@ _PLANNER_SETTINGS = "; ".join(
     f"SET LOCAL {name} = off"
     for name in ("enable_seqscan", "enable_bitmapscan", "enable_sort", "jit")
 )
-# The key of the advisory lock is this number plus the table's OID. The upper half spells "tqob".
+# The key of the advisory lock is this number plus the table's OID. The number is "tqob" in ASCII.
 _LOCK_KEY = 0x74716F62 << 32
-# PostgreSQL ends the session of a relay that is idle in a transaction for this long.
+# If a relay hangs in a transaction for this long, PostgreSQL ends its session, which frees the
+# turn.
 _TURN_MS = int(3 * REQUEST_SECS * 1000)
 # Default connection options. Without them, an unreachable server is noticed only after minutes.
 _TIME_LIMITS = {
@@ -166,6 +168,7 @@ class Database:
         # Close the real connection, so that a pool cannot reuse it with the relay's settings.
         self._connection.close()
         if self._outer_connection is not self._connection:
+            # Also tell the pool's wrapper that its connection is gone.
             with suppress(self._connection.Error):
                 discard = getattr(
                     self._outer_connection, "invalidate", self._outer_connection.close
@@ -173,6 +176,7 @@ class Database:
                 discard()
 
     def _execute(self, sql: str, parameters: Mapping[str, Any]) -> list[tuple[Any, ...]]:
+        # A statement that returns no rows is a write, which needs SQLite's lock.
         if self._is_sqlite and not has_rows(sql) and not self._connection.in_transaction:
             self._lock_when_unused()
         return on_cursor(self._connection, sql, parameters)
@@ -191,7 +195,7 @@ class Database:
             try:
                 self._connection.execute("BEGIN EXCLUSIVE")
             except self._connection.OperationalError:
-                real_sleep(_VERSION_SECS)
+                real_sleep(_SQLITE_POLL_SECS)
         self.table.run(f"PRAGMA busy_timeout = {timeout_ms:d}")
 
     @contextmanager
@@ -231,18 +235,19 @@ class Database:
         lock_function = "pg_advisory_xact_lock" if wait else "pg_try_advisory_xact_lock"
         table_oid = f"CAST(CAST('{NAME}' AS regclass) AS bigint)"
         ((has_lock,),) = run(f"SELECT {lock_function}({_LOCK_KEY} + {table_oid})")
-        yield wait or has_lock
+        yield wait or has_lock  # The waiting function always gets the lock, but returns no value.
         run("COMMIT")
 
     def listen(self) -> None:
         """Subscribes to the PostgreSQL notifications that `outbox.add(wake=True)` sends.
 
-        This is skipped behind a connection pooler, where the pooler's other clients would receive
-        them.
+        This is skipped behind a connection pooler, because the notifications would go to whichever
+        client uses the server connection next.
         """
         if self._is_sqlite:
             return
         ((server_pid,),) = self.table.run("SELECT pg_backend_pid()")
+        # A pooler reports an invented process id to the driver, so the two ids then differ.
         if server_pid != self._connection.info.backend_pid:
             _log.info("The outbox is behind a connection pooler, so the relay polls.")
             return
@@ -274,4 +279,4 @@ class Database:
                 return
             if time.monotonic() >= deadline:
                 return
-            real_sleep(_VERSION_SECS)
+            real_sleep(_SQLITE_POLL_SECS)

@@ -5,7 +5,10 @@ workflow. Its *subject* identifies the task or unique key that it concerns. Rows
 subject must arrive in order.
 
 Submits are sent first, in order and one request at a time. The signals follow, in order within each
-subject. So a signal never overtakes the submit of its receiver.
+subject. So a signal never overtakes the submit of the workflow that should receive it.
+
+A *delivery* is one attempt to send a batch. The caller is usually the *relay*, which reads the rows
+from the outbox table, and afterwards updates or deletes them.
 
 A signal to a unique key takes two deliveries. The first finds the task that holds the key, and the
 relay *pins* that receiver by storing its id in the row. The second sends the signal. Without
@@ -45,7 +48,7 @@ from taskq.text.refusal_text import is_missing_role, mentions_term
 
 # The timeout of each request. After this time, a delivery also leaves its remaining rows unsent.
 REQUEST_SECS = 5.0
-# Without a `max_age`, a row up to this age is always sent.
+# A row up to this age is always sent, unless the user has set another limit (`max_age`).
 RECENT_SECS = 86_400.0
 # How far the clocks of the relay and the cluster may differ.
 _CLOCK_MARGIN_SECS = 60.0
@@ -66,7 +69,8 @@ class Fate(Enum):
     WAITS = auto()
     # The row was rejected permanently.
     REFUSED = auto()
-    # The signal's receiver does not exist. That is final unless an earlier row is waiting.
+    # The signal's receiver does not exist. The row is refused, unless an earlier row is still
+    # waiting and might create the receiver.
     UNRECEIVED = auto()
     # The signal's receiver was found, and must be stored in the row before the signal is sent.
     PINNED = auto()
@@ -94,7 +98,7 @@ async def find_submit(
     The lookup is a deliberately invalid submit with the same id, so it can never create a task. The
     cluster recognizes a duplicate id before it validates the task.
     """
-    # A task cannot have both a delay and a start time.
+    # This task is invalid, because it has both a delay and a start time.
     invalid = NewTask(submit_id, queue, delay_ms=1, run_at_wall_ms=1)
     answer = await _ask(channel, Enqueue([invalid], atomic=True), secs)
     if isinstance(answer, RequestRefused):
@@ -146,10 +150,12 @@ def _outcome_of_signal(answer: object) -> RowOutcome:
 class Delivery:
     """One attempt to send a batch of rows. Call `send`, and then read `outcomes` and `failure`.
 
-    Sending a very old row is risky. If the cluster has already run and removed its task, the task
-    would run twice. So a submit that the cluster does not know is refused if it is older than
-    `max_age` seconds. If `max_age` is None, the limit is the period for which the cluster has kept
-    every task. That limit is never shorter than `RECENT_SECS`.
+    Sending a very old row is risky. The row may have been sent before, and the cluster may since
+    have run and forgotten its task. The task would then run twice. So a submit that the cluster
+    does not know is refused if it is older than `max_age` seconds.
+
+    If `max_age` is None, the limit is how far back the cluster still remembers every task, but at
+    least `RECENT_SECS`.
     """
 
     def __init__(self, channel: Channel, max_age: float | None = math.inf) -> None:
@@ -192,13 +198,15 @@ class Delivery:
         To preserve the order within a subject, the batch is cut short in two cases:
 
         - A submit follows a signal of its subject. It would overtake that signal.
-        - A submit follows a submit of its subject in another lane (tenant). It would overtake the
-          earlier submit if only that submit's lane were full.
+        - A submit follows a submit of its subject in another lane (a tenant's part of a queue). If
+          the first lane were full, the cluster could accept the second submit while the first has
+          to wait.
         """
         submits: list[tuple[Row, Submit]] = []
         signals: dict[str, list[tuple[Row, AnySignal]]] = {}
         lane_by_subject: dict[str, str] = {}
         for row in rows:
+            # `is_held` means that an earlier row of this subject, outside the batch, is unsent.
             if row.is_held or row.subject in self._first_waiting_ids:
                 self._record(row, RowOutcome(Fate.WAITS, _HELD))
                 continue
@@ -221,8 +229,9 @@ class Delivery:
     async def _safe_age(self) -> float:
         """Returns the age up to which a submit that the cluster does not know may be sent.
 
-        Call this after looking up the ids. In the opposite order, the cluster could remove a task
-        between the two requests, and the task would be sent again.
+        Call this after the `find_submit` lookups. If the age were read first, the cluster could
+        forget a task just before its lookup. The task's row would then seem both unsent and safe to
+        send.
         """
         if self._max_age is not None:
             return self._max_age
@@ -249,7 +258,8 @@ class Delivery:
         lookups = [find_submit(self._channel, task.id or b"", task.queue) for _, task in old]
         answers = await asyncio.gather(*lookups)
         safe_age = await self._safe_age()
-        # Restart the clock. Otherwise, slow lookups would leave no time to send in any attempt.
+        # Renew the deadline. Otherwise, slow lookups could use up the time of every delivery, and
+        # the rows would never be sent.
         self._deadline = time.monotonic() + REQUEST_SECS
         for (row, _), found in zip(old, answers, strict=True):
             if found:
@@ -286,7 +296,7 @@ class Delivery:
                 and SUBMITTER in task.terms
                 and mentions_term(outcome.text, SUBMITTER)
             ):
-                # An older cluster (below feature level 3) has rejected the option `SUBMITTER`.
+                # An older cluster does not support the option `SUBMITTER`, so resend without it.
                 terms = {name: text for name, text in task.terms.items() if name != SUBMITTER}
                 to_resend.append((row, task._replace(terms=terms)))
             else:
@@ -317,8 +327,8 @@ class Delivery:
         unique key are pinned to the same receiver.
         """
         pinned: RowOutcome | None = None
-        # Whether the pinned receiver may not exist yet, because the signal is going to start it.
-        # Only other signals with `start=True` can share such a receiver.
+        # Whether the receiver was pinned for a `StartEntry`, a signal that starts its workflow if
+        # necessary. That receiver may not exist yet, so only another `StartEntry` can share it.
         is_guess = False
         for row, entry in signals:
             if not self._can_continue():
@@ -367,10 +377,10 @@ class Delivery:
     async def _start(self, row: Row, entry: StartEntry) -> RowOutcome:
         """Handles a signal with `start=True`, which submits its workflow if necessary.
 
-        A late duplicate of such a signal could start a second workflow, because the cluster
-        remembers the signals to a unique key only for a limited time. A task's own signals are kept
-        as long as the task. So the likely receiver is pinned first. Before each send, this method
-        checks whether that task already has the signal.
+        The cluster detects duplicate signals to a unique key only for a limited time. A later
+        duplicate could start a second workflow. However, each task keeps the signals that it has
+        received. So the likely receiver is pinned first, and the signal is sent only if that task
+        does not have it yet.
         """
         channel = self._channel
         name, key, value, task = entry
@@ -378,9 +388,11 @@ class Delivery:
             holder = await _ask(channel, FindKey(task.queue, entry.unique))
             likely_receiver = task.id if isinstance(holder, TaskqError) else holder.task_id
             return RowOutcome(Fate.PINNED, str(UUID(bytes=likely_receiver)))
+        # `ReadAnswer` serves as a lookup here. NotFound means that the task lacks this signal.
         answer = await _ask(channel, ReadAnswer(UUID(row.receiver).bytes, name, key))
         if isinstance(answer, NotFound):
-            # `_safe_age` does not apply here, because a workflow that restarts forgets its signals.
+            # The longer limit of `_safe_age` would be unsafe for a signal. A workflow that restarts
+            # forgets its signals, even while the cluster still keeps the task.
             if row.age > self._recent_secs:
                 return RowOutcome(Fate.REFUSED, _TOO_OLD)
             answer = await _ask(channel, Deliver(name, key, value, start=task))

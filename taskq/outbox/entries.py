@@ -20,14 +20,15 @@ from taskq.messages.flow import NewTask, Submit, ordered_lane
 from taskq.protocol.unpack import unpack
 
 _TASK_ID_SIZE = 16
-# How many hex digits of a hash make up a subject.
+# Each row has a *subject*, which identifies its task or unique key (see `subject_of`). A subject
+# that is a hash has this many hex digits.
 _SUBJECT_LENGTH = 32
 
 _SUBMIT = "submit"
 _SIGNAL = "signal"
 _START = "start"
-# The format version that introduced each kind. A relay that is too old for a row leaves it waiting,
-# together with the later rows of the same subject (see `subject_of`).
+# The format version that introduced each kind. If a relay does not support a row's version, that
+# row and the later rows of its subject wait until the relay is upgraded.
 _VERSIONS = {_SUBMIT: 1, _SIGNAL: 1, _START: 2}
 VERSION = max(_VERSIONS.values())
 
@@ -48,7 +49,7 @@ class SignalEntry(NamedTuple):
 
 
 class StartEntry(NamedTuple):
-    """A signal with `start=True`. `SignalEntry` describes `name`, `key` and `value`."""
+    """A signal that starts its workflow if necessary. See `SignalEntry` for the first fields."""
 
     name: str
     key: str
@@ -132,8 +133,9 @@ def _submit_in(fields: list[Any]) -> Submit | None:
 def subject_of(entry: Entry) -> str:
     """Returns the *subject* of an entry. Rows with the same subject are sent in order.
 
-    The subject is a hash of the task's unique key, if it has one. If the task is in a lane whose
-    tasks must run in order, it is a hash of that lane. Otherwise it is the task's id.
+    The subject is a hash of the task's unique key, if it has one. Otherwise, if the task's lane
+    (its part of the queue) must run in order, the subject is a hash of that lane. In all other
+    cases, the subject is the task's id.
     """
     if isinstance(entry, StartEntry):
         entry = entry.task

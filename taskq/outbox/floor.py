@@ -11,11 +11,11 @@ this order:
 
 1. The last id that was drawn from the sequence.
 2. The list of writers.
-3. The id of the first new row.
+3. The id of the first *new* row, which is a row that no relay has handled yet.
 
-The floor lies at the lower of these two ids. Only the listed writers can still commit a row below
-it. So every later query checks whether a listed writer has ended. If so, the query starts below
-that writer's ids.
+The floor lies at the lower of the ids from steps 1 and 3. Only the listed writers can still commit
+a row below the floor. So every later query checks whether a listed writer has ended. If so, the
+query starts low enough to include that writer's rows.
 
 The floor is never stored, and each relay has its own. It is used only while an old snapshot is
 open. It is valid only on the server where it was found, because ids may be drawn again after a
@@ -36,7 +36,7 @@ from taskq.warning import warn_once
 _MOVE_SECS = 0.5
 _MOVE_SHARE = 0.05
 # The corresponding limits for a sweep, which is a move that starts again from id 0. A sweep finds
-# rows that were inserted with an explicit id.
+# rows that bypassed the sequence, because they were inserted with an explicit id below the floor.
 _SWEEP_SECS = 60.0
 _SWEEP_SHARE = 0.001
 # Below this id a floor saves nothing, because all entries fit into one page of the index.
@@ -56,7 +56,7 @@ _HORIZON = f"""SELECT {_STARTED}, txid_snapshot_xmax(txid_current_snapshot()), G
 # Selects the sequence's OID, its file number and its last id. Restarting the sequence changes the
 # file number. The floor stays at 0 in two cases:
 # - Ids are not drawn in ascending order. The query then finds no row.
-# - The relay may not read the last id, and so could not notice a reset. The id is then NULL.
+# - The relay lacks the privilege to read the last id. The id is then NULL.
 _SEQUENCE = f"""SELECT seqrelid, pg_relation_filenode(seqrelid),
     CASE WHEN has_sequence_privilege(seqrelid, 'SELECT, USAGE')
         THEN coalesce(pg_sequence_last_value(seqrelid), 0) END
@@ -78,8 +78,8 @@ HAVING bool_or(relation = :sequence AND mode = 'RowExclusiveLock'
 class Floor:
     """Keeps `Table.floors` up to date for one relay's connection. Does nothing for SQLite.
 
-    A row is *stuck* if it is waiting or was refused. A *turn* is the transaction in which the relay
-    sends a batch of rows; see `Database.turn`.
+    A row is *stuck* if it is waiting for a retry, or if the cluster has refused it. A *turn* is the
+    transaction in which the relay sends a batch of rows; see `Database.turn`.
     """
 
     def __init__(self, database: Database) -> None:
@@ -99,7 +99,7 @@ class Floor:
         self._drawn = 0
         # Maps each writer's transaction id to a row id that is below all of the writer's rows.
         self._writers: dict[int, int] = {}
-        # A summary of the stuck rows up to `_new_rows_floor`, for noticing changes to them.
+        # The count and id sum of the stuck rows below the floor, for noticing changes to them.
         self._stuck = _NO_ROWS
         self._set(new_rows_floor=0, bottom=0)
 
@@ -141,6 +141,8 @@ class Floor:
         with self.database.reading():
             if self._is_needed():
                 drawn, writers = self._read_writers()
+        # There is work to do if new ids were drawn, or if rows or writers remained at the last
+        # move.
         floor_may_change = drawn != self._drawn or self._bottom < drawn or self._writers
         if floor_may_change:
             # Use a second transaction, because its snapshot must be newer than the list of writers.
@@ -155,6 +157,7 @@ class Floor:
     def _is_needed(self) -> bool:
         """Returns whether an open snapshot predates the last move. If not, resets the floor."""
         ((started, next_transaction, age),) = self._table.run(_HORIZON)
+        # `next_transaction - age` is the id of the oldest transaction that is still relevant.
         has_old_snapshot = age is not None and next_transaction - age <= self._next_transaction
         is_needed = bool(has_old_snapshot and started == self._started)
         self._started = started

@@ -50,7 +50,8 @@ class InOutbox(Source):
         super().__init__(task.id)
         self.submit_id = task.id
         self.queue = task.queue
-        # Signals to this task get the same subject, so that they are sent after the task's row.
+        # Outbox rows with the same subject are sent in order. Signals to this task reuse its
+        # subject, so that they cannot overtake the task.
         self.subject = subject_of(task)
         self.may_join = isinstance(task, NewTask) and "unique" in task.terms
         self._has_arrived = False
@@ -80,6 +81,7 @@ class InOutbox(Source):
         """Waits for the task to arrive and to end, and returns its stored result."""
         began = time.monotonic()
         core = thread_core(client)
+        # `finish` runs a coroutine to completion in the calling thread.
         finish(self.arrive(core, timeout))
         return finish(wait_for_result(core, self.task_id, timeout, began))
 
@@ -136,8 +138,8 @@ class InOutbox(Source):
         """Polls for up to `secs` seconds, taking turns with the other handles.
 
         After an unsuccessful poll, a handle keeps the semaphore while it sleeps. That limits the
-        request rate even for thousands of handles. A successful poll releases the semaphore at
-        once, so all handles finish quickly when their tasks arrive.
+        request rate even for thousands of handles. After a successful poll, the handle releases the
+        semaphore at once, so the limit does not slow down handles whose tasks have arrived.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(secs):

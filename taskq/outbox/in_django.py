@@ -45,7 +45,8 @@ def _send_on_commit(
     connection: BaseDatabaseWrapper, table: Table, client: Client, row: Inserted
 ) -> None:
     """Arranges for a new row to be sent right after the commit."""
-    # Django does not support `on_commit` with manual transaction management.
+    # With manual transaction management, Django has no `on_commit`, so only the relay sends the
+    # row.
     if connection.in_atomic_block or connection.get_autocommit():
         added = vars(connection).setdefault("taskq_outbox_added", AddedRows())
         added.note(client, row)
@@ -97,6 +98,6 @@ def connector(alias: str) -> Connect:
         options.pop("pool", None)
         connection.settings_dict = connection.settings_dict | {"OPTIONS": options}
         connection.connect()
-        return connection.connection
+        return connection.connection  # the driver's connection inside Django's wrapper
 
     return connect

@@ -1,8 +1,8 @@
 """Lets `outbox.add` insert a row within the transaction of a SQLAlchemy session or connection.
 
-For a session, it also sends the new rows to the cluster right after the commit. Other rows are sent
-by the relay, which polls the table. This module is imported only if the application uses
-SQLAlchemy.
+A background *relay* polls the outbox table, and sends all committed rows to the cluster. To reduce
+latency, this module also sends a session's rows right after the commit. It is imported only if the
+application uses SQLAlchemy.
 """
 
 from __future__ import annotations
@@ -85,6 +85,8 @@ def _send(connection: sa.Connection, added: AddedRows) -> None:
     """
     driver = connection.connection.dbapi_connection
     table = Table(connection.dialect.name, partial(on_cursor, driver))
+    # The read must not be serializable, because it would conflict with concurrent inserts. Both
+    # paths below lower the isolation level if necessary.
     if added.is_serializable and driver.autocommit:
         added.send_in_autocommit(table)
         return

@@ -2,8 +2,8 @@
 
 The relay works in *rounds*, each of which sends one batch of rows (see `rounds.py`). A row that
 cannot be sent yet is marked as *waiting*. A typical cause is a full *cap*, which limits the number
-of tasks that wait in a queue or in one of its lanes. The relay retries waiting rows in periodic
-*sweeps*.
+of queued tasks in a queue or for one tenant. The relay retries waiting rows in periodic passes,
+called *sweeps*.
 
 Several relays may serve one table, and then take turns (see `database.py`). A `Floor` speeds up
 their queries by skipping the ids of deleted rows.
@@ -54,7 +54,7 @@ _CENSUS_SHARE = 0.02
 
 
 class _DefaultAge(float):
-    """Distinguishes the default `max_age`, which is flexible, from an explicit, strict limit."""
+    """Marks the default value of `max_age`, which has different rules than an explicit value."""
 
 
 MAX_AGE_SECS = _DefaultAge(RECENT_SECS)
@@ -121,7 +121,7 @@ class Relay:
         self._sweep_position = 0
         # The row id at which the previous sweep stopped, or 0 if it reached the end.
         self._swept_to = 0
-        # The refusal messages of the caps that the current sweep has found full.
+        # The caps that the current sweep has found full, each identified by its error message.
         self._full_caps: set[str] = set()
 
     def __repr__(self) -> str:
@@ -173,9 +173,9 @@ class Relay:
             after = 0
             while True:
                 result = self._round(floor, client, RowState.WAITING, after, wait=True)
-                if not result.last_id:
+                if not result.last_id:  # No rows are left.
                     break
-                if result.is_held_up:
+                if result.is_held_up:  # Some rows must keep waiting, so move past this batch.
                     after = result.last_id
             logged_at = time.monotonic()
             while self._round(floor, client, RowState.NEW, wait=True).last_id:
@@ -195,8 +195,8 @@ class Relay:
                 self._count(database)
             try:
                 if self._failure_count:
-                    # Test the connection before taking a turn, so as not to block another relay
-                    # that can reach the cluster.
+                    # After a failure, check that the cluster is reachable before taking a turn. A
+                    # useless turn would block other relays, which may be able to reach it.
                     client.ping()
                 is_busy = False
                 if time.monotonic() >= self._retry_at:
@@ -234,13 +234,15 @@ class Relay:
                 floor, client, RowState.WAITING, self._sweep_position, skip=self._full_caps
             )
         if not result.is_held_up:
-            return True
+            return True  # The batch has made progress, so try again from the same position.
         self._full_caps |= result.caps
+        # Each skipped cap becomes a parameter of the SQL query, so their number is limited.
         can_skip_caps = bool(result.caps) and len(self._full_caps) <= BATCH_COUNT
         is_first_batch = not self._sweep_position
         if result.last_id and (can_skip_caps or is_first_batch):
             self._sweep_position = max(result.last_id, self._swept_to)
             return True
+        # End this sweep, and schedule the next.
         self._swept_to = result.last_id
         self._sweep_position = 0
         self._full_caps = set()

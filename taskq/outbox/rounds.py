@@ -1,11 +1,13 @@
 """Runs one *round* of the outbox: reads a batch of rows, sends them, and stores the outcomes.
 
-Rows that were sent are deleted. Other rows are marked as waiting or refused, with the reason. A
-signal to a unique key is first *pinned*, which means that its receiver's id is stored in the row. A
-later round sends it (see `delivery.py`).
+The outbox is a database table of tasks and signals, which one or more *relays* send to the cluster.
+Rows that were sent are deleted. Other rows are marked as waiting or refused, with the reason.
 
-A *cap* limits the number of tasks that wait in a queue or in one of its lanes. A full cap is
-identified by the message with which the cluster refuses a task.
+A signal that is addressed to a unique key takes two rounds. The first round *pins* the signal, by
+storing the id of the key's current holder in the row. The second round sends the signal.
+
+A *cap* limits the number of queued tasks in a queue or for one tenant. A full cap is identified by
+the message with which the cluster refuses a task.
 """
 
 from __future__ import annotations
@@ -54,6 +56,7 @@ class Round(NamedTuple):
         """Whether it would be useless to repeat this round immediately."""
         if not self.last_id:
             return True
+        # Waiting rows would only be rejected again, whereas pinned signals are now ready to send.
         return self.fates[Fate.WAITS] > 0 and self.fates[Fate.PINNED] == 0
 
 
@@ -68,13 +71,14 @@ def run_round(
     """Sends one batch of the rows in `state`, and updates the table. The caller must commit.
 
     - `after`: only rows with a higher id are sent.
-    - `max_age`: the age limit for new rows; see `Delivery`.
+    - `max_age`: the age limit for new rows, or None for an automatic limit; see `Delivery`.
     - `skip`: rows that wait with one of these error messages are left out.
     """
     rows = table.batch(state, after, skip=skip)
     if not rows:
         return Round.empty()
-    # Find the first waiting row before sending, because another relay may delete it meanwhile.
+    # `_store_outcomes` needs to know whether an earlier row was waiting during the send. Look that
+    # up now, because another relay may send and delete such a row in the meantime.
     first_waiting = table.first(RowState.WAITING)
     first_waiting_id = math.inf if first_waiting is None else first_waiting.id
     # The age limit guards against running a task twice. A waiting row needs no limit, because the
@@ -86,7 +90,8 @@ def run_round(
         return Round(rows[0].id, Counter(), error)
     settled = [(row, delivery.outcomes[row.id]) for row in rows if row.id in delivery.outcomes]
     if max_age is None:
-        # A signal that is pinned only now cannot have been sent before, so its age restarts.
+        # A signal that is pinned only now cannot have been sent before. Reset its age, so that the
+        # automatic limit does not refuse it in the next round.
         pinned = [row.id for row, outcome in settled if outcome.fate is Fate.PINNED]
         table.reset_age(pinned)
     last_row = rows[0]

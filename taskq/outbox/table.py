@@ -13,7 +13,8 @@ A row with a lower id may be committed after a row with a higher id. So a relay 
 the last id that it saw, and always searches from the lowest possible id (see `floor.py`). A row
 that cannot be sent leaves the state "new", so that this search does not find it again.
 
-Several statements add 0 to a column. That keeps the database from using an index for the condition.
+Several conditions contain `column + 0`. This deliberately keeps the database from choosing the
+index on that column, where another way to find the rows is faster.
 """
 
 from __future__ import annotations
@@ -78,7 +79,7 @@ class Row(NamedTuple):
     error: str
     # Seconds since the row was added.
     age: float
-    # Whether an earlier row with the same subject must be sent first.
+    # Whether the row is *held back*, because another row of its subject must be sent first.
     is_held: bool
     # The encoded task or signal; see `entries.py`.
     body: bytes
@@ -213,6 +214,7 @@ class Table:
         sql = insertion(self.dialect, wake=wake)
         if self.dialect == SQLITE:
             self.run(sql, subject=subject, body=body)
+            # The 0 is the value for `is_serializable`, which matters only on PostgreSQL.
             found = self.run("SELECT last_insert_rowid(), 0")
         else:
             found = self.run(sql + _RETURNING, subject=subject, body=body)
@@ -247,7 +249,7 @@ class Table:
         """
         first_waiting = _first_of_subject(RowState.WAITING)
         if state is RowState.NEW:
-            # A new row is held back by any waiting row of its subject.
+            # A new row is held back by any waiting row of its subject. `> 0` tests that one exists.
             is_held_sql = f"{first_waiting} > 0"
         else:
             # Other rows are held back only by a waiting row that precedes this batch.
@@ -257,6 +259,7 @@ class Table:
         if reasons:
             names = ", ".join([f":{name}" for name in reasons])
             first_skipped = _first_of_subject(state, f" AND error IN ({names})")
+            # The COALESCE condition means that no earlier row of the same subject is skipped.
             where += f" AND error NOT IN ({names}) AND COALESCE({first_skipped}, id) >= id"
         return self._rows(is_held_sql, f"{where} ORDER BY state, id LIMIT {count:d}", **reasons)
 
@@ -286,11 +289,11 @@ class Table:
         rows = []
         large_bodies_size = 0
         for row_id, subject, receiver, error, age_ms, is_held, body in found:
-            if body is None:
+            if body is None:  # The query has omitted this body because it is large.
                 if large_bodies_size >= _BATCH_SIZE:
                     break
                 bodies = self.run(f"SELECT body FROM {NAME} WHERE id = {row_id:d}")
-                if not bodies:  # The row has been deleted in the meantime.
+                if not bodies:  # Another relay has deleted the row. End the batch here.
                     break
                 (body,) = bodies[0]
                 large_bodies_size += len(body)
@@ -344,8 +347,9 @@ class Table:
         """Deletes the rows with these ids."""
         condition = f"id IN ({_listed(ids)})"
         if self.dialect == POSTGRESQL:
-            # If its statistics show an empty table, the planner may scan any index. `ORDER BY id`
-            # makes it use the primary key. The rows are then deleted by their physical location.
+            # With stale statistics, a plain DELETE might scan an unsuitable index. So a subquery
+            # finds the rows, and its `ORDER BY id` makes the planner use the primary key. The
+            # DELETE addresses the rows by physical location (`ctid`), and rechecks their ids.
             locations = f"SELECT ctid FROM {NAME} WHERE {condition} ORDER BY id"
             condition = f"ctid = ANY(ARRAY({locations})) AND 0 + {condition}"
         if ids:
