@@ -1,8 +1,8 @@
 """Prevents Python from losing a Ctrl-C.
 
 Python raises KeyboardInterrupt in whatever code is running. If that code is a finalizer, Python
-prints "Exception ignored" and continues. Every import ends with a finalizer, so a program that is
-interrupted during start-up would sometimes keep running.
+prints "Exception ignored" and continues. The import system runs such a finalizer after each import,
+so a program that is interrupted during start-up would sometimes keep running.
 """
 
 import sys

@@ -24,8 +24,9 @@ def _fastest() -> tuple[
 ]:
     """Returns the pack function, the unpack function and the exception type for invalid data.
 
-    msgspec is installed with a node, and packs a task's record four times as fast as msgpack. All
-    nodes must write identical bytes, so msgspec is used only if its output matches msgpack's.
+    The library msgspec packs a task's record four times as fast as the library msgpack, but is not
+    always installed. All nodes must write identical bytes, so msgspec is used only if both
+    libraries encode the samples in the same way.
     """
     fallback = (
         msgpack.Packer().pack,

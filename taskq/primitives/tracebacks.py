@@ -27,7 +27,7 @@ def hides_variables(function: Function) -> Function:
         try:
             return function(*args, **kwargs)
         except BaseException as error:
-            del args, kwargs
+            del args, kwargs  # `_clear` cannot clear this frame, because it is still running.
             _clear(error, {id(handled)})
             raise
 
