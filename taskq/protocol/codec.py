@@ -8,8 +8,10 @@ version, which is 1:
     refusal   [1, request id, fields of Refusal]       type: 0xFF
     push      [1, fields]                              type: the message's code
 
+A *refusal* is an error reply. A *push* is a message that a node sends without a request.
+
 `deadline_ms` is how long the sender waits for the reply, and 0 selects the default. The client
-chooses each request id from 1 to 2^63-1. The id must be unique among its unanswered requests.
+chooses each request id from 1 to 2^63-1. No two of its unanswered requests may have the same id.
 
 The codes and fields of all messages come from `taskq.registry`. This module performs no I/O.
 """
@@ -135,6 +137,7 @@ def encode_request(pack: Pack, command: Any, request_id: int, deadline_ms: int =
     """Returns the frame for a request. Raises ProtocolError if the request is too large."""
     message = MESSAGE_OF[type(command)]
     fields = command
+    # `GROWN` maps each message class that has gained fields to its original number of fields.
     if message.shape in GROWN:
         fields = _without_unused_new_fields(command)
     if type(command) is SubmitTasks:
@@ -171,7 +174,7 @@ def _without_default_options(task: Any) -> Any:
 def _array_count(frame_type: int) -> int:
     """Returns the maximum length of an array in a frame of this type.
 
-    It is computed on demand, which keeps the import of this module fast.
+    The result is computed on demand, which keeps the import of this module fast.
     """
     message = _REQUESTS.get(frame_type)
     return ARRAY_COUNT_LEAST if message is None else array_count_max(message.shape)
@@ -227,9 +230,9 @@ def split_reply(payload: bytes) -> tuple[int, bytes]:
     The payload must come from `encode_reply`, so that the id begins at its third byte.
     """
     marker = payload[2]
-    if marker < _UINT8_MARKER:
+    if marker < _UINT8_MARKER:  # A small id has no marker, so this byte is the id itself.
         return marker, payload[3:]
-    id_size = 1 << (marker - _UINT8_MARKER)
+    id_size = 1 << (marker - _UINT8_MARKER)  # 1, 2, 4 or 8
     end = 3 + id_size
     return int.from_bytes(payload[3:end]), payload[end:]
 
@@ -300,7 +303,7 @@ def _decode_reply(frame_type: int, envelope: list[Any]) -> Reply:
     if message is None or message.reply is None:
         raise ProtocolError(f"an answer of type {frame_type:#04x} to a request that does not exist")
     value = revive(message.reply, fields)
-    if message.member is not None:
+    if message.member is not None:  # The request was a batch, with one answer for each item.
         _check_members(message.member, value)
     return tuple.__new__(Reply, (request_id, value))
 
@@ -318,6 +321,7 @@ def _check_members(member: type, batch: BatchReply) -> None:
     was accepted, and to `Refusal` otherwise. They remain lists, because there may be thousands of
     answers, and most are only counted.
     """
+    # Fast path: if all items were accepted, a single call validates them.
     successes = [answer[1] for answer in batch.answers if answer[0]]
     if len(successes) == len(batch.answers) and _each_check(member)(successes):
         return
@@ -343,6 +347,7 @@ def _overhead_of_submits(command: SubmitTasks | Enqueue) -> int:
 def _overhead_of_enqueue(command: Enqueue) -> int:
     tasks: list[Any] = command.tasks
     option_count = sum([len(terms_in(task)) for task in tasks])
+    # Extra options are a map of strings, like headers, so they have the same cost.
     return _overhead_of_submits(command) + HEADER_COST * option_count
 
 

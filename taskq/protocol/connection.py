@@ -39,7 +39,7 @@ from taskq.results import HelloReply
 HELLO_SIZE_MAX = 4 * KIB
 
 _HELLO = MESSAGE_OF[Hello].code
-# The valid values of the first frame's type byte. It is empty if it has not arrived yet.
+# The first frame's type byte must be that of Hello. b"" means that the byte has not arrived yet.
 _VALID_FIRST_TYPES = (b"", bytes((_HELLO,)))
 
 # All connections of a node share one encoder. Otherwise, each would keep a buffer as large as its
@@ -96,6 +96,7 @@ class ServerConnection:
     def _check_greeting(self, frames: list[Frame]) -> None:
         """Raises ProtocolError if the client has sent anything but a single Hello."""
         if not self._greeted:
+            # The type is the last byte of a frame's header.
             type_byte = self.beginning[HEAD_SIZE - 1 : HEAD_SIZE]
             if type_byte not in _VALID_FIRST_TYPES:
                 raise ProtocolError("the first frame must be Hello")
@@ -127,6 +128,7 @@ class ServerConnection:
 
     def goodbye(self, refusal: Refusal) -> bytes:
         """Returns the frame that tells the client why the node is closing the connection."""
+        # `code` is ignored here, because all refusals have the same frame type.
         return encode_reply(_NODE_PACK, code=0, request_id=NO_REQUEST, value=refusal)
 
 

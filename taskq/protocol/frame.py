@@ -27,6 +27,7 @@ def pack_frame(frame_type: int, payload: bytes) -> bytes:
     """Returns an encoded frame. Raises ProtocolError if the payload exceeds `FRAME_SIZE_MAX`."""
     if len(payload) > FRAME_SIZE_MAX:
         raise ProtocolError(f"a frame holds at most {FRAME_SIZE_MAX} bytes, not {len(payload)}")
+    # The length field counts the payload and the one type byte.
     return _HEAD.pack(len(payload) + 1, frame_type) + payload
 
 

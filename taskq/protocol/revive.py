@@ -27,7 +27,7 @@ def revive(shape: type, body: Any) -> Any:
     """
     value = _reviver(shape)(body)
     if value is None:
-        # The array may only be invalid because a newer node has appended fields.
+        # Perhaps a newer node has appended fields. Remove any unknown fields, and try again.
         value = _reviver(shape)(trimmed(shape, body))
     if value is None:
         raise ValueError(explain(shape, body))

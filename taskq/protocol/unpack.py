@@ -22,14 +22,15 @@ from taskq.limits import BATCH_COUNT_MAX, HEARTBEAT_TOKEN_COUNT_MAX, KIB, MIB
 # `Stats`). A value that is slightly too long thus reaches validation, whose error names the field.
 ARRAY_COUNT_MAX = 2 * HEARTBEAT_TOKEN_COUNT_MAX
 MAP_COUNT_MAX = 2 * 100
-# Arrays of this length are allowed in every message, because the message itself is an array.
+# The lowest array limit for any message. Even a message without lists needs arrays, because its
+# fields are encoded as one.
 ARRAY_COUNT_LEAST = 64
 # Payloads up to this size are decoded without counting values, and take at most 18 MiB of memory.
 # This covers the largest heartbeat reply, which has two lists of 10,000 nine-byte tokens.
 PLAIN_SIZE_MAX = 256 * KIB
-# The items of an array are only counted at its end, so unfinished nested arrays escape the count.
-# Payloads above this size therefore get the lower limit `LARGE_ARRAY_COUNT_MAX`, which suffices for
-# batches. Task output needs longer arrays, but stays below this size.
+# In larger payloads, an array's items are counted only once the array is complete. Deeply nested
+# arrays could thus allocate much memory before anything is counted. So payloads above this size get
+# the lower limit `LARGE_ARRAY_COUNT_MAX`. Valid messages with longer arrays stay below this size.
 LONG_ARRAYS_SIZE_MAX = 2 * MIB
 LARGE_ARRAY_COUNT_MAX = 2 * BATCH_COUNT_MAX
 # The maximum number of values in a payload. The largest valid payload is a page of 1,000 tasks with
@@ -96,7 +97,7 @@ def _unpack_counted(payload: bytes, array_count: int, value_count: int) -> Any:
 
     def count(container: Any) -> Any:
         nonlocal remaining
-        remaining -= 1 + len(container)
+        remaining -= 1 + len(container)  # the container itself, and its items
         if remaining < 0:
             raise ValueError(f"more than {value_count} values")
         return container
