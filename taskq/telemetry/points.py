@@ -122,14 +122,14 @@ def waited(task: ObservedRun, note: str, began_ms: int, ended_ms: int) -> None:
 
 
 def run_ended(task: ClaimedTask, ended: RunOutcome, secs: float) -> None:
-    """Records the duration of a run. The worker calls this even if a pool process ran the task."""
+    """Records the duration of a run. It is always called in the worker's main process."""
     if is_configured():
         with harmless():
             _recording().measure_run(task, ended, secs)
 
 
 def process_died(task: ClaimedTask, reason: str, secs: float) -> None:
-    """Records a failed span on behalf of a pool process that died while running the task."""
+    """Records a failed span for a task whose worker subprocess died while running it."""
     if is_configured():
         with harmless():
             _recording().record_dead_run(task, reason, secs)

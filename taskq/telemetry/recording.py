@@ -73,6 +73,7 @@ class RecordedSend(SendObserver):
         self._queue = attributes.only(task.queue for task in tasks)
 
     def _tasks(self) -> list[Outgoing]:
+        # `commands` also contains errors, in place of the tasks that cannot be sent.
         return [command for command in self.commands if isinstance(command, Outgoing)]
 
     def __enter__(self) -> RecordedSend:
@@ -80,7 +81,8 @@ class RecordedSend(SendObserver):
         self._began = time.perf_counter()
         self._span = self._begin(tasks)
         trace_headers = spans.headers_of(self._span)
-        # A workflow's child tasks join its trace. Other tasks only link to the submit.
+        # With `within_context`, the runs of a workflow's children become part of the workflow's
+        # trace. With `with_context`, each run starts its own trace, with a link to this span.
         add_context = within_context if self._of_children else with_context
         traced_commands = []
         for command in self.commands:
@@ -193,7 +195,7 @@ class RecordedReceipt(Observer):
                 SpanKind.CLIENT,
                 span_attributes,
                 links,
-                parent=Context(),
+                parent=Context(),  # An empty context starts a new trace.
                 start_ns=self._began_ns,
             ).end()
 
@@ -345,7 +347,7 @@ def _begin_run(
     }
     if name:
         span_attributes[attributes.TASK_NAME] = attributes.cut(name)
-    if is_workflow or IN_TRACE in headers:
+    if is_workflow or IN_TRACE in headers:  # `IN_TRACE` marks a workflow's child.
         parent = spans.within_workflow(task_id, headers)
         links = []
     else:
