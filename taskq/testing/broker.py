@@ -31,9 +31,13 @@ class Broker:
     The clock stands still until you call `advance`. Leases, delays, retries, TTLs and retention all
     follow that clock. The broker can be used from several threads and event loops.
 
-    Two kinds of waits also end in real time, so that tests do not hang. The first is a request such
-    as `claim(wait=...)` or `result(timeout=...)`. The second is a workflow's pause before it polls
-    a lock again, if its worker is connected through `url`.
+    Two kinds of waits also end in real time, so that tests do not hang:
+
+    1. Requests such as `claim(wait=...)` or `result(timeout=...)`.
+
+    2. The pauses of a workflow that polls for a lock, if its worker is connected through `url`.
+
+    The arguments are:
 
     - `start`: the clock's initial time, as a timezone-aware datetime. It defaults to now.
     - `settings`: overrides for the fields of `taskq.machine.settings.Settings`, such as
@@ -84,6 +88,7 @@ class Broker:
         `timeout` and `name` have the same meaning as for `Client`.
         """
         client = Client(URL)
+        # A blocking client wraps an async client. Substitute one that is connected in memory.
         client.core = self.async_client(timeout=timeout, name=name)
         self._clients.append(client)
         return client
@@ -143,7 +148,8 @@ class Broker:
         ms = duration_ms(duration, "duration")
         with self._lock:
             self._engine.advance(ms)
-        forget_fetched()  # Clients may have prefetched the results of tasks that are now deleted.
+        # Tasks may have been deleted by now, so clients must discard their prefetched results.
+        forget_fetched()
 
     def run(self, app: App, *, replay: bool = False) -> int:
         """Runs an app's tasks one at a time until none is ready. Returns the number of runs.

@@ -190,6 +190,7 @@ class Engine:
         if refusal is not None:
             answer(refusal)
             return None
+        # Record which queues the worker polls, for status queries.
         self.machine.note_claim(command.worker_id, command.queues)
         is_repeat = self.machine.has_claim(command.worker_id, command.claim_number)
         must_answer_now = (
@@ -197,7 +198,8 @@ class Engine:
         )
         if must_answer_now or self.machine.has_ready(command.queues):
             reply, applied = self._apply(command)
-            # Note the claim again, because applying it may just have registered the worker.
+            # `note_claim` ignores unknown workers. Repeat it, in case the claim has just registered
+            # this worker.
             self.machine.note_claim(command.worker_id, command.queues)
             if must_answer_now or type(reply) is Refusal or reply.tasks:
                 answer(reply)
@@ -217,6 +219,7 @@ class Engine:
         count_max = self.machine.settings.max_batch_claim
         for waiting in self._claims_of(worker_id):
             self.drop(waiting)
+            # The second field echoes the requested number of tasks, capped by the broker's limit.
             waiting.answer(Claimed([], min(waiting.command.max_tasks, count_max)))
 
     def _refuse_claims_of(self, worker_id: bytes) -> None:
@@ -267,10 +270,11 @@ class Engine:
         if type(reply) in (Explained, TaskDetails):
             return reply._replace(wall_ms=self.wall_ms)
         if type(reply) is StepPage and reply.may_linger:
-            # `may_linger` lets a workflow stay on its worker while it waits for a signal. In
-            # virtual time, that wait would never end.
+            # `may_linger` would let a workflow wait for a signal without leaving its worker.
+            # Disable that, because the virtual clock would never end the wait.
             return reply._replace(may_linger=False)
         if type(reply) is QueuePage:
+            # The page's ages refer to the last log entry, so add the time that has passed since.
             return aged(reply, self.wall_ms - self.machine.wall_ms)
         if type(command) is commands.GetStats:
             return reply._replace(
@@ -285,7 +289,7 @@ class Engine:
     def _level(self, wanted: int) -> Upgraded | Refusal:
         """Answers an upgrade request. The engine always runs at the highest feature level."""
         level = self.machine.level
-        if wanted in (0, level):
+        if wanted in (0, level):  # 0 requests the highest possible level.
             return Upgraded(level, level)
         text = f"the in-memory broker stays at feature level {level}"
         return refuse(ErrorCode.WRONG_STATE, text)
@@ -391,6 +395,7 @@ class Engine:
         """
         state = self.machine.state
         task = state.tasks.load(task_id)
+        # Check that the same run ended with a wait, and that the wait's timer is still set.
         if task and task.token == token and task.outcome == DID_WAIT and task.due_clock != NO_DUE:
             set_due(state, task, BY_ELAPSED, self.elapsed_ms)
             state.tasks.save(task)
@@ -411,7 +416,8 @@ class Engine:
         """Processes the timers, cleanups and schedules that are due, until nothing changes."""
         previous = None
         current = self._due_state()
-        # The background cleanup of workflows changes no task counts, so it is checked separately.
+        # Comparing two `_DueState` values does not reveal progress in the background cleanup of
+        # workflows. So the loop also continues while such a cleanup is due.
         cleanups = self.machine.state.memory(Workflows).chores
         while current != previous or cleanups.next() <= self.elapsed_ms:
             if current.due_elapsed_ms <= self.elapsed_ms or current.due_wall_ms <= self.wall_ms:

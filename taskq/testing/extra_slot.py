@@ -2,7 +2,7 @@
 
 `Broker.run` executes one task at a time, so such a wait would never end. An "extra slot" is a
 background thread that runs the awaited tasks in the meantime. Real workers do the same when all
-their slots are waiting.
+their running tasks are waiting.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ from taskq.functions.context import TaskContext
 
 # How long to pause after a search has found no task to run.
 POLL_SECS = 0.02
-# A wait is considered hopeless if it continues this long after the slot last ran a task for it.
+# If the slot has run tasks for a wait, and then finds nothing to run for this long, the wait is
+# considered hopeless: it cannot end while the test broker's clock stands still.
 HOPELESS_SECS = 0.5
 
 
@@ -90,6 +91,7 @@ class ExtraSlot:
             return [] if self._is_closed else list(self._awaited)
 
     def _note_work(self, task_ids: list[bytes]) -> None:
+        # Ignore the work if the owner has meanwhile begun to wait for different tasks.
         if list(self._awaited) == task_ids:
             self._worked_at = time.monotonic()
 

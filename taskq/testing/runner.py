@@ -3,10 +3,11 @@
 If a task blocks on the result of another task, that other task runs in a background thread, called
 an extra slot.
 
-A workflow does not block. It ends its run with a `Wait` command, and the broker resumes it later.
-To save replays, a `Wait` can ask to resume only after several child tasks have ended, or else after
-a pause. The pause would never end in virtual time. So the runner defers such waits until no other
-task is ready.
+A workflow does not block. It ends its run with a `Wait` command, and the broker later runs it again
+from the start. To save such runs, a `Wait` can ask to resume only once several child tasks have
+ended or a pause has elapsed. The broker's clock stands still, so that pause would never elapse. The
+runner therefore defers such a `Wait` until no other task is ready, and then sends a version that
+needs only one ended child.
 """
 
 from __future__ import annotations
@@ -127,7 +128,7 @@ class Runner:
         queues = self._workload.queues[:CLAIM_QUEUE_COUNT_MAX]
         needed = self._find_needed(awaited, queues)
         if needed is None:
-            self._advance(0)
+            self._advance(0)  # This processes the timers that are already due.
             queues = self._queues_with_work()
             needed = self._find_needed(awaited, queues)
         if needed is not None:
@@ -136,7 +137,7 @@ class Runner:
         if not self._deferred_waits:
             return None
         self._send_deferred_waits()
-        return 0
+        return 0  # No task has run, but the waits may have made a workflow ready.
 
     def _find_needed(self, awaited: list[bytes], queues: list[str]) -> bytes | None:
         """Returns the id of a ready task that the `awaited` tasks need, or None."""
@@ -171,6 +172,7 @@ class Runner:
 
     def _run_function(self, runnable: Runnable, task: ClaimedTask, extra_slot: ExtraSlot) -> Ended:
         """Calls a task's function, waits until its output is stored, and returns its outcome."""
+        # A batch function gets a batch that contains only this task.
         run = TaskRun(as_one([task]) if runnable.rules.batch else task, 0.0, None)
         on_wait_change = (
             on_shared_loop(extra_slot.changed) if runnable.is_async else extra_slot.changed
@@ -178,16 +180,18 @@ class Runner:
         queues = [task.queue, *self._workload.queues]
         context = run.context(self._extend(task), on_wait_change, self._host, queues)
         extra_slot.context = context
-        # Act like a worker whose slots are all taken. Only awaited tasks can run before this ends.
+        # Act like a fully busy worker. Until this task ends, only the tasks that it awaits can run.
         context.set_stuck(stuck=True, queues=context.served_queues)
         self._running[task.token] = task.task_id
         try:
+            # `clean.run` makes the call with the context variables that every task starts with.
             return self._workload.clean.run(self._call, runnable, context, run.task.payload)
         finally:
             loop_thread().run(self._end(task.token))
 
     def _report_end(self, runnable: Runnable, task: ClaimedTask, ended: Ended) -> None:
         """Reports the outcome of a run to the broker, unless it is a wait that must be deferred."""
+        # A Ctrl-C inside the task was caught as the task's error, but should stop the test.
         if ended.error.startswith(KeyboardInterrupt.__name__):
             raise KeyboardInterrupt
         if runnable.rules.batch:
@@ -229,7 +233,7 @@ class Runner:
             reply = self._ask(report)
             warn_of_unread(task.task_id, getattr(reply, "unread_signals", 0))
             answer = reply if isinstance(reply, TaskqError) else TaskState(reply.state)
-            # Decide as a real worker would. Its statistics (the counter) are not needed here.
+            # `answered` returns the next report, if any. Its statistics go to a throwaway counter.
             report = answered(Counter(), Holding(task, LeasePhase.SENDING, None), report, answer)
 
     def _extend(self, task: ClaimedTask) -> Extend:

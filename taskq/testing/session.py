@@ -57,6 +57,7 @@ class MemorySession:
         try:
             for request in self._connection.receive(data):
                 if isinstance(request, Rejected):
+                    # The request's type code is given as 0, because a refusal does not use it.
                     self._send(self._connection.reply(0, request.request_id, request.refusal))
                     if not self._connection.opened:  # A failed handshake cannot be retried.
                         self._hang_up()
@@ -115,6 +116,7 @@ class MemorySession:
         waiting: WaitingRequest | None = None
 
         def answer(value: object) -> None:
+            # `waiting` is still None if the engine answers during the call of `take` below.
             if waiting is not None:
                 self._waiting.pop(waiting, None)
             self._answer(request, value)

@@ -44,7 +44,7 @@ class MemoryTransport(asyncio.Transport):
         super().__init__()
         self._loop = loop
         self._protocol = protocol
-        # The undelivered data from the broker. None means that it has closed the connection.
+        # The undelivered data from the broker. An item of None means that the broker has hung up.
         self._arrived: deque[bytes | None] = deque()
         self._closing = False
         self._lost = False
@@ -77,6 +77,7 @@ class MemoryTransport(asyncio.Transport):
     def _arrive(self, data: bytes | None) -> None:
         """Queues data from the broker, and schedules its delivery. Any thread may call this."""
         self._arrived.append(data)
+        # If the queue already had items, their delivery is scheduled and will include this item.
         if len(self._arrived) == 1 and not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._hand_over)
 
