@@ -2,7 +2,7 @@
 
 The payload of a Celery task is one line of JSON with its headers, followed by its body. As in
 Celery's own logs, the arguments are taken from the headers `argsrepr` and `kwargsrepr`. This works
-with any serializer, and lets the caller control what is shown.
+with any serializer, and respects any text that the task's sender has put in those headers.
 """
 
 from __future__ import annotations
@@ -50,6 +50,7 @@ def celery_call(payload: bytes) -> tuple[str, bool] | None:
     if positional is None:
         return None
     parts = [_format_positional(_decode_string(positional))]
+    # The text is complete if the whole line of headers is present, or at least all of `kwargsrepr`.
     is_complete = bool(newline)
     if named is not None:
         parts.append(_format_named(_decode_string(named)))
@@ -62,7 +63,7 @@ def celery_body(payload: bytes) -> bytes:
     """Returns the body of a Celery payload, without the standard `_NO_CANVAS` ending."""
     body = payload.partition(b"\n")[2]
     if body.endswith(_NO_CANVAS):
-        return body.removesuffix(_NO_CANVAS) + b"]"
+        return body.removesuffix(_NO_CANVAS) + b"]"  # The suffix included the closing bracket.
     return body
 
 

@@ -25,7 +25,7 @@ _MONTHS_OR_YEARS = re.compile(r"mo|mon|mos|months?|y|yrs?|years?")
 
 
 def parse_duration(text: str) -> float:
-    """Returns a duration in seconds, which is also the default unit. Raises ValueError."""
+    """Parses a duration into seconds. A bare number means seconds. Raises ValueError."""
     lower = text.strip().lower()
     if re.fullmatch(_NUMBER, lower):
         return float(lower)
@@ -37,6 +37,7 @@ def parse_duration_ms(text: str) -> Fraction:
     lower = text.strip().lower()
     if iso := _ISO.fullmatch(lower):
         date_part, time_part = iso.groups(default="")
+        # Rewrite it in the ordinary notation, where months are "mo" and minutes are "m".
         lower = date_part.replace("m", "mo") + time_part
     parts = []
     if re.fullmatch(f"({_PART.pattern})+", lower):

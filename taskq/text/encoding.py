@@ -31,7 +31,7 @@ _END_OF_FILE = "\x1a"
 
 
 class NotText(ValueError):
-    """A file cannot be decoded. The message, such as "is not text", follows the file's name."""
+    """A file cannot be decoded. Callers put the file's name before the message ("is not text")."""
 
 
 def decode(raw: bytes, *, ascii_counts: bool = False) -> str:

@@ -1,6 +1,6 @@
 """Extracts a one-line summary and a source location from the error text of a failed task.
 
-They are used to group similar failures. Three formats are recognized:
+The summary and the location are used to group similar failures. Three formats are recognized:
 
 - A taskq worker ends its text with a line like `KeyError: 'tea' (shop.py, line 12, in order)`.
 - A Python traceback has frames like `File "/srv/shop.py", line 12, in order`, innermost last.
@@ -10,7 +10,8 @@ An error's place is its innermost frame outside libraries, such as `shop.py, in 
 omits the folder and line number, so that it stays the same across deploys. A task's reason is the
 one-line text that is stored when the task fails permanently.
 
-All nodes must store the same `summary`, so changing it needs a feature level (`taskq/levels.py`).
+All nodes of a cluster must compute the same `summary`, even during an upgrade. A change to that
+function therefore needs a new version of the cluster's rules (`taskq/levels.py`).
 """
 
 from __future__ import annotations
@@ -48,10 +49,12 @@ _PLACE = re.compile(r" \(((?:[^()]|\([^()]*\))+), line [0-9]+, in ([^()]+)\)$")
 # Every failed workflow step raises StepFailed. The step's original error follows `STEP_RAISED`.
 _STEP_FAILED = re.compile(r"taskq\.StepFailed: step .+? failed with ([\w.<>]+)")
 STEP_RAISED = "\nThe step raised "
+# Captures the type of a child task's error, in the error of the task that awaited the child.
 _CHILD_FAILED = re.compile(r"taskq\.errors\.TaskFailed: ([\w.<>]{1,100})(?=:| \()")
 # Matches the exception types that only wrap other exceptions.
 _WRAPPER = re.compile(r"(?:(?:Base)?ExceptionGroup|taskq\.[\w.]{0,40}Retry)\b")
-# Captures the type and traceback of a wrapper's first member or cause that is not a wrapper itself.
+# A wrapper's text lists the exceptions inside it. This captures the type and the traceback of the
+# first one that is not itself a wrapper.
 _MEMBER = re.compile(
     rf"\n\n(?:1 of [0-9]+|Cause): (?!{_WRAPPER.pattern})([\w.<>]{{1,100}})(.*?)\n\n", re.DOTALL
 )
@@ -85,11 +88,14 @@ class ErrorCause(NamedTuple):
     @property
     def example(self) -> str:
         """The text to display. For a wrapper exception, it also names the wrapped error."""
+        # For a wrapper, `place` has the form "TYPE at PLACE" and describes the wrapped error.
         is_wrapper = _WRAPPER.match(self.line) and " at " in self.place
         return f"{self.line}, from {self.place}" if is_wrapper else self.line
 
     def matches(self, error: str | None, message: str | None) -> bool:
         """Returns whether this error matches both filters. A filter of None matches anything."""
+        # The filters may name the error's group, its own type and message, or the two parts of its
+        # summary.
         forms = (self.group, (self.error, self.message), split_error(self.line))
         for own_error, own_message in forms:
             if error in (None, own_error) and message in (None, own_message):
@@ -125,6 +131,7 @@ def cause_of(error: str, reason: str = "") -> ErrorCause:
     place = place_in(line) or place_in(error)
     exception_text = line
     if not place:
+        # The text was not written by a taskq worker, so look for a plain Python traceback.
         last_traceback = error.rpartition(_TRACEBACK)[2]
         frames = list(_PYTHON_FRAME.finditer(last_traceback))
         if frames:
@@ -132,6 +139,7 @@ def cause_of(error: str, reason: str = "") -> ErrorCause:
             after_frames = last_traceback[frames[-1].end() :]
             exception_text = after_frames.strip()[:REASON_SIZE_MAX]
     if place:
+        # An error with a place is certainly an exception, so the looser pattern is safe.
         type_match = _RAISED_TYPE.match(exception_text)
         if type_match:
             error_type = type_match[0]

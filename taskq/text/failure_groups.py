@@ -33,6 +33,8 @@ def group_of_one(
         message=cause.message,
         dead=1 if state == TaskState.DEAD else 0,
         retrying=1 if state == TaskState.RETRYING else 0,
+        # `first_wall_ms` and `last_wall_ms` span the latest failures of the group's tasks, so they
+        # are equal for a single task. Earlier attempts count only for `began_wall_ms`.
         first_wall_ms=last_ms,
         last_wall_ms=last_ms,
         task_id=task_id,
@@ -55,6 +57,7 @@ class FailureGroups:
 
     def add(self, group: FailureGroup) -> None:
         """Adds a group, and merges it with an existing group if they match."""
+        # `any_message` gives the pattern "* (PLACE)", or "" if the place is unknown.
         message = any_message(group.place) or group.message
         key = group.name, group.error, message
         other = self._groups.get(key)
@@ -94,8 +97,8 @@ def _filter_of(group: FailureGroup) -> tuple[str, str, str]:
 def _merge_releases(first: list[str], second: list[str]) -> list[str]:
     """Merges two lists of releases.
 
-    If only one list is empty, it is shown as "unknown". Without that entry, the known releases
-    would appear to have caused all the failures.
+    If exactly one list is empty, it contributes the entry "unknown". Without that entry, the known
+    releases would appear to have caused all the failures.
     """
     if not first and not second:
         return []

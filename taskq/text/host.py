@@ -16,6 +16,7 @@ def flaw_of(host: str) -> str:
     parts = host.split(".")
     if any(len(part) > 1 and part.startswith("0") for part in parts):
         return "a part of the address begins with 0"
+    # "0" is allowed, as the usual abbreviation of 0.0.0.0.
     if len(parts) == 1 and host != "0":
         return "only a number"
     return ""

@@ -18,12 +18,13 @@ _BLOCK = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----")
 _DER = re.compile(rb"\x30[\x80-\x84]")
 # A PKCS#12 bundle (RFC 7292) is such a SEQUENCE whose first item is the version number 3.
 _BUNDLE = re.compile(rb"\x30(\x80|\x81.|\x82..|\x83...|\x84....)\x02\x01\x03", re.DOTALL)
-# "-----BEGIN" encoded in base64. Kubernetes displays the contents of a Secret in this form.
+# "-----BEGIN" encoded in base64. A file starts like this if it was copied from a Kubernetes Secret
+# without being decoded.
 _BASE64_BEGIN = "LS0tLS1CRUdJT"
 
 
 class NotPem(ValueError):
-    """A file lacks the required PEM block. The message is written to follow the file's name."""
+    """A file lacks the required PEM block. Callers put the file's name before the message."""
 
 
 def pem_of(raw: bytes, wanted: str) -> bytes:

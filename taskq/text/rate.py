@@ -1,7 +1,7 @@
 """Parses and formats rates such as `500/m`, `10 per second`, `3/10s` or `0.5/s`.
 
-Nodes parse the task option `lane_rate` with this module, and must all get the same result. So
-accepting a new spelling needs a new feature level (`taskq/levels.py`).
+All nodes of a cluster parse rates with this module, and must get the same result even during an
+upgrade. So accepting a new spelling needs a new version of the cluster's rules (`taskq/levels.py`).
 """
 
 from __future__ import annotations
@@ -63,5 +63,5 @@ def plain_rate(text: str, name: str) -> str:
 
 
 def rate_order(count: int, period_ms: int) -> tuple[Fraction, int]:
-    """Returns a sort key that puts slower rates first, and breaks ties by the smaller burst."""
+    """Returns a sort key that puts slower rates first, and 1/s before the equally fast 60/m."""
     return Fraction(count, period_ms), count

@@ -68,6 +68,7 @@ def lane_cap_text(lane: str, queue: str, cap: int) -> str:
 
 def is_cap_refusal(refusal: object) -> bool:
     """Returns whether a refusal, exception or message reports the cap of a queue or lane."""
+    # Both of the messages above end with this text.
     return "max_waiting)" in str(refusal)
 
 

@@ -1,7 +1,7 @@
 """Removes quotes and invisible characters around values that people typed or copied.
 
 A value that was copied from a web page or a chat may have typographic quotes and no-break spaces.
-Docker keeps the quotes of an `env_file`, while a shell and systemd remove them.
+A value from an environment file may still have its quotes, because Docker does not remove them.
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ _SPACES = "\t\u00a0\u1680\u202f\u205f\u3000" + "".join(map(chr, range(0x2000, 0x
 # A translation table that deletes invisible characters, and normalizes spaces.
 _PLAIN = str.maketrans(_SPACES, " " * len(_SPACES), _INVISIBLE)
 _STRIPPED_CHARACTERS = _INVISIBLE + _SPACES + " \r\n\v\f"
-# A translation table that turns both kinds into spaces, so that positions in the text are kept.
+# A translation table that turns each invisible or space-like character into one space, so that
+# positions in the text are kept.
 _AS_SPACES = dict.fromkeys(map(ord, _INVISIBLE + _SPACES), " ")
 _QUOTES = {('"', '"'), ("'", "'"), ("“", "”"), ("„", "“"), ("‘", "’"), ("‚", "‘"), ("«", "»")}
 

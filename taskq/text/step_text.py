@@ -9,8 +9,9 @@ import ast
 import re
 from contextlib import suppress
 
+# An exception from a step gets a note such as "(in the step 'charge')", which names its origin.
 _ORIGIN_PREFIX = "(in the "
-# The rest of a note from `step_origin`. The group matches a Python string literal.
+# Matches the part of that note after the prefix. The group is the name, as a Python string literal.
 _STEP_ORIGIN = re.compile(r"""step ('(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")\)""")
 
 

@@ -19,7 +19,7 @@ _DIGEST_SIZE = 16
 
 def split_tag(tag: str) -> tuple[str, str]:
     """Returns the label, including its colon, and the value. A missing label is empty."""
-    value_start = tag.find(":") + 1
+    value_start = tag.find(":") + 1  # 0 if there is no colon
     return tag[:value_start], tag[value_start:]
 
 
@@ -60,4 +60,5 @@ def _shortened(text: str, size: int) -> str:
     if len(text) <= size:
         return text
     digest = sha256(text.encode(errors="backslashreplace")).hexdigest()[:_DIGEST_SIZE]
+    # Keep as much text as fits before the "~" and the digest.
     return f"{text[: size - _DIGEST_SIZE - 1]}~{digest}"

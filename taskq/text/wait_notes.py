@@ -17,13 +17,14 @@ _BETWEEN_WAITS = re.compile(r" and (?=the |\d+ more$)")
 _SIGNALS = re.compile(r'the signal "([^/]+?)"(?= or (?!")| and |$)')
 _CHILD = re.compile(r'(?:^| or )the child "(.+)"$')
 _RACE = re.compile(r"(?:^| or )the first of \d+ children$")
-# The values of the search filter `waits_for`, other than signals, and the notes that they match.
+# Users can search for workflows with the filter `waits_for`. This maps each filter value, except
+# those for signals, to the notes that it matches.
 _FILTER_PATTERNS = {
     "child": re.compile('the (?:child|children of|part) "|[0-9] (?:children|of its parts)'),
     "sleep": re.compile('the end of the sleep "'),
     "answer": re.compile('the answer to "'),
 }
-# Each indexed signal costs the cluster two records at every suspension.
+# At most this many signals of a note are indexed, because each costs two records per suspension.
 _SIGNAL_COUNT_MAX = 16
 
 
@@ -109,7 +110,8 @@ def awaits_several_tasks(note: str) -> bool:
 def waits_in(note: str) -> list[str]:
     """Returns the values of the search filter `waits_for` that match a note.
 
-    All nodes must store the same values, so a change needs a new feature level (`taskq/levels.py`).
+    All nodes must index the same values, even during an upgrade. A change therefore needs a new
+    version of the cluster's rules (`taskq/levels.py`).
     """
     signals = list(dict.fromkeys(awaited_signals(note)))
     values = [f"signal:{name}" for name in signals[:_SIGNAL_COUNT_MAX]]

@@ -35,6 +35,7 @@ def waiting_text(cause: Cause, now_wall_ms: int) -> str:
 
 def cycle_words(task_ids: list[str]) -> str:
     """Returns a phrase that names the tasks in a deadlock. The list of ids may be incomplete."""
+    # A list of the maximum length may have been cut, and a single id may not be the whole cycle.
     others = " and perhaps others" if len(task_ids) in (1, CYCLE_COUNT_MAX) else ""
     return f"the tasks {', '.join(task_ids)}{others} wait for each other"
 
@@ -72,7 +73,8 @@ def _sentence(cause: Cause, now_wall_ms: int) -> str:
             )
         case WaitCode.SUSPENDED:
             end = f"; it goes on {until} at the latest" if cause.until_wall_ms else ""
-            # The note was written when the wait began, so add the current number of child tasks.
+            # `cause.note` describes the wait as it was when it began. Add `cause.used`, which here
+            # is the number of child tasks that are still unfinished.
             remaining = ""
             if cause.used and awaits_several_tasks(cause.note):
                 remaining = f" ({cause.used:,} not ended yet)"
@@ -145,7 +147,7 @@ def block_words(name: str, lane: str) -> str:
 
 
 def waiting_words(cause: Cause) -> str:
-    """Returns a phrase for why a queue's next task is not running. It is empty if none waits."""
+    """Returns a phrase for why a queue's next task is not running, or "" if no task is waiting."""
     match cause.code:
         case WaitCode.NONE:
             return ""
