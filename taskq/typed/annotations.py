@@ -122,7 +122,8 @@ class Shapes:
         """Returns the shape for a union of annotations."""
         members: list[Shape] = []
         for alternative in alternatives:
-            # A batch function may return exceptions, but they are not serialized as values.
+            # Skip exception classes. A function that processes a batch may return an exception to
+            # fail one item, but that exception is not serialized as a value.
             if alternative is not NoneType and not _is_exception(alternative):
                 members.append(self.of(alternative, variables))
         if not members:
@@ -197,6 +198,7 @@ class Shapes:
         fields = {}
         for name in record.names:
             shape = self.of(annotations.get(name, Any), variables)
+            # Treat a field such as `count: int = None` as optional.
             defaults_to_none = getattr(kind, name, ...) is None
             fields[name] = Nullable(shape) if defaults_to_none else shape
         record.define(fields)
@@ -209,7 +211,8 @@ def _empty_record(kind: Any) -> RecordShape | None:
     The caller must still define the shapes of the fields.
     """
     if hasattr(kind, "__required_keys__"):
-        # `__required_keys__` is wrong if `NotRequired` appears in a string annotation.
+        # This is a TypedDict. Its `__required_keys__` wrongly includes keys that have `NotRequired`
+        # in a string annotation. An unresolved annotation might contain `NotRequired`, too.
         optional = {
             name
             for name, annotation in _fields_of(kind).items()

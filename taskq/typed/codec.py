@@ -31,11 +31,12 @@ CONTENT_TYPE_MSGPACK = "application/msgpack"
 DEPTH_MAX = 100
 # Python refuses to convert an integer of more than 4,300 digits to or from a string.
 INT_BITS_MAX = 14_000
-# A longer codec name is omitted from error messages, because it may be an encryption key.
+# An unknown codec name is quoted in the error only up to this length. A longer text may be an
+# encryption key that was passed by mistake.
 _NAME_LENGTH_MAX = 20
 # A result that does not match its return annotation may be "marked" as `[MARK, data, flags]` (see
-# `misfits.py`). JSON stores the mark as trailing whitespace, which ordinary parsers ignore. The
-# index into this tuple is the value of `flags`.
+# `misfits.py`). With JSON, only `data` is encoded, followed by the whitespace `_JSON_MARKS[flags]`.
+# Ordinary parsers ignore that whitespace.
 _JSON_MARKS = (b"\t \t  ", b"\t \t \t", b"\t \t\t ", b"\t \t\t\t")
 _JSON_MARK_SIZE = len(_JSON_MARKS[0])
 
@@ -73,7 +74,8 @@ class Codec:
         """Describes the first part of `value` that cannot be encoded. Returns "" if all is valid.
 
         The description begins with `where`, which names the value, for example an argument. A
-        `Placeholder` passes this check, but must be replaced before `encode` is called.
+        `Placeholder` stands for a value that is not known yet. It passes this check, but must be
+        replaced before `encode` is called.
         """
         flaw = _find_flaw(self, value, depth=0)
         if flaw is None:
@@ -146,7 +148,7 @@ def json_data(value: object, where: str) -> Any:
     try:
         data = UNTYPED.write(value)
     except Mismatch:
-        data = value
+        data = value  # The check below reports what is wrong with the value.
     if flaw := JSON.flaw(data, where):
         raise TypeError(flaw)
     return data
