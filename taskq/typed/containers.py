@@ -3,6 +3,9 @@
 A shape converts the values of one annotation: `write` returns plain data that JSON or msgpack can
 encode, and `read` rebuilds the value. Each shape in this module delegates to the shapes of its
 members. `shape.py` documents the methods.
+
+A shape raises `Mismatch` for a value that does not fit its annotation. The subclass `Changed` means
+that the receiver would get an altered value. `converts` is false if `read` only validates the data.
 """
 
 from __future__ import annotations
@@ -161,6 +164,7 @@ class DictShape(Shape):
         if isinstance(data, self._key_types) and not isinstance(data, bool):
             return data
         text = json.dumps(data, default=repr)
+        # The key must survive as JSON text. With `int | str` keys, 7 would be read back as "7".
         if any(differences(self._key.read(data), self._read_key(text))):
             raise Changed(
                 f"is {kind_of(key)}, and would arrive as a string", "use keys of one type"
@@ -240,15 +244,15 @@ class UnionShape(Shape):
     def write(self, value: object) -> Any:
         # The members that match the value's class are tried first.
         owners = [member for member in self._members if member.owns(value)]
-        # The fallbacks in case no member preserves the value, best first. Each is a pair of the
-        # data and its "confusion": a difference caused by the wrong member reading it, or None.
+        # If no member preserves the value exactly, the first of these candidates is used. Each is
+        # `(data, confusion)`. The confusion is None, unless the wrong member would read the data.
         inexact: list[tuple[Any, Difference | None]] = []
         mismatches: list[Mismatch] = []
         for member in dict.fromkeys(owners + self._members):
             try:
                 data = member.write(value)
                 if data is value and isinstance(value, (*COLLECTIONS, Mapping)):
-                    continue  # `Any` did not convert this collection, so the codec would reject it.
+                    continue  # An `Any` member left it unconverted, so the codec would reject it.
                 if not self.converts:
                     return data
                 arrived = self.read(data)
@@ -257,6 +261,7 @@ class UnionShape(Shape):
                 continue
             if not any(differences(value, arrived)):
                 return data
+            # `arrived` is what the whole union reads. `intended` is what this member alone reads.
             intended = member.read(data)
             confusion = next(filter(_is_confusion, differences(intended, arrived)), None)
             if any(differences(value, intended)):
@@ -284,8 +289,9 @@ class UnionShape(Shape):
         if len(likely) > 1:
             reading = current.get()
             if reading and not reading.checks_time:
-                # A constraint such as "in the future" may be all that distinguishes the members.
-                # Such constraints are disabled at the moment, so first try with them enabled.
+                # The caller has disabled constraints such as "the date must be in the future". But
+                # such a constraint may be all that distinguishes these members, so first try with
+                # the constraints enabled.
                 with contextlib.suppress(Mismatch):
                     return reading.checking_time(self.read, data)
         mismatches = []

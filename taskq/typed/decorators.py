@@ -76,6 +76,7 @@ def callee_of(function: Function, outer_ids: tuple[int, ...] = ()) -> Callee:
     try:
         return inner_callee._replace(signature=wrapper.signature(inner, inner_callee.signature))
     except ValueError:
+        # The source is inconclusive. Use the inner signature only if this is clearly a decorator.
         if _wrapped_by(function) is None:
             return Callee(wrapper.own_signature())
         signature = wrapper.with_return_annotation(inner, inner_callee.signature)
@@ -108,6 +109,7 @@ def _wrapped_by(function: Function) -> Function | None:
     inner: Function | None = getattr(function, "__wrapped__", None)
     if inner is not None or not inspect.isfunction(function):
         return inner
+    # Without `functools.wraps`, only a function with `*args` or `**kwargs` counts as a wrapper.
     is_variadic = function.__code__.co_flags & (inspect.CO_VARARGS | inspect.CO_VARKEYWORDS)
     return _called_by(function) if is_variadic else None
 
@@ -116,7 +118,7 @@ def _called_by(function: Function) -> Function | None:
     """Returns the function to which `function` forwards its arguments, or None.
 
     Unlike `_wrapped_by`, this also looks into callable objects and closures with fixed parameters.
-    `_wrapped_by` stops at those, because such a task is named after the outer callable.
+    `_wrapped_by` deliberately stops at such callables, because tasks are named after them.
     """
     inner: Function | None = getattr(function, "__wrapped__", None)
     if inner is not None or (inspect.isfunction(function) and not function.__closure__):
@@ -151,7 +153,7 @@ def _is_specific(annotation: object) -> bool:
     """Returns whether an annotation names a concrete type. Most wrappers use generic ones."""
     return not (
         any(annotation is vague for vague in (Parameter.empty, Any, object))
-        or isinstance(annotation, TypeVar | Shape)
+        or isinstance(annotation, TypeVar | Shape)  # A `Shape` means that the evaluation failed.
         or bool(getattr(annotation, "__parameters__", None))
         or get_origin(annotation) in (Awaitable, Coroutine)
     )
@@ -288,9 +290,10 @@ class _Wrapper:
             if parameter.kind not in _VARIADIC
         }
 
-        # Pair each of the wrapper's named parameters with an inner parameter, and record whether
-        # the value is forwarded unchanged. Unless a call shows otherwise, they are paired by name.
+        # Map each of the wrapper's named parameters to `(inner parameter, is_forwarded)`. Start by
+        # pairing equal names. The loop corrects that where a call shows the real target.
         targets = {name: (inner_signature.parameters.get(name), False) for name in own}
+        # The inner parameters for which the wrapper passes no explicit argument.
         unfilled = dict(inner_signature.parameters)
         for name, value in self._explicit_arguments(calls, inner_signature).items():
             filled = unfilled.pop(name, None)
@@ -365,6 +368,7 @@ class _Wrapper:
             if isinstance(node, ast.Call):
                 if ast.unparse(node.func) in [f"{self._kwargs}.{name}" for name in methods]:
                     if node.args:
+                        # A literal key is an `ast.Constant`, which has the string in `value`.
                         keys.append(getattr(node.args[0], "value", None))
                     keys += [keyword.arg for keyword in node.keywords]
             elif "update" in methods and isinstance(node, ast.Subscript):
@@ -385,6 +389,7 @@ class _Wrapper:
         Parameters in `supplied` become optional. Parameters that cannot be passed by position
         become keyword-only.
         """
+        # Whether the wrapper's call forwards `*args`, and whether it forwards `**kwargs`.
         by_position = any(isinstance(argument, ast.Starred) for argument in call.args)
         by_name = any(keyword.arg is None for keyword in call.keywords)
         follows_default = False
@@ -420,7 +425,8 @@ def _tree_of(code: CodeType, file: str) -> _FunctionNode | None:
     try:
         source = inspect.getsource(code)
         if source[0].isspace():
-            # Make the indentation valid. Dedenting fails if a multi-line string is not indented.
+            # An indented definition parses only inside a block. `textwrap.dedent` would not work if
+            # the function contained an unindented multi-line string.
             source = f"if 1:\n{source}"
         tree = ast.parse(source, file)
     except (OSError, SyntaxError):
@@ -486,6 +492,7 @@ def _returns_only(function: _FunctionNode, is_call: Callable[[ast.AST], bool]) -
             ]
             # Do not follow one variable to another, because that could recurse forever.
             return _all_results(assigned, lambda node: not _is_name(node) and is_result(node))
+        # Only a call of some other function needs the further analysis below.
         if not isinstance(value, ast.Call) or is_call(value):
             return is_call(value)
         if value.args and ast.unparse(value.func) in _WAITERS:

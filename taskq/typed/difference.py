@@ -79,6 +79,7 @@ def judge(all_differences: list[Difference], *, is_stable: bool = True) -> None:
         sent = difference.sent
         arrived = difference.arrived
         is_secret = hasattr(arrived, "get_secret_value") and change is not Change.FORM
+        # If the content has changed, even a short run of asterisks is taken to be a mask.
         mask = "***" if change is Change.VALUE else MASK
         if is_secret or mask in repr(arrived):
             remedy = "pass a key by which the task can look it up"
@@ -121,6 +122,7 @@ def differences(sent: Any, arrived: Any, place: str = "") -> Iterator[Difference
         arrived_keys = sent if has_same_keys else arrived
         for key, arrived_key in zip(sent, arrived_keys, strict=True):
             if not has_same_keys:
+                # This path yields messages such as "prices has a key that is a str".
                 yield from differences(key, arrived_key, f"{place} has a key that")
             yield from differences(sent[key], arrived[arrived_key], f"{place}[{key!r:.60}]")
     elif type(sent) is list and type(arrived) is list and _is_shuffled(sent, arrived):
@@ -203,6 +205,7 @@ def _compare_records(
 ) -> Iterator[Difference]:
     """Yields the differences between the fields of two objects."""
     set_on_arrival = getattr(arrived, "__pydantic_fields_set__", names)
+    # pydantic records which fields were set explicitly. In other classes, all fields count as set.
     set_by_sender = getattr(sent, "__pydantic_fields_set__", names)
     fields = _model_fields(sent)
     private = getattr(sent, "__pydantic_private__", None) or ()
@@ -213,6 +216,7 @@ def _compare_records(
         arrived_part = _field_value(arrived, name)
         for difference in differences(sent_part, arrived_part, f"{place}.{name}"):
             field = (type(sent), f".{name}")
+            # In these three cases, the field differs because it was not serialized.
             if (
                 name not in set_on_arrival
                 or name in loaded_relationships
@@ -291,11 +295,12 @@ def is_equal(sent: Any, arrived: Any) -> bool:
     if isinstance(sent, float | Decimal):
         is_same_text = str(sent) == str(arrived)
         return is_same_text or (type(sent) is float and _is_rounding_error(sent, arrived))
+    # `[:-1]` skips `object`, whose `__eq__` only compares identity.
     defines_equality = any("__eq__" in vars(owner) for owner in type(sent).__mro__[:-1])
     if defines_equality:
         return False
-    # Compare only simple attributes. Following a connection or a client could reach every object
-    # in the program.
+    # The class has no `__eq__`, so compare its simple attributes. Recursing into other attributes,
+    # such as a connection, could reach every object in the program.
     attributes = getattr(sent, "__dict__", {}).items()
     simple = [
         (name, value)

@@ -25,11 +25,11 @@ from taskq.typed.reading import Reading
 from taskq.typed.shape import Changed, Mismatch, Shape
 
 MARK = "taskq:plain"
-# This flag means that the annotation lost some of the data when the result was written. If a later
-# annotation preserves all the data, it counts as corrected.
+# This flag means that reading the result with its original annotation would lose some data. A later
+# annotation counts as corrected if it preserves all the data.
 IS_LOST = 1
 # This flag means that the annotation produces an approximation: an instance of a base class, or an
-# object with only some of a dict's keys. Clients still get the approximation, as in version 0.2.0.
+# object with only some of a dict's keys. Readers outside workflows accept the approximation.
 IS_CLOSE = 2
 # If the result of a workflow step would be read as another class, the bits above the two flags
 # hold a checksum of the original class name.
@@ -48,7 +48,8 @@ def unmarked(shape: Shape, data: object) -> Any:
     """
     if not is_marked(data):
         return data
-    # Enforce "must be in the future" constraints. A marked result has never passed them.
+    # Readers may skip "the date must be in the future" constraints, because a result normally
+    # passed them when it was written. A marked result has never passed them, so enforce them.
     reading = Reading(checks_time=True)
     return reading(_remove_mark, shape, data)
 
@@ -91,6 +92,7 @@ class Anything(ByClass):
             return self.write(vars(value))
         if hasattr(value, "tolist"):  # a NumPy array or number, or a pandas Series
             members = value.tolist()
+            # A Series with meaningful, unique labels becomes a dict. Anything else becomes a list.
             by_label = dict(value.items()) if hasattr(value, "items") else {}
             has_default_index = list(by_label) == list(range(len(by_label)))
             has_unique_labels = not has_default_index and len(by_label) == len(members)
@@ -103,10 +105,11 @@ class Anything(ByClass):
             parts = value.model_dump(warnings=False) if hasattr(value, "model_dump") else value
         if isinstance(parts, bytes):
             return parts
-        if parts is not value:
+        if parts is not value:  # The value was taken apart, so convert its parts.
             return self.write(parts)
         if isinstance(value, Sequence):  # for example, a database row
             return self.write(list(value))
+        # As a last resort, use the class's own `__str__`. `[:-1]` skips the default in `object`.
         defines_str = any("__str__" in vars(owner) for owner in type(value).__mro__[:-1])
         return str(value) if defines_str else value
 
@@ -131,13 +134,15 @@ def marked(shape: Shape, value: object, data: object, *, is_exact: bool = False)
             if difference.place not in generated
         ]
     except Exception:  # noqa: BLE001 - a class may raise anything
-        # An invalid scalar needs no mark, because every reader rejects it. But a past date that
-        # should be in the future does need a mark, because readers may skip that constraint.
+        # The annotation rejects the data. A scalar then needs no mark, because every reader rejects
+        # it too. The exception is a date that only fails a "must be in the future" constraint,
+        # because readers may skip that constraint.
         is_only_expired = takes(shape, data)
         if is_only_expired or isinstance(data, dict | list):
             return [MARK, data, flags]
         return data
     if is_exact and not flags and type(arrived) is not type(value):
+        # No data is lost, but the class is wrong. Record which class would be right.
         flags = _class_flags(value)
     if is_exact or any(map(_is_wrong, changes)):
         return [MARK, data, flags]
@@ -160,6 +165,7 @@ def takes(shape: Shape, data: object) -> bool:
 
 def _is_correctable(flags: int) -> bool:
     """Returns whether the flags hold enough information to recognize a corrected annotation."""
+    # That requires `IS_LOST` or a class checksum, which is any bit other than `IS_CLOSE`.
     return bool(flags & ~IS_CLOSE)
 
 
@@ -176,7 +182,7 @@ def _class_flags(value: object) -> int:
 
 
 def _is_close(difference: Difference) -> bool:
-    """Returns whether an object was built from a dict, or from an instance of its subclass."""
+    """Returns whether an object arrived in place of a dict, or in place of a subclass instance."""
     is_base = type(difference.arrived) in type(difference.sent).__mro__[1:]
     was_dict = isinstance(difference.sent, Mapping)
     return (is_base or was_dict) and bool(field_names(difference.arrived))

@@ -55,7 +55,8 @@ def is_closed(kind: type[Enum]) -> bool:
 def _choices(values: list[Any]) -> JsonSchema:
     """Returns the schema for a fixed set of values.
 
-    Only sets of strings are enforced, because the library may coerce its input to other types.
+    The set is enforced only if all values are strings. For other values, the library may also
+    accept input that it can convert, which the schema must not reject.
     """
     return one_of(values) if all(type(value) is str for value in values) else {}
 
@@ -75,9 +76,9 @@ class PydanticInput:
         """Returns the JSON Schema for one node of the core schema."""
         match node:
             case {"custom_init": True} | {"on_error": "omit" | "default"}:
-                return {}
+                return {}  # A custom `__init__` or an error fallback may accept any input.
             case {"type": "model" | "dataclass" | "default" | "function-after" | "definitions"}:
-                return self.of(node["schema"])
+                return self.of(node["schema"])  # These nodes only wrap another schema.
             case {"type": "definition-ref", "schema_ref": ref}:
                 return self._definitions.named(ref, "Input", lambda: self.of(self._by_ref[ref]))
             case {"type": "nullable"}:

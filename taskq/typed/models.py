@@ -83,7 +83,9 @@ class _Model(ClassShape):
     def write(self, value: object) -> Any:
         if not self.owns(value):
             self._refuse_subclass(value)
-            # Some annotations have no instances. A value for `AwareDatetime` is a plain datetime.
+            # The value is not an instance, so validate it as input. A value such as a datetime is
+            # first converted to its string. That case arises with `AwareDatetime`, for example,
+            # whose values are plain datetimes.
             text_shape = textual(type(value))
             value = self.read(text_shape.write(value) if text_shape else value)
         try:
@@ -122,6 +124,7 @@ class _Model(ClassShape):
         # Read again, because serializing `first` has exhausted any iterators in it.
         value = self._read(data)
         if any(changes(first, value)):
+            # Two reads still differ, so a default could not be recorded. Report this class's name.
             reading.unstable = self.title
         if recorded or new_defaults:
             _keep_unset(fresh, value)
@@ -152,7 +155,8 @@ class _Model(ClassShape):
                 with contextlib.suppress(Mismatch):
                     first = self._read(filled(extended, additions))
                     second = self._read(filled(extended, additions))
-                    # Only the parts that are still generated on each read may differ from `value`.
+                    # Test the additions by reading twice. Parts that differ between the reads are
+                    # still being generated. All other parts must equal those of `value`.
                     varying = set(changes(first, second))
                     if varying.issuperset(changes(value, first)):
                         candidates.append((len(varying), additions))
@@ -173,13 +177,15 @@ class _Model(ClassShape):
     def _dump(self, value: object) -> Any:
         """Serializes a value. Raises Changed if it would arrive with an unacceptable difference."""
         changed_parts, form, data, arrived = self._best_round_trip(value)
+        # If anything has changed, serialize the arrived value again to see if the data is stable.
         second_data = self.unchecked(arrived, **form) if changed_parts else data
         if second_data != data:
             # The first comparison cannot see inside objects that became plain data. A second round
             # trip reveals whether a validator changes such data.
             changed_parts = [*changed_parts, *differences(arrived, self._read(second_data))]
         judge(changed_parts, is_stable=second_data == data)
-        # `has_sets` misses a set in an untyped field, but such a set is among the changed parts.
+        # Sort sets, so that equal values produce identical data. `has_sets` misses a set in an
+        # untyped field. Such a set arrives as a list, however, and so appears in `changed_parts`.
         if changed_parts or self._traits.has_sets:
             return sets_sorted(data, value)
         return data
@@ -205,7 +211,8 @@ class _Model(ClassShape):
                 inexact.append(trip)
         if not inexact:
             raise mismatches[0]
-        # In a tie, the later form wins.
+        # `min` returns the first of equal items. Reverse the list, so that the later form wins a
+        # tie.
         inexact.reverse()
         return min(inexact, key=lambda trip: len(trip.differences))
 

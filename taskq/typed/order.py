@@ -67,11 +67,15 @@ def _walk(data: object, values: Sequence[Any], sort_key: Callable[[Any], tuple[i
 
     `values` are the candidates for the original value of `data`. Usually there is just one. Inside
     a set, any member could be the original. A list is sorted only if all its candidates are sets.
+
+    Inside a pydantic or msgspec model, `_by_number` is used instead of `sort_key`.
     """
     if not isinstance(data, list | tuple | dict):
         return data
+    # A scalar cannot be the original of a list or dict, so drop such candidates.
     values = [_root(value) for value in values if not isinstance(value, _SCALARS)]
     if any(library_of(type(value)) for value in values):
+        # Sets inside models have their own order, so that existing unique keys stay valid.
         sort_key = _by_number
     # The data came from a mapping or an object with fields.
     if isinstance(data, dict):
@@ -94,7 +98,7 @@ def _walk(data: object, values: Sequence[Any], sort_key: Callable[[Any], tuple[i
     # The data came from a sequence, whose order must be kept.
     sequences = [_members_by_index(value, len(data)) for value in values]
     if not all(sequences):
-        return data
+        return data  # The items cannot be matched to their originals, so leave them unchanged.
     items = []
     for index, item in enumerate(data):
         candidates = [sequence[index] for sequence in sequences]
@@ -104,14 +108,14 @@ def _walk(data: object, values: Sequence[Any], sort_key: Callable[[Any], tuple[i
 
 def _by_repr(data: object) -> tuple[int, str]:
     """Returns the usual sort key for a set member. It matches the unique keys of version 0.2.0."""
-    return 0, repr(data)
+    return 0, repr(data)  # The 0 makes this key comparable with the keys of `_by_number`.
 
 
 def _by_number(data: object) -> tuple[int, str]:
     """Returns the sort key for a set member inside a pydantic or msgspec model.
 
-    Version 0.2.0 wrote small integers in ascending order there, and its unique keys must still
-    match.
+    Integers are sorted numerically. taskq 0.2.0 wrote the small integers in a model's sets in that
+    order, and the unique keys that it computed must still match.
     """
     return (data, "") if type(data) is int else _by_repr(data)
 

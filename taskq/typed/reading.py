@@ -83,7 +83,8 @@ current: ContextVar[Reading | None] = ContextVar("taskq_reading", default=None)
 def is_generated(data: object) -> bool:
     """Returns whether a serialized default should be recorded.
 
-    Empty defaults need no record, and a masked secret could not be restored from one.
+    Empty defaults need no record. A secret is serialized as asterisks, so its record would be
+    useless.
     """
     return data not in (None, [], {}) and MASK not in repr(data)
 
@@ -156,6 +157,7 @@ def filled(data: Any, additions: Additions) -> Any:
     """Returns a copy of the data with a patch from `lacking` applied."""
     if isinstance(data, list):
         return list(filled(_by_index(data), additions).values())
+    # Where `data` already has a key, the addition is a nested patch and not a value.
     nested = {key: filled(data[key], patch) for key, patch in additions.items() if key in data}
     return {**data, **additions, **nested}
 

@@ -78,8 +78,8 @@ class RecordShape(ClassShape):
             difference = next(differences(getattr(value, name), arrived, place), None)
             if difference is None:
                 continue
-            # The field's own conversion may explain the difference, as when an untyped tuple
-            # becomes a list. The class is responsible only if the serialized data differs, too.
+            # A difference may be harmless, as when an untyped tuple becomes a list. So serialize
+            # the field again. Only if that data differs has the class's code modified the field.
             rewritten = convert_part(place, self._fields[name].write, arrived)
             data_changes = {part.change for part in differences(written, rewritten)}
             if data_changes:
@@ -136,6 +136,7 @@ class Dataclass(RecordShape):
         self._required_init_vars = [
             parameter.name for parameter in init_vars if parameter.default is parameter.empty
         ]
+        # Whether the class only stores its arguments, and so cannot alter them on arrival.
         self._is_passive = _is_passive(kind, self.names)
         # Each field's default. A field with a factory, or without a default, has a marker object.
         self._defaults = {field.name: field.default for field in fields}
@@ -182,13 +183,13 @@ class Dataclass(RecordShape):
         if not isinstance(data, dict):
             raise self.wrong_type(data)
         fields = self._read_fields(data)
-        if len(fields) == len(self._fields):
+        if len(fields) == len(self._fields):  # No field needs its default.
             return self._build(fields)
         reading = current.get()
         if reading is None:
             return self._build(fields)
-        # A workflow must get the same value each time it reads this data. So defaults that a
-        # factory generates, such as random ids, are recorded in the reading and then reused.
+        # A workflow is reading the data, and must get the same value each time. So defaults that a
+        # factory generates, such as random ids, are recorded in its `Reading` and then reused.
         key = reading.key_of(data)
         recorded = reading.defaults.get(key, {})
         instance = self._build(self._read_fields(recorded) | fields)
@@ -196,6 +197,7 @@ class Dataclass(RecordShape):
         defaults = {
             name: getattr(instance, name, None) for name in self._fields if name not in data
         }
+        # A value that is not the field's constant default must have been generated.
         generated = {
             name: value for name, value in defaults.items() if value is not self._defaults[name]
         }
@@ -203,7 +205,7 @@ class Dataclass(RecordShape):
         if new_defaults:
             reading.defaults[key] = recorded | new_defaults
         if len(new_defaults) < len(generated) and self._changed(generated, data | new_defaults):
-            # A default that could not be recorded changes with each read.
+            # A default that could not be recorded changes with each read. Report this class's name.
             reading.unstable = self.title
         return instance
 

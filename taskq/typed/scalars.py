@@ -2,6 +2,9 @@
 
 A shape converts the values of one annotation: `write` returns plain data that JSON or msgpack can
 encode, and `read` rebuilds the value. `shape.py` documents the methods.
+
+`key_form` tells programs without the annotation how to reproduce the output of `write`. It returns
+"" if they cannot.
 """
 
 from __future__ import annotations
@@ -92,6 +95,7 @@ class Derived(Plain):
 
     def schema(self, definitions: Definitions) -> JsonSchema:
         usual = super().schema(definitions)
+        # `ACCEPTS` holds the wider schema that validation uses, because `read` also accepts None.
         return usual | {ACCEPTS: any_of(usual, {"type": "null"})}
 
 
@@ -218,6 +222,7 @@ class Enumeration(Scalar):
 
     def schema(self, definitions: Definitions) -> JsonSchema:
         if issubclass(self._kind, Flag):
+            # Flags can be combined, so their valid values are not listed.
             return {"type": "integer", ACCEPTS: {}}
         values = one_of(list(map(self._serialize, self._kind)))
         if not is_closed(self._kind):

@@ -98,7 +98,8 @@ class Shape:
         """Returns the rule for normalizing this shape's data without access to the annotation.
 
         A task's unique key, which detects duplicate submits, is computed from the output of
-        `write`. Other programs need the rule to compute the same key. The rules are:
+        `write`. A program without the task's code, such as the REST gateway, must compute the same
+        key from JSON input. The rule tells it how to imitate `write`:
 
         - "plain": use the data unchanged.
         - "integer": convert the data to an integer.
@@ -170,4 +171,5 @@ def kind_of(value: object) -> str:
 
 
 def _with_article(title: str) -> str:
+    # "u" is omitted on purpose: "a UUID", "a User".
     return f"an {title}" if title[0] in "aeioAEIO" else f"a {title}"

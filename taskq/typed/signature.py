@@ -29,7 +29,8 @@ from taskq.warning import warn_once
 CallArguments = tuple[list[Any], dict[str, Any]]
 # Takes an argument's name, shape and value, and returns the converted value.
 Convert = Callable[[str, Shape, Any], Any]
-# A shape that accepts only values that are plain data already.
+# A shape that accepts only values that are plain data already. That is how `Unresolved`, the shape
+# for an unusable annotation, behaves. Its error text is never shown here.
 _PLAIN_ONLY = Unresolved("")
 
 
@@ -89,7 +90,9 @@ class Types:
                 return UNTYPED
             shape = shapes.of(evaluate(annotation, names, variables))
             if self._batched:
+                # The annotation is a list, but each task has only one of its items.
                 shape = shape.member() or UNTYPED
+            # Treat a parameter such as `count: int = None` as optional.
             return Nullable(shape) if default is None else shape
 
         return CallShape(
@@ -178,6 +181,7 @@ class CallShape:
             is_enforced = (shape.converts or self._strict) and not is_hint
             if isinstance(mismatch, Changed) or is_enforced:
                 raise
+            # The mismatch is tolerated, provided that the value can be sent without its annotation.
             lenient_shape = UNTYPED if is_hint else _PLAIN_ONLY
             try:
                 data = whole(place, lenient_shape.write, value)
@@ -188,6 +192,7 @@ class CallShape:
 
     def is_hint(self, shape: Shape) -> bool:
         """Returns whether a shape is only a hint, so that mismatched values pass unconverted."""
+        # `Derived` is the shape for a subclass of str, int or float.
         return self._is_hidden or isinstance(shape, Derived)
 
     def warn_once(self, subject: object, text: str) -> None:
@@ -229,6 +234,7 @@ class CallShape:
                 return data
         except Exception as error:  # noqa: BLE001 - a class may raise anything
             problem = _problem_of_result(error)
+        # The result does not match its annotation, so convert it without the annotation.
         data = whole("the result", self._anything.write, value)
         if remaining_flaw := flaw(data, ""):
             # The description is a path such as "[2]", a space, and the problem.
