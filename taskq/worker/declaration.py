@@ -34,12 +34,13 @@ RETRY_SECS = 5.0
 # workers of a newer deploy to stop.
 RETRY_SECS_MAX = 60.0
 _TEMPORARY_CODES = RETRYABLE | {ErrorCode.UNKNOWN_MESSAGE, ErrorCode.DEADLINE_EXCEEDED}
-# For each decorator option, a test of whether a task was submitted without that option.
+# A task that is submitted without the app's code, for example over REST, may lack the options in
+# its function's decorator. For each such option, this table has a test of whether it is missing.
 _LACKS: dict[str, Callable[[ClaimedTask], bool]] = {
     "hide_args": lambda task: HIDE_ARGS_HEADER not in task.headers,
     "limits": lambda task: LIMITS_HEADER not in task.headers,
     "unique": lambda task: task.has_unique is False,
-    # Any number other than the default was chosen by the submitter.
+    # Only the default number counts as missing. Any other number was chosen by the submitter.
     "max_retries": lambda task: task.attempt == 1 and task.retries_left == MAX_RETRIES_DEFAULT,
 }
 _BELOW_LEVEL_5 = (
@@ -70,9 +71,9 @@ async def publish(
 ) -> None:
     """Publishes the functions. A cluster below feature level 4 receives them after its upgrade.
 
-    The worker then polls, and publishes again if a newer deploy has been cancelled. This requires
-    that `served` contains all the queues of its functions. If newer workers vanish from a queue
-    that this worker does not serve, they may merely have been scaled to zero.
+    The worker then polls, and publishes again if a newer deploy has been rolled back. It polls only
+    if `served`, the queues that it serves, includes all the queues of its functions. Otherwise, the
+    absence of newer workers would not prove a rollback: another queue may be scaled to zero.
 
     `began` is the worker's start time. Setting `workers_changed` triggers the next poll early.
     """
@@ -89,7 +90,7 @@ async def publish(
 
 
 def age_ms(began: float) -> int:
-    """Returns the worker's uptime, or 0 if it has only just started."""
+    """Returns how long after the worker's start a request is sent, or 0 if it is not delayed."""
     age = time.monotonic() - began
     return int(age * 1000) if age >= RETRY_SECS else 0
 
@@ -102,6 +103,10 @@ def is_final(error: TaskqError) -> bool:
 async def _repeat(
     declaration: _Declaration | _Publication, began: float, wakeup: asyncio.Event
 ) -> None:
+    """Makes attempts until no further attempt is needed.
+
+    The pause grows only after the cluster has answered, so that an outage is retried promptly.
+    """
     pause = RETRY_SECS
     while not await declaration.attempt(age_ms(began)):
         await _pause(pause, wakeup)
@@ -167,12 +172,14 @@ class _Declaration:
     async def attempt(self, age_ms: int) -> bool:
         """Sends the declaration once. Returns True if no further attempt is needed."""
         try:
+            # Probe with an empty request. An old node would disconnect at a large unknown one.
             await self._send(probe_of(self._command))
             answer = await self._send(self._command._replace(age_ms=age_ms))
         except TaskqError as error:
             if _code_of(error) != ErrorCode.UNKNOWN_MESSAGE:
                 self._log.failed(error)
                 return is_final(error)
+            # The cluster is below level 3. Use the older form, and keep waiting for an upgrade.
             if not self.was_answered:
                 await self._attempt_older_form()
             return False

@@ -5,8 +5,8 @@ app's functions. Clusters that have been upgraded to feature level 5 support two
 
 - The worker polls the cluster with a review request. If other workers of the app have started or
   stopped, the cluster asks for a new declaration.
-- The worker withdraws its declaration as soon as it begins to stop, because its last task may run
-  for a long time.
+- The worker withdraws its declaration as soon as it begins to stop. Waiting until its exit could
+  keep outdated schedules active for as long as its last task runs.
 """
 
 from __future__ import annotations
@@ -95,10 +95,11 @@ class Deploy:
             self._may_publish.set()
             await self._declare_until_upgrade()
         while await self._attempt():
-            # Publish only after the declaration, which tells the cluster who is being replaced.
+            # Publish only after declaring, so that the cluster knows which workers this one
+            # replaces.
             self._may_publish.set()
             await real_sleep_async(REVIEW_SECS)
-        self._may_publish.set()
+        self._may_publish.set()  # the schedules were refused, but the functions may be accepted
 
     async def _probe(self) -> bool:
         """Returns whether the cluster supports `DeclareWorker`. The request changes nothing."""
@@ -106,7 +107,9 @@ class Deploy:
             await self._send(self._short_form()._replace(probe=True))
             self._is_supported = True
         except TaskqError as error:
-            self._is_supported = is_final(error)  # the declaration will report the refusal
+            # An old or unreachable cluster causes a temporary error. A final error counts as
+            # support, so that the real declaration is sent and its refusal is logged.
+            self._is_supported = is_final(error)
         return self._is_supported
 
     def _short_form(self) -> DeclareWorker:

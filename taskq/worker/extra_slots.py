@@ -7,9 +7,9 @@ the worker is at a standstill: no slot is free for the awaited tasks. The worker
 2. creates an extra slot, and
 3. claims that task by its id and runs it there.
 
-Each further extra slot requires another standstill. The needed task must also have stayed unclaimed
-for a moment, so that a merely busy worker creates no slots. After an extra run, more standstills
-are likely. The worker is then in urgent mode for a while, and skips that delay.
+Each further extra slot requires another standstill. The worker also waits briefly to see whether
+another worker claims the needed task. After a run in an extra slot (an extra run), more standstills
+are likely. The worker is then in urgent mode for a while, and skips that wait.
 """
 
 from __future__ import annotations
@@ -34,7 +34,8 @@ from taskq.worker.executors.pace import Pace
 
 _log = logging.getLogger("taskq.worker")
 
-# The interval between polls. The first extra run starts at the third poll.
+# The interval between polls during a standstill. Outside urgent mode, it takes three polls to start
+# an extra run: to notice the wait, to find the needed task, and to see that it is still unclaimed.
 POLL_SECS = 0.5
 # How long urgent mode lasts after an extra run.
 URGENT_SECS = 5.0
@@ -118,6 +119,8 @@ class ExtraSlots:
         """
         self._is_draining = self._is_urgent or self._blocked.depends_on_extra_slots
         if self._is_draining:
+            # Free slots are no longer filled, so a standstill now depends only on the remaining
+            # runs.
             self._blocked.run_count = self._keeper.held.unfinished_count
             self._standstill.set()
         return self._is_draining
@@ -197,7 +200,7 @@ class ExtraSlots:
         return None
 
     def _pause_prefetching(self) -> None:
-        """Pauses prefetching, and gives back prefetched tasks. One may be the needed task."""
+        """Pauses prefetching, and releases prefetched tasks, which may include the needed task."""
         if self._resumption is not None:
             self._resumption.cancel()
         self._resumption = self._loop.call_later(URGENT_SECS, self._resume_prefetching)
@@ -212,7 +215,8 @@ class ExtraSlots:
     async def _start(self, task_id: bytes) -> bool:
         """Starts a task in an extra slot. Returns False if that is no longer needed or possible.
 
-        The slot is made first, so that a slow start hook does not use up the task's time limit.
+        The slot is created before the claim, because the claim starts the task's time limit.
+        Creating a slot may involve starting a process, which can be slow.
         """
         await self._executor.add_slot()
         if not self._blocked.awaited_tasks():
@@ -230,6 +234,7 @@ class ExtraSlots:
 
     def _warn_if_unresolved(self, awaited: list[bytes]) -> None:
         """Warns once if extra runs have not helped. The waiting runs may need an unknown task."""
+        # Urgent mode was last renewed when an extra run started or ended.
         last_extra_at = self._urgent_until - URGENT_SECS
         is_overdue = self._loop.time() - last_extra_at >= UNRESOLVED_SECS
         if is_overdue and not self._awaited_at_start.isdisjoint(awaited):

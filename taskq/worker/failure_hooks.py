@@ -1,7 +1,7 @@
 """Calls an app's `on_failure` hooks in the worker's main process.
 
 These hooks normally run in the process that ran the task. That is not possible if the process has
-died, or if the cluster refuses the task's result afterwards. `Worker` uses this module then.
+died, or if the cluster refuses the task's result afterwards. This module handles those two cases.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ def _call_hooks(runnable: Runnable, task: ClaimedTask, error: Exception) -> None
     run = TaskRun(task, arrived=0.0, deadline_wall=None).context(extend=None)
     current_run.set(run)
     is_secret.set(runnable.rules.encryption is not None)  # keeps values out of error texts
-    # The hooks are called for each task of a batch, with the argument of that task.
+    # Even for a batch function, `task` is a single task, so decode it as an ordinary call.
     call_class = FunctionCall if runnable.kind is BatchCall else runnable.kind
     rules = runnable.rules._replace(log_level=0)  # an ended run cannot store log lines
     try:

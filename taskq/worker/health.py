@@ -72,7 +72,7 @@ class HealthPort:
             await self._server.start_serving()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        # Python 3.11 logs an error for a handler that is cancelled when the worker ends.
+        # CancelledError occurs when the worker ends. Python 3.11 would log it as an error.
         ignored_errors = OSError, EOFError, asyncio.LimitOverrunError, asyncio.CancelledError
         with closing(writer), suppress(*ignored_errors):
             async with asyncio.timeout(REQUEST_SECS):
@@ -81,6 +81,7 @@ class HealthPort:
             target = rest.partition(b" ")[0]
             path = target.partition(b"?")[0]
             status, text = self._answer(path)
+            # The content length includes the newline that follows the text.
             head = (
                 f"HTTP/1.1 {status.value} {status.phrase}\r\nContent-Type: text/plain\r\n"
                 f"Content-Length: {len(text) + 1}\r\nConnection: close\r\n\r\n"

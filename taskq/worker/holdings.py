@@ -1,7 +1,8 @@
 """Finds the ports and file locks that a worker's processes hold.
 
-`taskq up` needs them for a reload, because they can prevent a second worker of the same app from
-starting. They are read from Linux's /proc, so nothing is found on other systems.
+To reload an app, `taskq up` starts a second worker while the first is still running. The first
+worker's ports and locks can prevent that. They are read from Linux's /proc, so nothing is found on
+other systems.
 """
 
 from __future__ import annotations
@@ -34,7 +35,8 @@ class Holdings(NamedTuple):
     has_port: bool
     # The paths of the files on which they hold an exclusive lock.
     locked_files: set[str]
-    # The TCP ports of the servers to which they are connected. A session there may hold a lock.
+    # The TCP ports of the servers to which they are connected. Such a server, for example a
+    # database, may hold a lock on their behalf.
     server_ports: set[int]
 
 
@@ -75,8 +77,8 @@ def _family(pid: int) -> list[int]:
 def _harmless_sockets(shared_ports: Collection[int]) -> Iterator[int]:
     """Yields the inodes of the sockets that cannot conflict with a second worker.
 
-    These are TCP connections, shared ports and unnamed Unix sockets. The caller treats all other
-    sockets as bound, because /proc does not list bound sockets that are not listening.
+    These are TCP connections, shared ports and unnamed Unix sockets. Listing the conflicting
+    sockets instead would miss some, because /proc omits sockets that are bound but not listening.
     """
     for row in (*_table("tcp"), *_table("tcp6")):
         port = _port_of(row[_TCP_ADDRESS_COLUMN])

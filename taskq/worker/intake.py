@@ -78,8 +78,8 @@ class Intake:
         self.extra_slots: ExtraSlots | None = None
         # The timers that stop functions at their time limits, by token.
         self._limit_timers: dict[int, asyncio.TimerHandle] = {}
-        # The decorator options that tasks should arrive with, by task name. A name is removed
-        # after its first warning.
+        # For each task name, the options in the function's decorator. The worker warns if a task
+        # was submitted without them, and then removes the name so that it warns only once.
         self._safeguards = workload.safeguards()
         # The report that gives back an unstarted task. Older clusters support only `Nack`.
         self._unstarted_report: type[Nack | Unstarted] = Nack
@@ -112,7 +112,8 @@ class Intake:
         `requested_count` is the number of tasks that unanswered claims have asked for.
         """
         if not requested_count and isinstance(self._executor, Batches):
-            # All claimed tasks may be waiting in incomplete batches, so capacity might not grow.
+            # The claimed tasks may all be waiting for their batches to fill up. No capacity would
+            # then become free, so waiting for it is pointless.
             return True
         return self._keeper.held.unfinished_count() + requested_count <= self._concurrency
 
@@ -124,7 +125,8 @@ class Intake:
         workload = self._workload
         metering = self.metering
         metering.claimed(tasks)
-        # Metered tasks need `ReturnTasks`. Assume that the cluster supports it, and check once.
+        # Giving back a metered task needs the request `ReturnTasks`, which old clusters lack.
+        # Assume that it is supported, and verify that in the background.
         if self._may_probe and (metering.is_expected or any(map(is_metered, tasks))):
             self._may_probe = False
             self._unstarted_report = Unstarted
@@ -157,6 +159,7 @@ class Intake:
     def task_left(self, token: int, secs: float = 0.0) -> None:
         """Records that a task has left the executor. `secs` is its run time, or 0 if unstarted."""
         if holding := self._keeper.held.get(token):
+            # A batch's run time says nothing about a single task, so metering ignores it.
             metered_secs = 0.0 if self._batch_size(holding.task.name) else secs
             self.metering.ended(token, metered_secs)
             if self.weights:
@@ -210,16 +213,19 @@ class Intake:
         """Returns whether a claimed task may stay in a worker that expects metered tasks."""
         if self._batch_size(task.name):
             if is_metered(task):
-                self.metering.close_window()  # a batch has no start deadline, so stop prefetching
+                # A batched task gets no start deadline that would limit its wait. Stop prefetching.
+                self.metering.close_window()
         elif self.metering.can_return and self._keeper.is_releasing:
-            # The task's limit may be paused, or it would overtake the tasks being given back.
+            # The worker is giving back other tasks, or pausing a limit. If this task stayed, it
+            # could overtake those tasks, or start although its limit is paused.
             return False
+        # If prefetching is off (`ahead_max` is 0), a metered task needs a free slot right now.
         if self._pace.ahead_max or not is_metered(task):
             return True  # the task may wait for a slot
         return bool(self._executor.claimable())
 
     async def _probe_return_support(self) -> None:
-        """Sends an empty `ReturnTasks` until the cluster accepts it, and then watches for stalls.
+        """Sends an empty `ReturnTasks` until it is accepted, and then runs the metering's clock.
 
         Probing is necessary because a worker's API key cannot read the cluster's feature level.
         """

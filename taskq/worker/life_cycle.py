@@ -53,8 +53,8 @@ class LifeCycle:
     def retire(self) -> None:
         """Begins to drain because `taskq up` is replacing this worker.
 
-        The service itself keeps running, so the tasks may take as long as they need. A timeout
-        applies only if the user has set one, or if a stop request follows.
+        The new worker handles new tasks, so the running tasks may take as long as they need. A
+        timeout applies only if the user has set one, or if a stop request follows.
         """
         supervision.announce_retirement()
         if self.keeper is None:

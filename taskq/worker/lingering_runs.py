@@ -40,6 +40,7 @@ class LingeringRuns:
             _decline(done)
             return
         if self._free_slot_count() == 0:
+            # Ask the node to watch the worker's queues, unless they do not fit in the request.
             if len(self._queues) > YIELD_QUEUE_COUNT_MAX:
                 _decline(done)
                 return
@@ -75,7 +76,7 @@ class LingeringRuns:
         has_failed = future.cancelled() or future.exception() is not None
         done = self._reads.pop(future, None)
         if done is None:
-            return
+            return  # `_decline_all` has already answered this read
         if has_failed:
             _decline(done)
         else:
@@ -83,4 +84,5 @@ class LingeringRuns:
 
 
 def _decline(done: Done) -> None:
+    """Tells a workflow that it may not linger, so that it is suspended instead."""
     done(TaskqError("the run cannot wait in its slot"))

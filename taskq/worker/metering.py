@@ -5,10 +5,12 @@ The cluster counts such a task as started when it is claimed. If the task then w
 it could exceed its rate, start while its limit is paused, or take another tenant's turn.
 
 So metered tasks are prefetched only while they finish faster than a request to the cluster. The
-number that may be prefetched is called the window. Each prefetched task has a start deadline, which
-counts from its arrival at the socket. If a task misses its deadline, the worker returns all waiting
-tasks, and the cluster no longer counts them as started. The period between two such returns is
-called a round.
+number that may be prefetched is called the window. Each prefetched task has a start deadline. If a
+task misses its deadline, the worker returns all waiting tasks, and the cluster no longer counts
+them as started. The period between two such returns is called a round.
+
+A deadline counts from the task's arrival at the socket, which a stalled event loop notices late. To
+estimate the arrival, the loop regularly records the time. Each such record is called a tick.
 
 Older clusters (below feature level 4) do not support these returns. A claim cannot exclude metered
 tasks, so with such a cluster, a worker that expects them prefetches nothing.
@@ -28,21 +30,23 @@ from taskq.worker.executors.pace import AHEAD_MAX, Pace
 
 # A worker expects more metered tasks for this long after the last one.
 MEMORY_SECS = 600.0
-# How long a metered task may wait in a worker. With 25 ms, the pauses of a busy machine cause a
-# third of all tasks to be returned, which halves the throughput.
+# How long a metered task may wait in a worker. A much shorter time, such as 25 ms, would make a
+# busy machine return a third of all tasks, and would halve its throughput.
 METERED_WAIT_SECS = 0.1
-# Unmetered tasks may wait longer, because they can only delay a lane's turn.
+# How long an unmetered task may wait in a worker that also expects metered tasks. It may wait
+# longer, because it has no limit that a late start could violate. As the longest wait of any task,
+# this is also the time after which the loop counts as stalled.
 PLAIN_WAIT_SECS = 0.2
-# A tick records that the event loop is running. This is the interval while metered tasks arrive.
+# The interval between ticks while metered tasks may be waiting in the worker.
 TICK_SECS = 0.005
 # The interval between ticks at all other times.
 IDLE_TICK_SECS = 0.05
-# The window grows while the average run time is below this value. A lane is also charged for the
-# time that its tasks wait in the worker, so prefetching longer tasks would distort its share.
+# The window grows only while the average run time is below this value. Longer tasks would wait
+# longer in the worker. The cluster would count that wait as run time, against their lane's share.
 SHORT_SECS = 0.001
 WINDOW_MAX = 256
-# The number of short runs that open the window. The same number of consecutive unmetered tasks
-# restores normal prefetching.
+# How many tasks the worker observes before it starts prefetching. It needs at least this many short
+# runs, or this many unmetered tasks in a row.
 STREAK = 64
 # The change to the window for a task that has ended promptly, and for one that has ended late.
 _PROMPT_STEP = 1
@@ -64,12 +68,14 @@ class Metering:
         self._pace = pace
         # The time until which metered tasks are expected.
         self._expected_until = math.inf if self.is_expected else -math.inf
-        # A window of zero or less allows no prefetching.
+        # A window of zero or less allows no prefetching. Each short run adds at most 1, so the
+        # negative start delays prefetching by at least `STREAK` runs.
         self._window: float = -STREAK
-        # The number of unmetered tasks since the last metered task.
+        # The number of unmetered tasks since the last metered task. It starts as a full streak, so
+        # prefetching is normal until a metered task arrives.
         self._plain_count = STREAK
-        # The time by which each task of this round should end, by lease token. A later end means
-        # that the window is too large.
+        # The time by which each task of this round must end to count as prompt, by lease token. A
+        # later end means that the window is too large.
         self._prompt_until: dict[int, float] = {}
         # The times of the last two ticks. The loop has read its sockets between them, so a reply
         # that is processed now must have arrived after the older tick.
@@ -84,7 +90,8 @@ class Metering:
         while True:
             now = time.monotonic()
             self._ticks.append(now)
-            if now < self._metered_at + PLAIN_WAIT_SECS:
+            may_have_waiting_tasks = now < self._metered_at + PLAIN_WAIT_SECS
+            if may_have_waiting_tasks:
                 await real_sleep_async(TICK_SECS)
                 self._is_idle = False
             else:
@@ -104,12 +111,13 @@ class Metering:
             self._plain_count = 0
             self._metered_at = now
             if self._is_idle:
+                # The ticks are too far apart to tell how long these tasks have already waited.
                 self.close_window()
         self.is_expected = now < self._expected_until
         self._update_prefetch_limit()
 
     def deadline(self, task: ClaimedTask) -> Deadline | None:
-        """Assigns and returns a task's start deadline. Returns None if the task needs none."""
+        """Assigns and returns a deadline, `(round, latest start)`, if the task needs one."""
         if not (self.is_expected and self.can_return):
             return None
         now = time.monotonic()
@@ -119,10 +127,13 @@ class Metering:
         else:
             wait_secs = PLAIN_WAIT_SECS
             arrived = now
-        # Requiring `_has_run` lets a worker make progress even if it stalls at every claim.
-        may_be_stale = now >= arrived + PLAIN_WAIT_SECS and self._has_run
+        has_stalled = now >= arrived + PLAIN_WAIT_SECS
+        # After a stall, even a task with a free slot is returned. But if nothing has run since the
+        # last return, the task may start. Otherwise, constant stalls would prevent all progress.
+        may_be_stale = has_stalled and self._has_run
         if not (self._pace.ahead_max or may_be_stale):
             return None  # nothing is prefetched, so the task has a free slot
+        # Ending within half of the allowed wait leaves a safe margin, and counts as prompt.
         self._prompt_until[task.token] = now + wait_secs / 2
         return self._round, arrived + wait_secs
 
@@ -137,7 +148,10 @@ class Metering:
             self._has_run = True
         if secs and self.is_expected:
             step = _PROMPT_STEP if time.monotonic() < prompt_until else _LATE_STEP
-            step -= secs / SHORT_SECS
+            # Long runs shrink the window. A run of exactly `SHORT_SECS` has a penalty of 1, which
+            # cancels `_PROMPT_STEP`.
+            run_time_penalty = secs / SHORT_SECS
+            step -= run_time_penalty
             self._window = max(-STREAK, min(self._window + step, WINDOW_MAX))
 
     def end_round(self) -> None:

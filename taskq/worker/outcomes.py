@@ -65,6 +65,8 @@ def _postponed(task: ClaimedTask, ended: Ended, delay_ms: int) -> Nack | PauseRu
     """Returns the report for a function that has raised Retry or Pause."""
     title = _title(task)
     _log.info("Task %s starts again in %g s: %s", title, delay_ms / 1000, first_line(ended.error))
+    # Pause also names a rate or concurrency limit, whose other tasks must wait too. Retry names
+    # none.
     if not ended.limit:
         return Nack(task.task_id, task.token, delay_ms)
     if ended.limit not in limit_names(task.headers.get(LIMITS_HEADER, "")):
@@ -148,7 +150,7 @@ def _refused(counts: Counter[str], title: str, report: Report, error: TaskqError
         return TaskResult(task_id, token, ok=False, error=report.error)
     if isinstance(report, Wait | Restart):
         if isinstance(error, StaleToken | NotFound):
-            return None  # a retried report can arrive after the task's next run has begun
+            return None  # the lease is gone, perhaps because this report was already accepted
         text = f"The steps of the workflow were refused: {error}"
         if (
             isinstance(report, Restart)
@@ -176,8 +178,9 @@ def _title(task: ClaimedTask) -> str:
 class WarningClient:
     """Wraps a `SessionClient`, and warns when a workflow ends with unread signals.
 
-    A signal can arrive after the workflow's last read, so only the reply to its report has the
-    count. `WorkerLink` discards that field, so this wrapper inspects the replies first.
+    A signal can arrive after the workflow has last checked for signals. So only the cluster knows
+    the number of unread signals, and includes it in its reply to the final report. The worker's
+    other layers discard that field, so this wrapper inspects the replies first.
     """
 
     def __init__(self, client: SessionClient) -> None:

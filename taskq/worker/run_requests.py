@@ -63,6 +63,7 @@ class RunRequests:
 
         Returns the reply, or None if the caller must use `ask` instead.
         """
+        # If the run may have unsent output, only `ask` can store that output first.
         if self._client is None or self._output.may_have(command.token):
             return None
         if type(command) is LoadSteps and command.wait_ms > 0:

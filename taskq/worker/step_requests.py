@@ -45,20 +45,22 @@ def ask_directly(
     direct = channel.direct
     if holding is None or holding.phase is not LeasePhase.OPEN or direct is None:
         return None
-    if held.unfinished_count() > 1:  # the loop can combine several tasks' requests in one write
+    # With several tasks, `ask` is better, because the loop combines their requests in one write.
+    if held.unfinished_count() > 1:
         return None
     had_asked = holding.has_asked
     reply = direct.ask(_prepare(holding, command), channel.timeout)
     if reply is Miss.NOT_SENT:
-        holding.has_asked = had_asked
+        holding.has_asked = had_asked  # undo the change that `_prepare` has made
     return None if isinstance(reply, Miss | Refusal) else reply
 
 
 def _prepare(holding: Holding, command: PutSteps | LoadSteps) -> PutSteps | LoadSteps:
     """Returns the request to send, and records that this lease has sent a request."""
     if type(command) is LoadSteps:
-        # The first read of a lease may use a node's possibly stale state. A node that knows the
-        # lease's token has applied the claim, and so has all the steps that were stored before.
+        # `stale` lets any node answer from its own state, without consulting the leader. That is
+        # safe for a lease's first request. A node that knows the lease's token has applied the
+        # claim, and therefore has all the steps that were stored before the claim.
         command = command._replace(stale=not holding.has_asked)
     holding.has_asked = True
     return command
@@ -75,14 +77,18 @@ def _answered(
     error = lease_lost() if future.cancelled() else future.exception()
     if error is None:
         if holding := held.get(command.token):
-            # The failure hooks need the current count if the workflow's process dies.
+            # Keep `retries_left` current. The app's failure hooks need it if the workflow's process
+            # dies.
             holding.task = holding.task._replace(retries_left=future.result().retries_left)
         done(future.result())
-    elif type(command) is LoadSteps and command.stale:  # the node may be behind the leader
+    elif type(command) is LoadSteps and command.stale:
+        # The node may be behind the leader. This immediate retry happens only once, because
+        # `_prepare` clears `stale` in every request after the first.
         ask(link, held, command, done)
     elif _is_final(command, error):
         done(error)
     else:
+        # These retries end with the lease, because `ask` then reports the lease as lost.
         secs = max(PAUSE_SECS, getattr(error, "retry_after", 0.0))
         future.get_loop().call_later(secs, ask, link, held, command, done)
 
@@ -90,8 +96,9 @@ def _answered(
 def _is_final(command: PutSteps | LoadSteps, error: BaseException) -> bool:
     """Returns whether an error should be passed to the workflow instead of causing a retry."""
     if isinstance(error, QueueFull):
-        # A workflow that cannot submit its child tasks must free its slot in the worker. The tasks
-        # that fill the cluster may need that slot.
+        # The cluster has no capacity for more tasks. If the request submits child tasks, retrying
+        # would keep the workflow in its worker's slot, which the queued tasks may need in order to
+        # run.
         return isinstance(command, PutSteps) and bool(command.children)
     return not is_temporary(error)
 

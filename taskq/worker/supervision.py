@@ -28,11 +28,12 @@ REPORT_VARIABLE = "TASKQ_UP_REPORT"
 PARENT_VARIABLE = "TASKQ_UP_PID"
 # Set if another worker serves while this one starts.
 REPLACEMENT_VARIABLE = "TASKQ_UP_REPLACEMENT"
-# Set for a rehearsal, in which the worker imports the app and exits. This tests whether a port
-# conflict with the old worker is the only problem.
+# Set for a rehearsal, in which the worker imports the app with substitute ports, and then exits.
+# This tests whether a port conflict with the old worker is the only obstacle to a reload.
 REHEARSAL_VARIABLE = "TASKQ_UP_REHEARSAL"
 
-# These exceptions indicate a mistake in the code or the settings, rather than a lock conflict.
+# A start can fail because the old worker holds a lock. These exceptions rule that out, because they
+# indicate a mistake in the code or the settings.
 _MISTAKES = (
     SyntaxError,
     ImportError,
@@ -66,7 +67,7 @@ class Failed(NamedTuple):
     is_port_in_use: bool = False
     # Whether the exception could have been caused by a lock conflict.
     may_be_locked_out: bool = False
-    # The path of a file that it could not create because it exists, as with a pid file.
+    # The path of a file, such as a pid file, that the app could not create because it exists.
     existing_file: str = ""
 
 
@@ -195,7 +196,7 @@ def _chain_of(error: BaseException) -> list[BaseException]:
 
 def _append(report: Ready | Failed) -> None:
     line = json.dumps({"report": type(report).__name__, **report._asdict()}) + "\n"
-    # `taskq up` deletes the file when it has read a report.
+    # The file may be gone, because `taskq up` deletes it after reading the first report.
     with contextlib.suppress(OSError):
         descriptor = os.open(os.environ[REPORT_VARIABLE], os.O_WRONLY | os.O_APPEND)
         with open(descriptor, "w") as file:

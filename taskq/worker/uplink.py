@@ -27,7 +27,7 @@ class Uplink(NamedTuple):
     worker_id: bytes = b""
 
     async def warn_if_unreachable(self) -> None:
-        """Pings a broker, and warns if none answers. Other requests take long to time out."""
+        """Pings a broker, and warns if none answers. A normal request would fail much later."""
         if self.client is None:
             return
         try:

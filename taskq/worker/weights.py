@@ -6,7 +6,9 @@ that one queue cannot use go to the next queue. The rules are:
 - A queue is entitled to its share of the slots, rounded down. It gets at most its share rounded up,
   so that long tasks cannot occupy every slot.
 - Within these bounds, the queue that has used the least time relative to its weight goes first.
-- While all slots are busy, only the queue with the least time has its share rounded up.
+- While all slots are busy, only the queue with the least such time has its share rounded up.
+
+The worker also prefetches the tasks that it expects to start within `HORIZON_SECS`.
 """
 
 from __future__ import annotations
@@ -22,7 +24,8 @@ from taskq.limits import WEIGHT_MAX
 from taskq.results import ClaimedTask
 from taskq.worker.executors.pace import FLOOR_SECS, HORIZON_SECS
 
-# An underserved queue may catch up by at most this time plus one typical run, for each slot.
+# A queue that has received less than its share may catch up later. This credit is limited: for each
+# slot, it is at most this time plus the duration of one typical run.
 CREDIT_SECS = 1.0
 # The weight of the latest run in the moving average of run times.
 _SMOOTHING = 0.2
@@ -55,10 +58,12 @@ class _Queue:
     @property
     def expected(self) -> float:
         """The estimated value of `used` after the current load has finished."""
+        # Until a run has been measured, assume that each run takes `HORIZON_SECS`.
         return self.used + self.load * (self.typical_secs or HORIZON_SECS) / self.weight
 
     def shortfall(self, slots: float) -> int:
         """Returns how many more tasks are needed to fill `slots`, including prefetched tasks."""
+        # Each slot needs one active run, plus the runs that are prefetched for it.
         runs_per_slot = 1
         if self.typical_secs:
             runs_per_slot += int(HORIZON_SECS / self.typical_secs)
@@ -102,6 +107,7 @@ class Weights:
             return self._concurrency * queue.weight / total_weight
 
         def slots(queue: _Queue) -> float:
+            # The busy queues divide all slots among themselves, including the slots of idle queues.
             if queue.is_idle:
                 return own_slots(queue)
             share = self._concurrency * queue.weight / busy_weight
@@ -133,11 +139,13 @@ class Weights:
             for queue in order:
                 queue.is_idle = True
             return
+        # The claim tried the queues in order, so all queues before the last task's are now empty.
         served = self._queues[tasks[-1].queue]
         served.is_idle = False
         for queue in order[: order.index(served)]:
             queue.is_idle = True
             queue.used = max(queue.used, served.used)  # an idle queue does not save up time
+        # Limit how far any queue can lag behind the served queue (see `CREDIT_SECS`).
         for queue in self._queues.values():
             credit_secs = (CREDIT_SECS + queue.typical_secs) * self._concurrency
             queue.used = max(queue.used, served.used - credit_secs / queue.weight)
@@ -156,5 +164,5 @@ class Weights:
         if secs:
             secs = max(secs, FLOOR_SECS)
             queue.used += secs * run_fraction / queue.weight
-            smoothing = _SMOOTHING if queue.typical_secs else 1
+            smoothing = _SMOOTHING if queue.typical_secs else 1  # the first run sets the average
             queue.typical_secs += (secs - queue.typical_secs) * smoothing

@@ -9,8 +9,11 @@ task for a limited time, and is identified by a token. The intake decides which 
 start. The executor calls their functions, and each such call is a run. `Worker` connects these
 parts, reports the outcomes of runs, and carries out the shutdown.
 
-The worker's event loop never runs a task's function itself. So a task keeps its lease even while it
-holds the interpreter lock of its pool process.
+The worker's event loop never runs a task's function itself. Functions often run in a pool of
+separate processes, where even a task that holds the interpreter lock cannot delay lease renewals.
+
+A shutdown normally waits for running tasks. A *hurried* shutdown, as after a second signal, does
+not.
 """
 
 from __future__ import annotations
@@ -74,7 +77,8 @@ _log = logging.getLogger("taskq.worker")
 CLOSE_SECS = 5.0
 # The same timeout in a hurried shutdown. Killed runs also get this long to end.
 QUICK_CLOSE_SECS = 1.5
-# The tokens of all running, prefetched and unconfirmed tasks must fit in one heartbeat.
+# One heartbeat must hold the tokens of all tasks: those that are running, those whose outcome is
+# not yet confirmed (`REPORTS_AHEAD_MAX`), and those that are prefetched (`AHEAD_MAX`).
 CONCURRENCY_MAX = HEARTBEAT_TOKEN_COUNT_MAX - REPORTS_AHEAD_MAX - AHEAD_MAX - 1
 
 _NO_FORK = "preload needs os.fork, which this system lacks. Start without it."
@@ -212,7 +216,8 @@ class Worker:
         configure()
         running = self._run_with_signals()
         try:
-            # Do not check for a running loop first: nest_asyncio makes this call work inside one.
+            # This normally fails inside a running loop. That is not checked in advance, because the
+            # call does work there if the program uses nest_asyncio.
             asyncio.run(running)
         except RuntimeError:
             # If the coroutine has started, the error came from the worker, not from `asyncio.run`.
@@ -374,6 +379,7 @@ class Worker:
         fallback = answered(self.counts, holding, report, answer)
         fails_permanently = isinstance(fallback, TaskResult) and not fallback.retry
         if fails_permanently and isinstance(answer, TaskqError):
+            # The task fails only because its report was refused, so its run has called no hooks.
             self._failure_hooks.call(holding.task._replace(retries_left=0), answer)
         return fallback
 
@@ -394,6 +400,7 @@ class Worker:
         An ordinary cancellation reaches the workflow through its steps instead.
         """
         try:
+            # Try to extend the lease, only to find out whether it still exists.
             await self._uplink.link.extend(task, None)
         except (StaleToken, NotFound):
             self._executor.stop(task.token)
@@ -420,15 +427,19 @@ class Worker:
             _log.warning("The run with token %d lost its lease; its outcome is discarded.", token)
             self.counts["dropped"] += 1
             self._keeper.forget(token)
-            if output_stored is not None:  # no report is sent, so no answer will wake the keeper
+            if output_stored is not None:
+                # Claims pause while output is backed up. Normally the reply to the task's report
+                # wakes the keeper afterwards, but no report is sent here.
                 output_stored.add_done_callback(lambda _: self.room_made())
         elif self._life_cycle.is_killing and not holding.cancel_requested:
+            # The shutdown has interrupted the run, so return the task to its queue.
             self.counts["dropped"] += 1
             self._keeper.report(Nack(holding.task.task_id, token), output_stored)
         else:
             self._keeper.report(report_of(holding.task, ended, secs), output_stored)
             if ended.limit and self._intake.metering.can_return:
-                self._intake.give_back_all()  # the run has paused a limit that others may share
+                # The run has paused a rate or concurrency limit, which prefetched tasks may share.
+                self._intake.give_back_all()
 
     def run_given_back(self, token: int) -> None:
         """Returns an unstarted task to its queue."""
@@ -487,8 +498,8 @@ class Worker:
             if life_cycle.is_hurried:
                 return True
             if signals.is_supervised:
-                # Wait for unconfirmed outcomes too. If the broker was stopped together with this
-                # worker, `taskq up` restarts the broker.
+                # Also wait until the cluster has confirmed all outcomes. Under `taskq up`, that
+                # succeeds even if the broker was stopped too, because `taskq up` restarts it.
                 remaining_count = len(keeper.held)
             else:
                 remaining_count = keeper.held.unfinished_count()
@@ -524,8 +535,8 @@ def _queues_of(work: Work, requested: str | Sequence[str] | Mapping[str, int]) -
         return [requested]
     queues = list(requested) or work.load.queues
     if not queues:
-        # Suggest --queue only if no app was found. With that option, one function of the app would
-        # be called for all the app's tasks.
+        # `advice()` points to an app if it finds one, and takes precedence over this hint.
+        # Following the hint would then be harmful: one function would get all of the app's tasks.
         hint = (
             " Name the variable that holds your app. Or, to call this one function for every task,"
             " whatever the task's name, name at least one queue (--queue)."

@@ -71,7 +71,8 @@ class BatchCall(FunctionCall):
             state_of(run).host = state_of(self.run).host
             run.retries_left = retries_left
             calls.append(FunctionCall(self.function, payload, headers, self.rules, run))
-        # The output and log may mention any task. So if one task is encrypted, all must be.
+        # The batch's output and log may contain data from any of its tasks. So if any task has an
+        # encryption key, use that key for the batch, and for the tasks that have none.
         keys = (state_of(member.run).key for member in calls)
         state_of(self.run).key = next(filter(None, keys), None)
         for member in calls:
@@ -107,7 +108,8 @@ class BatchCall(FunctionCall):
         mapping_values = value.values() if isinstance(value, Mapping) else ()
         has_errors = any(isinstance(item, Exception) for item in mapping_values)
         if isinstance(value, Iterator) or has_errors:
-            # Such a value suggests that some of the work has not been done.
+            # An iterator may not have done its work yet, and a dict with exceptions reports
+            # failures. Treating either as a success could lose work.
             raise PayloadError(f"A batch function returns None or a list, not {kind_of(value)}.")
         results = list(value) if is_list else [value] * count
         if value is not None and not is_list:  # the work is done, so a warning is enough
@@ -137,7 +139,9 @@ class BatchCall(FunctionCall):
         """Serializes all outcomes in task order. `outcomes` covers only the valid tasks."""
         rest = iter(outcomes)
         packed: bytes = msgpack.packb(
-            [ended or next(rest) for ended in self._ended], unicode_errors="replace"
+            # Each None in `_ended` is a valid task, and takes the next of `outcomes`.
+            [ended or next(rest) for ended in self._ended],
+            unicode_errors="replace",
         )
         return packed
 

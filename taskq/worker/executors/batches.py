@@ -4,9 +4,12 @@
 When a batch is full or its wait has expired, the executor receives it as a single run (one call of
 a function). Other tasks pass straight through. Tasks are identified by their lease tokens.
 
-A batch does not occupy an executor slot while it is gathering tasks. It starts early if another run
-would otherwise hold the last slot for too long. A run that then waits too long is given back to its
-queue, and its task name gets priority next time. So neither kind of task starves.
+A batch does not occupy an executor slot while it is gathering tasks. Two rules keep batches and
+other runs from starving each other:
+
+1. A batch starts early if another run would otherwise hold the last free slot for too long.
+
+2. If a run waits too long for a slot and is given back to its queue, its task name gets priority.
 
 A task marked `is_extra` has an extra slot, because the worker's running tasks are waiting for it.
 Its batch starts at once.
@@ -29,7 +32,8 @@ from taskq.worker.executors.pace import NAMES_MAX, Pace
 from taskq.worker.executors.workload import Workload
 from taskq.workflows.runs.host import Done
 
-# The maximum number of tasks in all batches. The remaining leases are for unconfirmed outcomes.
+# The maximum number of tasks in all batches. The other half of a worker's leases is left for
+# finished tasks whose outcome the cluster has not confirmed yet.
 HELD_MAX = LEASES_PER_WORKER_MAX // 2
 # A batch starts once its payloads reach this many bytes, even if it is not full.
 PAYLOADS_SIZE_MAX = FRAME_SIZE_MAX
@@ -109,19 +113,20 @@ class Batches:
             timer = asyncio.get_running_loop().call_later(wait_secs, self._start_due, name)
             batch = _Batch(name, runnable.rules.batch, timer)
             self._gathering[name] = batch
-        if run.is_extra:  # the extra slot belongs to this task's token, so that must come first
+        if run.is_extra:
+            # The extra slot is tied to this token, and a batch is identified by its first token.
             batch.runs = {run.task.token: run, **batch.runs}
         else:
             batch.runs[run.task.token] = run
         batch.size += len(run.task.payload)
         self._by_token[run.task.token] = batch
-        if run.is_extra:  # no further task would be claimed for the batch
+        if run.is_extra:  # the worker is full and claims nothing, so the batch could not grow
             self._start(self._gathering.pop(name))
         elif len(batch.runs) >= batch.count_max or batch.size >= PAYLOADS_SIZE_MAX:
             self._start_due(name)
 
     def _start_due(self, name: str) -> None:
-        """Starts a batch that is full or has waited long enough, after batches with priority."""
+        """Starts a batch that is full or has waited long enough. Batches with priority go first."""
         batch = self._gathering.pop(name)
         if batch.runs:
             self._start_priority_batches(batch.first)
@@ -162,7 +167,8 @@ class Batches:
         if batch_rank != run_rank:
             return batch_rank < run_rank
         if LIMITS_HEADER in run.task.headers and LIMITS_HEADER not in batch.first.task.headers:
-            return False  # the cluster has already counted `run` against a rate limit
+            return False  # `run` must start soon, as its claim already counts against a limit
+        # An older batch goes first if `run` would still hold the slot when the batch is due.
         run_ends_at = asyncio.get_running_loop().time() + self._pace.expect(run.task.name)
         is_batch_older = batch.first.task.token < run.task.token  # tokens grow with each claim
         return is_batch_older and run_ends_at > batch.timer.when()
@@ -178,7 +184,8 @@ class Batches:
     def claimable(self) -> int:
         """Returns how many tasks to claim. If a slot is free, that includes tasks to fill batches.
 
-        A claim cannot select tasks by name, so the number grows only while batched tasks arrive.
+        A claim cannot select tasks by name, so a large claim might return unbatched tasks, which
+        have no slot. The number for batches is therefore limited to `_streak`.
         """
         free = self._executor.claimable()
         if not free:

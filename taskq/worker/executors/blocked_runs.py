@@ -19,8 +19,8 @@ from taskq.functions.context import Waits
 
 # The maximum number of extra slots. Each level of nested waits needs one, which may cost a process.
 EXTRA_SLOTS_MAX = 16
-# Runs in ordinary slots may use only this many extra slots. The rest are reserved for nested waits,
-# because a task in an extra slot may itself wait for another task.
+# The tasks that ordinary runs await may use only this many extra slots. The rest are reserved for
+# nested waits, because a task in an extra slot may itself wait for another task.
 EXTRA_SLOTS_FOR_ORDINARY_RUNS = 8
 
 Key = TypeVar("Key")
@@ -149,9 +149,15 @@ class BlockedRuns:
     def _notify_runs(self) -> None:
         """Tells the waiting runs whether they are stuck, and reports a standstill.
 
-        A wait for an outcome is stuck only if all runs wait for outcomes, because waits for
-        capacity end by themselves. Runs that read updates never count as stuck, because they may
-        stop reading at any update.
+        The rule depends on what a run waits for:
+
+        - An outcome: it is stuck if all slots hold runs that wait for outcomes. Waits for capacity
+          do not count here, because they end by themselves.
+
+        - Capacity: it is stuck if all slots hold runs that wait for outcomes or capacity, or if the
+          worker is shutting down.
+
+        - Updates: it is never stuck, because it may stop reading at any update.
         """
         for_outcomes = self._waits[WaitTargetKind.OUTCOME]
         for_capacity = self._waits[WaitTargetKind.CAPACITY]
@@ -169,7 +175,8 @@ class BlockedRuns:
     def _gets_extra_slot(self, token: int, task_ids: Collection[bytes]) -> bool:
         """Returns whether a task that this run awaits can get an extra slot.
 
-        If all extra slots are in use, only the newest extra run is refused.
+        If all extra slots are in use, only the newest extra run is refused. The other runs may
+        still get a slot once that run has ended.
         """
         is_deepest = len(self._extra) >= EXTRA_SLOTS_MAX and token == self._extra[-1]
         return self._has_extra_slots and any(task_ids) and not is_deepest
@@ -178,7 +185,8 @@ class BlockedRuns:
 def on_shared_loop(waits: Waits) -> Waits:
     """Wraps `waits` for coroutines that share an event loop with other runs.
 
-    An extra slot cannot help if a wait blocks that loop, so such a wait is recorded without an id.
+    If a wait blocks that loop, the awaited task could not run even in an extra slot. Such a wait is
+    recorded without the task's id, so that no slot is created for it.
     """
 
     def changed(token: int, begins: bool, awaited: WaitTarget) -> None:

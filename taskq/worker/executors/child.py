@@ -63,7 +63,7 @@ _HANDLED_SIGNALS = [*STOP_SIGNALS, INTERRUPT_SIGNAL]
 if hasattr(signal, "SIGPIPE"):
     # By default, writing to a closed connection would end the process.
     _HANDLED_SIGNALS.append(signal.SIGPIPE)
-# The C module behind `signal`. The wrappers convert each result to an Enum, which is slow.
+# The C module behind `signal`. It is faster, because `signal` converts each result to an Enum.
 _signal: Any = importlib.import_module("_signal")
 # A write to a pipe is atomic up to this size.
 _ATOMIC_WRITE_SIZE = getattr(select, "PIPE_BUF", 512)
@@ -95,6 +95,7 @@ def _serve(parent: Parent, load: Callable[[], Workload]) -> None:
     if not commands:
         return
     _, mark, levels, queues = commands[0]  # the LOAD message
+    # Subprocesses of tasks inherit this variable, by which the parent can find and kill them.
     os.environ[MARK_VARIABLE] = mark
     shared = SharedLoop()
     try:
@@ -113,9 +114,10 @@ def _serve(parent: Parent, load: Callable[[], Workload]) -> None:
 
 
 class Signals:
-    """Installs a handler that does nothing, except for the signal that interrupts a run.
+    """Makes this process ignore stop signals, and handles the signal that interrupts a run.
 
-    SIG_IGN is not used, because programs started by a task would inherit it and ignore Ctrl-C.
+    Signals are ignored by a handler that does nothing. SIG_IGN is not used, because programs
+    started by a task would inherit it and ignore Ctrl-C.
     """
 
     def __init__(self) -> None:
@@ -124,8 +126,9 @@ class Signals:
         self._handler = self._handle  # bound once, so that `take_back` can compare by identity
         self.take_back()
         if sys.platform != "win32":
-            # `multiprocessing` stops its children with SIGTERM. Block that signal during a fork, so
-            # that it is not lost before `_restore` has reset the child's handlers.
+            # A task may use `multiprocessing`, which stops its children with SIGTERM. A new child
+            # ignores that signal until `_restore` has run. Blocking it during the fork delays it
+            # until then, so that it is not lost.
             os.register_at_fork(
                 before=lambda: signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS),
                 after_in_parent=self._unblock,
@@ -208,7 +211,8 @@ class Parent:
 class PipeOutlet:
     """An `Outlet` that sends a task's output to the parent.
 
-    It does not buffer, because no thread could flush while a task holds the interpreter lock.
+    It does not buffer, because a background thread could not flush the buffer while a task holds
+    the interpreter lock.
     """
 
     def __init__(self, parent: Parent) -> None:
@@ -274,13 +278,13 @@ class PoolChild:
         # `start_new_thread` and `SimpleQueue` were imported before the app could patch them with
         # gevent. If the listener were a greenlet, it would block the whole process.
         start_new_thread(self._listen, ())
-        stdout = sys.stdout
+        stdout = sys.stdout  # saved, because a task may replace `sys.stdout`
         while self._next_wakeup():
             try:
                 fields = self._pending.popleft()
             except IndexError:
                 continue  # the parent has recalled the task
-            start_by = fields.pop()
+            start_by = fields.pop()  # the last field is the task's start deadline, or None
             if not self._start_check.allows(start_by):
                 self._report_late(token=fields[0])
                 continue
@@ -302,7 +306,8 @@ class PoolChild:
                 return self._wakeups.get()
             except Exception:  # noqa: BLE001 - for example, from an alarm that a task did not cancel
                 _log.exception("A signal handler of the app failed between two runs.")
-                self._wakeups.put(not self._is_closed)  # `get` may have consumed an item
+                # The exception may have swallowed a wakeup, so replace it. A spare one is harmless.
+                self._wakeups.put(not self._is_closed)
 
     def _run_one(self, fields: list[Any]) -> None:
         """Runs the task from a RUN message, and sends its outcome."""
@@ -335,7 +340,8 @@ class PoolChild:
         if os.getpid() != self._pid:
             os._exit(0)  # the function has forked, and only the original process may report
         self._signals.take_back()
-        # After a long run or a paused limit, pending tasks with a start deadline must not start.
+        # Pending tasks with a start deadline may be subject to a rate limit. They must not start if
+        # this run has paused a limit, or took so long that someone else may have paused one.
         if ends_round(ended, secs):
             self._start_check.end_round()
         self._parent.send([pipe.ENDED, token, secs, interruption.stopped, *ended])
@@ -369,7 +375,8 @@ class PoolChild:
         deadline = time.monotonic() + BACKGROUND_SECS
         self._workload.stop()
         self._shared_loop.close()
-        # Python itself waits for the remaining threads after the main thread has returned.
+        # Python waits for the remaining threads at exit, until the parent kills this process. Name
+        # any threads that are still running shortly before that.
         delay_secs = max(deadline - time.monotonic(), _THREAD_GRACE_SECS_MIN)
         threading.Thread(
             target=_warn_of_threads, args=(delay_secs,), name="taskq-end", daemon=True

@@ -15,7 +15,8 @@ IDLE_SECS = 60.0
 # It must also have been idle this many times as long as it took to start. This keeps the pool from
 # repeating slow starts too often.
 IDLE_TIMES_START = 20
-# This many idle processes always stay. With only one, the next task would make the pool grow.
+# This many idle processes always stay. If only one stayed, the next task would make all processes
+# busy, and the pool would grow again.
 IDLE_KEPT_COUNT = 2
 # How often the pool looks for processes that it does not need.
 CHECK_SECS = 1.0
@@ -34,7 +35,7 @@ def unneeded_extra(ready: Sequence[PoolProcess], size: int, now: float) -> list[
 
 
 def unneeded(ready: Sequence[PoolProcess], now: float) -> list[PoolProcess]:
-    """Returns the processes that should exit. The first idle ones stay, as they get new tasks."""
+    """Returns the processes that should exit. New tasks go to the first idle ones, which stay."""
     idle = [process for process in ready if not process.assigned]
     return [process for process in idle[IDLE_KEPT_COUNT:] if _has_long_been_idle(process, now)]
 

@@ -38,12 +38,13 @@ def ended_before_start(reason: str) -> Ended:
 # A prefetched task is given back after waiting this long, because another worker may be free.
 PREFETCH_TIMEOUT_SECS = 1.0
 
-# A task's start deadline, as (round, latest start time). The round is a counter that increases
-# whenever the worker gives back all its waiting tasks (see `taskq/worker/metering.py`). The time is
-# from `time.monotonic`, which all processes share.
+# A task with a rate or concurrency limit counts against that limit from its claim, and so must
+# start soon. This is its start deadline, as (round, latest start time). The round is a counter that
+# increases whenever the worker gives back all its waiting tasks (see `taskq/worker/metering.py`).
+# The time is from `time.monotonic`, which all processes share.
 Deadline = tuple[int, float]
-# After a run longer than this, waiting tasks with a deadline are given back. One of their limits,
-# such as a rate limit, may have been paused in the meantime.
+# After a run longer than this, waiting tasks with a deadline are given back. During the run,
+# someone may have paused one of their limits, which only the cluster would know.
 _LONG_SECS = 0.025
 
 
@@ -56,7 +57,7 @@ class StartCheck:
     """Checks a task's start deadline immediately before the task runs.
 
     Once a task is late or the round has ended, all remaining tasks of that round are rejected. The
-    worker's loop cannot make this check, because it would find out too late.
+    check runs where the tasks run, because they start without involving the worker's event loop.
     """
 
     def __init__(self) -> None:

@@ -54,7 +54,7 @@ _CLOSE_POLL_SECS = 0.01
 class InProcess:
     """An `Executor` whose coroutines and threads share `concurrency` slots.
 
-    A task marked `is_extra` starts at once, without waiting for a slot.
+    A task marked `is_extra` starts at once, without a free slot, because running tasks await it.
     """
 
     def __init__(self, workload: Workload, concurrency: int, pace: Pace, grace_secs: float) -> None:
@@ -168,7 +168,8 @@ class InProcess:
         """Returns how many more tasks the worker should claim."""
         thread_queue = self._threads.run_queue
         claimable = min(self._coroutine_queue.claimable(), thread_queue.claimable())
-        # That number accounts only for the fuller queue, so subtract the other queue's tasks.
+        # The two queues share the slots, but each has subtracted only its own tasks. The minimum
+        # above comes from the fuller queue, so also subtract the tasks of the emptier queue.
         return max(0, claimable - min(self._coroutine_queue.held, thread_queue.held))
 
     def has_overdue(self) -> bool:
@@ -426,7 +427,8 @@ class _RunQueue:
     def done(self, context: TaskContext, ended: Ended, secs: float) -> None:
         """Queues an outcome for the worker's loop, which may handle many outcomes together."""
         self._blocked.ended(context.token)
-        # After a long run or a paused limit, waiting tasks with a start deadline must not start.
+        # Waiting tasks with a start deadline may be subject to a rate limit. They must not start if
+        # this run has paused a limit, or took so long that someone else may have paused one.
         if ends_round(ended, secs):
             with self._lock:
                 self._start_check.end_round()

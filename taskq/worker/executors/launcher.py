@@ -43,7 +43,8 @@ class Launcher(Protocol):
     async def launch(self, protocol: asyncio.SubprocessProtocol, mark: str) -> None:
         """Starts a process that leads a process group, and connects it to `protocol`.
 
-        `mark` identifies the programs that its tasks start. Raises WorkerError or OSError.
+        `mark` is put in the process's environment, so that any subprocesses can be found later.
+        Raises WorkerError or OSError.
         """
 
     def child_pids(self) -> list[int]:

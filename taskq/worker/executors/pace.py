@@ -15,8 +15,8 @@ HORIZON_SECS = 0.05
 AHEAD_MAX = 512
 # The minimum time that a run is assumed to take, including overhead.
 FLOOR_SECS = 20e-6
-# The estimates by task name are cleared at this count. A worker with a single function accepts any
-# name, so they could otherwise grow without limit.
+# The estimates are cleared when there are this many task names. Some workers accept tasks of any
+# name, so the number of estimates could otherwise grow without limit.
 NAMES_MAX = 1_000
 # A shorter run lowers an estimate by this fraction of the difference.
 _DECAY = 0.2
@@ -35,7 +35,8 @@ class Pace:
         self._typical = float("inf")  # the estimated seconds for tasks of any name
         # The prefetch limit. `Metering` lowers it for tasks that must start soon after their claim.
         self.ahead_max = AHEAD_MAX
-        # False while the worker's runs keep waiting for other tasks. It overrides `prefetch`.
+        # Whether prefetching is allowed at all, even with a fixed `prefetch`. It is turned off
+        # while all running tasks are waiting for other tasks.
         self.may_claim_ahead = True
 
     def ended(self, name: str, secs: float) -> None:

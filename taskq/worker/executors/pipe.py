@@ -18,7 +18,8 @@ from taskq.errors import ErrorCode, RequestRefused
 
 # --- from the parent to the child -----------------------------------------------------------------
 
-# [mark, log levels, queues]: the first message. The mark identifies the child's subprocesses.
+# [mark, log levels, queues]: the first message, which makes the child load the app. The mark is a
+# text that the child puts in its environment, so that its subprocesses can be found.
 LOAD = 0
 # [token, task id, queue, name, attempt, headers, payload, deadline, retries left, start deadline]:
 # queues a task.

@@ -79,12 +79,12 @@ class PoolProcess(asyncio.SubprocessProtocol):
         self.exited: asyncio.Future[None] = self._loop.create_future()
         self.start_secs = 0.0  # how long the start took
         self.reports_to_sentry = False  # whether the process reports failed tasks itself
-        self.mark = new_mark()  # identifies the subprocesses that its tasks start
+        self.mark = new_mark()  # an environment value by which its subprocesses can be found
 
         # The tasks that were sent and have no outcome yet. The first one is running.
         self.assigned: deque[TaskRun] = deque()
         self.since = 0.0  # when the process began its current task, or became idle
-        self.expected_secs = 0.0  # the estimated total run time of these tasks
+        self.expected_secs = 0.0  # the estimated total run time of the tasks in `assigned`
         self.recalled = False  # whether a `recall` is unanswered
         self.task_count = 0  # all tasks sent so far, except those that were given back
 
@@ -181,7 +181,8 @@ class PoolProcess(asyncio.SubprocessProtocol):
     def kill_programs(self) -> None:
         """Kills the subprocesses that remain after the process has exited."""
         if self._launcher.is_forking:
-            # Forks of a forked process do not show the mark in /proc, so kill the process group.
+            # /proc shows only the environment that a program started with. A forked pool process
+            # sets its mark later, so its own forks cannot be found by it. Kill the process group.
             send_signal(self.pid, KILL)
         kill_marked(self.mark)
 
@@ -218,7 +219,7 @@ class PoolProcess(asyncio.SubprocessProtocol):
                 assert run.task.token == token, "a pool process runs tasks in order"
                 self.since = self._loop.time()
                 count = len(self.assigned)
-                if count:  # subtract the time of an average task
+                if count:  # one of `count + 1` tasks has ended, so remove its share of the estimate
                     self.expected_secs = self.expected_secs * count / (count + 1)
                 else:
                     self.expected_secs = 0.0

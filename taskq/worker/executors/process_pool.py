@@ -52,7 +52,8 @@ RECALL_SECS = 0.05
 # How long an idle process may take to exit. It needs time to wait for its background work, and
 # then to log any work that has not finished.
 END_SECS = BACKGROUND_SECS + 1.5
-# How long a closing pool waits for forks that are starting, so that their stop hooks run too.
+# How long a closing pool waits for forked processes that are still starting. Killing them would
+# skip the app's stop hooks.
 STARTING_SECS = 2.0
 
 
@@ -120,7 +121,7 @@ class ProcessPool:
         self.queues = runs.queues
         self._loop = asyncio.get_running_loop()
         self._progress_at = self._loop.time()  # when a task was last sent or finished
-        self._guard = Guard()
+        self._guard = Guard()  # kills the subprocesses of tasks if the worker dies
         self._launcher.open(self._launcher_lost)
         try:
             await self._start_one()
@@ -224,7 +225,7 @@ class ProcessPool:
             self._give_back(run.task.token)
         self._giving_back = False
         for process in self._processes:
-            if len(process.assigned) > 1:
+            if len(process.assigned) > 1:  # the first task is running, and the rest were sent ahead
                 self._giving_back = True
                 process.recall()
 
@@ -251,7 +252,9 @@ class ProcessPool:
     async def _stop(self, process: PoolProcess, token: int, reason: str) -> None:
         """Cancels a run, then raises RunStopped in it, and finally kills its process.
 
-        This coroutine is cancelled as soon as the run ends.
+        An empty `reason` means an ordinary cancellation, which gets a grace period first. Any other
+        reason is a shutdown or an exceeded time limit. This coroutine is cancelled when the run
+        ends.
         """
         process.send([pipe.CANCEL, token, reason or CANCELLED_REASON])
         if not reason:
@@ -262,7 +265,7 @@ class ProcessPool:
         process.kill()
 
     def kill(self) -> None:
-        """Raises RunStopped in all runs. `close` kills the processes that take longer."""
+        """Raises RunStopped in all runs. If a run does not end, `close` later kills its process."""
         self._is_killing = True
         for process in self._processes:
             if process.assigned:
@@ -363,7 +366,7 @@ class ProcessPool:
     def ended(self, process: PoolProcess, run: TaskRun, secs: float | None, ended: Ended) -> None:
         """Handles a task's outcome. `secs` is None if the task missed its start deadline."""
         token = run.task.token
-        self._progress_at = process.since
+        self._progress_at = process.since  # `since` has just been set to the current time
         self._cancel_stop(token)
         self._unwanted.discard(token)
         if process.assigned:  # the process has already begun its next task
@@ -372,7 +375,7 @@ class ProcessPool:
                 self._unwanted.discard(next_token)
                 self.stop(next_token)
         if secs is None:
-            process.task_count -= 1
+            process.task_count -= 1  # an unstarted task does not count towards `tasks_max`
             self._give_back(token)
         else:
             self._pace.ended(run.task.name, secs)
@@ -436,6 +439,7 @@ class ProcessPool:
         process.expected_secs = sum(self._pace.expect(run.task.name) for run in kept)
         self._take_back(returned)
         if self._giving_back:
+            # Keep giving tasks back until all processes have answered their recalls.
             self._giving_back = any(other.recalled for other in self._processes)
         if self._is_spent(process) and not process.assigned:
             self._renew(process)

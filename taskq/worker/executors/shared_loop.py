@@ -31,7 +31,8 @@ class SharedLoop:
     def __init__(self) -> None:
         self._closing = False
         self._lock = threading.Lock()
-        # Under gevent, loops share a thread. This object hides the other loop from asyncio.
+        # Under gevent, this loop may share an OS thread with another running loop, which asyncio
+        # forbids. This object hides that other loop from asyncio.
         self._other_loop = OtherLoop()
         # The thread is created late, because the app may patch `threading` with gevent.
         self._thread: threading.Thread | None = None
@@ -65,6 +66,7 @@ class SharedLoop:
             return
         ending = asyncio.run_coroutine_threadsafe(self._end_all(), self._loop)
         try:
+            # Allow for both waits in `_end_all`, plus another `CANCELLED_SECS` as a margin.
             ending.result(BACKGROUND_SECS + 2 * CANCELLED_SECS)
         except TimeoutError:
             _log.warning("A coroutine is blocking the event loop; its tasks are abandoned.")

@@ -19,8 +19,9 @@ from taskq.worker import supervision
 STOP_SIGNALS = [
     getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGHUP") if hasattr(signal, name)
 ]
-# Set in a worker that `taskq up` or a reloader has started. Only its first SIGTERM counts, because
-# a service manager may send one to the worker and one to its parent, which passes it on.
+# Whether `taskq up` or a reloader has started this worker. A second SIGTERM normally interrupts the
+# running tasks, but such a worker ignores it. The worker may get the same SIGTERM twice: directly
+# from a service manager, and forwarded by its parent.
 is_supervised = False
 
 
@@ -59,7 +60,7 @@ def handled(
     is_reloadable = supervision.is_reloadable()
     numbers = []
     for number in STOP_SIGNALS:
-        # Under `nohup`, SIGHUP must stay ignored.
+        # Under `nohup`, SIGHUP stays ignored, unless `taskq up` needs it to announce reloads.
         is_nohup = number.name == "SIGHUP" and signal.getsignal(number) == signal.SIG_IGN
         if is_reloadable or not is_nohup:
             numbers.append(number)

@@ -96,7 +96,8 @@ class Runnable(NamedTuple):
         """Awaits a coroutine function for a task."""
         running = run_coroutine(self.function, payload, headers, stop_reason, self.rules, self.kind)
         if BEFORE_UNDOS_HEADER in headers and self.rules.workflow is None:
-            # A parent workflow may have to compensate this task, whose threads must end first.
+            # If the parent workflow fails, it runs tasks that undo this task's work. They must not
+            # overlap with that work, so also wait for the threads that this coroutine has started.
             return await run_with_threads(running, stop_reason)
         return await running
 
@@ -106,7 +107,7 @@ class Workload:
 
     - `tasks`: an app or a single function.
     - `title`: the name of `tasks` in error messages.
-    - `advice`: returns a hint for the error message if `tasks` is not an app.
+    - `advice`: returns a hint for the error message if `tasks` is not an app. The default gives "".
     """
 
     def __init__(self, tasks: object, title: str, advice: Callable[[], str] = str) -> None:
@@ -189,6 +190,7 @@ class Workload:
         """Calls the app's start hooks in this process, and waits for them. Raises WorkerError."""
         with supervision.reporting_failure():
             self._hook_context.run(self.hooks.start, loop)
+        # Take a new snapshot, so that tasks see the context variables that the hooks have set.
         self.clean = self._hook_context.run(CleanContext)
 
     def stop(self) -> None:
@@ -221,8 +223,9 @@ class Workload:
     def accept(self, task: ClaimedTask, cluster_id: str = "") -> ClaimedTask | None:
         """Prepares a claimed task for its function. Returns None if this worker cannot run it.
 
-        The names of encrypted tasks and resumed workflows have suffixes, which are removed here. An
-        encrypted task needs its key, and a resumed task needs a workflow function.
+        The cluster appends suffixes to the names of encrypted tasks and resumed workflows, so that
+        old workers reject them. The suffixes are removed here. The worker must have an encrypted
+        task's key, and a resumed task's function must be a workflow.
         """
         if task.headers and sealed.is_encrypted(task.headers):
             if lacked_key(self.encryption, task.payload):
@@ -313,8 +316,10 @@ def _former_names(functions: Mapping[str, Runnable]) -> dict[str, Runnable]:
         qualified = getattr(runnable.function, "__qualname__", "")
         module = name.removesuffix(f".{qualified}")
         if module != name and "." in module:
+            # Version 0.1 kept only the last component of the module's path.
             former = f"{module.rpartition('.')[2]}.{qualified}"
         elif module == name and "<locals>" in qualified:
+            # The name does not end with `qualified`, because the function is a decorator's wrapper.
             former = import_path(runnable.function)
         else:
             continue

@@ -46,6 +46,7 @@ def configure(handler: logging.Handler | None = None, level: str | None = None) 
     taskq_logger = logging.getLogger("taskq")
     if taskq_logger.level == logging.NOTSET:
         taskq_logger.setLevel(level or logging.INFO)
-    # By default, `logging.config.dictConfig` disables all existing loggers.
+    # Enable taskq's loggers again, in case the app has called `logging.config.dictConfig`. By
+    # default, that function disables all existing loggers.
     for name in ("taskq", "taskq.worker", "taskq.client"):
         logging.getLogger(name).disabled = False

@@ -144,6 +144,7 @@ def send_records(
     root.addHandler(_ToParent(send))
     for name, level in worker_levels.items():
         logger = logging.getLogger(name or None)
+        # The root logger always gets the worker's level. Others keep a level that the app has set.
         if not name or logger.level == logging.NOTSET:
             logger.setLevel(level)
 
@@ -180,6 +181,7 @@ def _fields(record: logging.LogRecord) -> dict[str, object]:
         fields[name] = value if is_serializable else str(value)
     if record.exc_info and not record.exc_text:
         fields["exc_text"] = _FORMATTER.formatException(record.exc_info)
+    # Find out whether a logger below the root has handlers, which have then seen the record.
     logger: logging.Logger | None = logging.getLogger(record.name)
     handled = False
     while logger is not None and logger.parent is not None:

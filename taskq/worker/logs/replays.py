@@ -65,10 +65,12 @@ def _passes(record: logging.LogRecord) -> bool:
     its next step, the withheld record is logged after all.
     """
     run = running_workflow()
-    # A background task or thread may outlive the run whose context it has inherited.
+    # Nothing is replayed if the workflow was called as a plain function (`is_direct`). The same
+    # holds after the run has concluded, when only its background tasks or threads can still log.
     if run is None or run.is_direct or run.phase is RunPhase.CONCLUDED:
         return True
-    # This call also makes the run store how far it has come, which later replays need to know.
+    # Get the run's output before the early return below. As a side effect, this makes the run store
+    # how far it has come, which later replays need in order to recognize repeated lines.
     (output,) = outputs_of(run.context)
     logger = _filtered_logger(record)
     if logger is None or not run.is_repeating:
@@ -94,7 +96,8 @@ def _may_be_new_error(run: Run, record: logging.LogRecord) -> bool:
 
 def _handle_withheld(logger: logging.Logger, record: logging.LogRecord) -> None:
     """Handles a record, beginning with the filters that have not seen it yet."""
-    current_workflow.set(None)  # otherwise, the handler that stores task logs withholds it again
+    # Leave the workflow's context, or the handler that stores task logs would withhold it again.
+    current_workflow.set(None)
     remaining = logging.Filterer()
     try:
         own_index = logger.filters.index(_passes)

@@ -39,7 +39,7 @@ class _SturdyFile(io.FileIO):
                 written = super().write(remaining[:_CHUNK_SIZE])
             except OSError:
                 break
-            remaining = remaining[written or 0 :]
+            remaining = remaining[written or 0 :]  # None means that the write would have blocked
         return size
 
     def _is_ready(self) -> bool:
@@ -58,9 +58,10 @@ class _LineWriter(io.BufferedWriter):
     """Joins the separate writes of a `print`, so that other processes cannot split the line."""
 
     def write(self, data: ReadableBuffer, /) -> int:
-        """Flushes at the end of a line. An empty write is the end of a `print(..., end="")`."""
+        """Buffers the data, and flushes at the end of a line or of a `print` call."""
         size = super().write(data)
         written = bytes(data)
+        # `print(..., end="")` ends with an empty write instead of a newline.
         if not written or b"\n" in written or b"\r" in written:
             self.flush()
         return size
