@@ -3,7 +3,7 @@
 First the node sends `GatewaySettings` as one line of JSON. After that only the gateway sends, in
 records of a fixed size. There are two kinds of record:
 
-- A new connection. The record contains a client's address, and carries a socket's descriptor.
+- A new connection to the node. The record has a client's address and a socket's descriptor.
 - A heartbeat. The record contains two counters for the node's metrics.
 
 No other process has access to the channel, so the node trusts the addresses. The gateway exits when
@@ -28,6 +28,7 @@ from cluster.config.webhooks import Webhooks
 # The size of every record, in bytes. It fits an IPv6 address with its zone and a port.
 RECORD_SIZE = 128
 SETTINGS_SIZE_MAX = 1 << 20
+# The text of a heartbeat record: two counters, separated by a space.
 _BEAT = re.compile(r"([0-9]+) ([0-9]+)")
 # How often the gateway's event loop sends a heartbeat.
 BEAT_SECS = 1.0
@@ -142,7 +143,7 @@ def take_record(channel: socket.socket) -> Received | Beat | None:
     text = data.rstrip(b"\0").decode("utf-8", "replace")
     if not descriptors:
         # This is usually a heartbeat. But a new connection also arrives without its descriptor if
-        # this process has too many open files.
+        # this process has too many open files. Such a record does not match, and is dropped.
         match = _BEAT.fullmatch(text)
         return Beat(*map(int, match.groups())) if match else None
     connection = socket.socket(fileno=descriptors[0])

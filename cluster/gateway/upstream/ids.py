@@ -14,13 +14,15 @@ from taskq.fields import Id, ListOf, core_of, kinds_of, record_in
 from taskq.messages.mailbox import Deliver
 from taskq.messages.steps import Signal
 
-# The commands whose repeats are recognized by their `key` field, rather than by an id.
+# These commands send a signal to a workflow. Their repeats are recognized by their `key` field,
+# rather than by an id.
 SIGNALS = Signal, Deliver
 
 
 @cache
 def id_field_of(shape: Any) -> str | None:
     """Returns the name of the id field that identifies repeats, or None if there is none."""
+    # A field's `kind` is its declared type. `core_of` unwraps optional and list types.
     for name, kind in kinds_of(shape).items():
         core_kind = core_of(kind)
         if isinstance(core_kind, Id) and core_kind.repeatable:
@@ -39,7 +41,8 @@ def with_ids(command: Any) -> Any:
     In a batch, each member gets an id.
     """
     if type(command) in SIGNALS:
-        # A sender that asks for an answer needs the key to read it, so it must choose the key.
+        # With `ask`, the sender expects an answer, which is looked up by the key. The sender would
+        # not know a generated key, so none is generated.
         if command.key or getattr(command, "ask", False):
             return command
         return command._replace(key=new_signal_key())

@@ -45,6 +45,7 @@ class KeyCheck:
         if rights is None:
             reply = await self._broker.call(caller, Ping())
             rights = Rights(reply.role, reply.queues)
+            # A concurrent check may have cached the key, and scheduled its expiry, meanwhile.
             if caller.key not in self._valid:
                 asyncio.get_running_loop().call_later(VALID_SECS, self._valid.pop, caller.key)
             self._valid[caller.key] = rights

@@ -57,10 +57,11 @@ class Activity:
 
     def has_other_than(self, tenant: str) -> bool:
         """Returns whether any tenant other than `tenant` is active."""
-        last_tenant, other_at = self._last
+        last_tenant, request_at = self._last
         if last_tenant == tenant:
-            _, other_at = self._before
-        return monotonic() - other_at < ACTIVE_SECS
+            # The latest request is this tenant's own, so use the latest of any other tenant.
+            _, request_at = self._before
+        return monotonic() - request_at < ACTIVE_SECS
 
 
 class _Throttle:
@@ -72,9 +73,10 @@ class _Throttle:
         self._paused_until = 0.0
 
     async def send(self, send: Send, command: Any, deadline: float, *, pauses: bool) -> Any:
-        """Sends the command when its turn comes, or at `deadline` at the latest.
+        """Sends the command after the tenant's earlier commands have finished.
 
-        If `pauses` is true, the command also waits for the pause after the previous command.
+        If `pauses` is true, the command also waits for the pause after the previous command. At
+        `deadline`, the wait ends, and the command is sent even without the lock.
         """
         has_lock = False
         try:

@@ -48,7 +48,8 @@ class _OwnNode(Address):
 
 _NODE = ClusterUrl((_OwnNode("127.0.0.1", 1),))
 
-# An API key, and either a client's address or `ANY_ADDRESS`. Calls with the same name share links.
+# The key of the pool: (API key, a client's address or `ANY_ADDRESS`). Calls with the same
+# `LinkName` share links.
 LinkName = tuple[str | None, str]
 ANY_ADDRESS = "*"
 
@@ -128,7 +129,7 @@ class LinkPool:
         The caller must close the link.
         """
         if self._sweeping is None:
-            self._sweep()
+            self._sweep()  # the first link starts the periodic sweeps
         return Link(
             asyncio.get_running_loop(),
             _NODE,
@@ -144,7 +145,8 @@ class LinkPool:
     def _make_room(self) -> None:
         """Closes the least recently used idle link if the pool is at a limit.
 
-        Raises Unavailable if no link is idle.
+        One limit counts the links whose key is not accepted yet, and a second limit counts all
+        links. Raises Unavailable if a limit is reached and none of the counted links is idle.
         """
         unaccepted = {name: pooled for name, pooled in self._links.items() if not pooled.accepted}
         for links, count_max in ((unaccepted, NEW_COUNT_MAX), (self._links, LINK_COUNT_MAX)):
@@ -163,6 +165,8 @@ class LinkPool:
         self._sweeping = loop.call_later(SWEEP_SECS, self._sweep)
 
     def _close_idle(self, names: Collection[LinkName], unused_since: float) -> None:
+        """Closes the idle links of these names whose last call ended before `unused_since`."""
+
         def is_idle(pooled: PooledLink) -> bool:
             return not pooled.calls and pooled.used_at < unused_since
 

@@ -22,7 +22,7 @@ from taskq.limits import KIB, MIB
 from taskq.registry import MESSAGE_OF, Sort
 
 RETRY_AFTER_SECS = 1.0
-# The budget for the responses of one port.
+# The budget for the responses of one of the gateway's ports (REST or gRPC).
 ANSWERS_SIZE = 64 * MIB
 # A response up to this size is not counted.
 ANSWER_FREE_SIZE = 128 * KIB
@@ -33,7 +33,8 @@ WEIGHT = 4
 PAGE_SIZE_MAX = 4 * MIB
 # How long a query waits for memory.
 ROOM_WAIT_SECS = 60.0
-# A worker's claim for tasks waits less long, because the leases of its tasks are already running.
+# How long a worker's claim for tasks waits for memory. The wait is shorter, because the tasks are
+# already leased to the worker, and the leases could expire.
 CLAIM_ROOM_WAIT_SECS = 10.0
 # The estimated overhead of one field or list item, in bytes.
 _VALUE_SIZE = 16
@@ -67,6 +68,7 @@ class Memory:
         """Tries to resize a reservation to `size` bytes, and returns whether that was allowed."""
         growth = size - reservation.size
         if growth > 0 and not self._fits(reservation.tenant, growth):
+            # The first reservation of an API key that does not fit may exceed the budget.
             allowed_to_exceed = self._over_budget.setdefault(reservation.key, reservation)
             if allowed_to_exceed is not reservation:
                 return False
@@ -107,6 +109,7 @@ class Memory:
         return any(other.tenant == reservation.tenant for other in self._waiting)
 
     def _fits(self, tenant: str, growth: int) -> bool:
+        # Without authentication the tenant is empty, and may use the whole budget.
         share = self._size // 2 if tenant else self._size
         return self._held[tenant] + growth <= share and self._held.total() + growth <= self._size
 
@@ -124,6 +127,7 @@ class Reservation:
 
     def take(self, size: int) -> bool:
         """Tries to reserve at least `size` bytes without waiting, and returns whether it did."""
+        # Nothing more is reserved if the size is already covered, or is too small to be counted.
         return size <= max(self.size, self._memory.free_size) or self._memory.take(self, size)
 
     async def wait(self, size: int, secs: float) -> None:
@@ -140,6 +144,7 @@ class Reservation:
         if size > self._memory.free_size:
             self._memory.count(self, size)
         elif self.size:
+            # The request has become too small to be counted.
             self._memory.count(self, 0)
 
     def release(self) -> None:
@@ -172,7 +177,7 @@ async def fitting_reply(
     if not is_claim and MESSAGE_OF[type(command)].sort is not Sort.READ:
         return await ask(command)
     loop = asyncio.get_running_loop()
-    deadline = 0.0
+    deadline = 0.0  # set at the first wait for memory
     while True:
         reply = await ask(command)
         size = size_of(reply, _VALUE_SIZE)
@@ -181,15 +186,16 @@ async def fitting_reply(
             # size, so that the next page is likely to fit.
             count = len(reply[0]) * PAGE_SIZE_MAX * 9 // (10 * size)
             command = command._replace(limit=max(count, 1))
-            size = PAGE_SIZE_MAX
+            size = PAGE_SIZE_MAX  # reserve memory for the smaller page
         elif reservation.take(WEIGHT * size):
             return reply
-        del reply
+        del reply  # frees the reply's memory during the wait
         if not deadline:
             wait_secs = CLAIM_ROOM_WAIT_SECS if is_claim else ROOM_WAIT_SECS
             deadline = loop.time() + wait_secs
         await reservation.wait(WEIGHT * size, deadline - loop.time())
         if hasattr(command, "wait_ms"):
+            # The command is a long poll, and has already waited once.
             command = command._replace(wait_ms=0)
 
 

@@ -5,7 +5,8 @@ claims the delivery, posts it to the receiving server, and reports the outcome. 
 signature follow the Standard Webhooks specification.
 
 A delivery is an ordinary task, with retries and a lease. If a node dies, another node therefore
-takes over its deliveries.
+takes over its deliveries. A `Keeper` from the client library claims the deliveries and renews their
+leases.
 """
 
 from __future__ import annotations
@@ -61,8 +62,9 @@ PAUSE_SECS = 1.0
 # Stopping has two steps, which must fit into two seconds together. First the deliveries in progress
 # may finish, and then the remaining deliveries are released.
 STOP_STEP_SECS = 0.9
-# How many deliveries to slow receivers may be held on top of the configured concurrency. Holding
-# them lets the worker reach the deliveries behind them in the queue.
+# How many deliveries to slow receivers the worker may lease on top of its configured concurrency.
+# Otherwise such deliveries would block the rest of the queue. Up to `PARKED_COUNT_MAX` of them may
+# wait for a long time (see `receivers.py`), and 500 more may wait briefly.
 SLOW_COUNT_MAX = PARKED_COUNT_MAX + 500
 # With these statuses, `Retry-After` applies to all deliveries to the receiver.
 OVERLOADED = (429, 503)
@@ -101,7 +103,7 @@ class WebhookDispatcher:
         self._client = NodeClient(context.broker, GATEWAY)
         name = f"webhooks@{context.settings.node_id}"
         link = SessionLink(self._client, name, settings.concurrency, HEARTBEAT_SECS, LEASE_SECS)
-        # The mark keeps this worker out of the lists and counts of workers.
+        # A worker id has 16 bytes. This prefix hides the worker from lists and counts of workers.
         link.session.worker_id = GATEWAY_WORKER_MARK + os.urandom(16 - len(GATEWAY_WORKER_MARK))
         # One receiver may use only three quarters of this node's concurrency.
         share = max(1, settings.concurrency * 3 // 4)
@@ -180,10 +182,12 @@ class WebhookDispatcher:
         try:
             status = await self._post(delivery_id, _EndedTask.model_validate_json(task.payload))
         except Later as later:
+            # Return the delivery to the queue with a delay, without using up an attempt.
             return Nack(task.task_id, task.token, math.ceil(later.secs * 1000))
         except ValidationError:
             return failed(task, "ValueError: the payload is not a webhook event", retry=False)
         except Declined as error:
+            # The receiver sent an error status. `Declined` is reported under its base class's name.
             text = f"{NotDelivered.__name__}: {error}"
             if error.retry_secs is None:
                 return failed(task, text)
@@ -194,7 +198,8 @@ class WebhookDispatcher:
         except Exception as error:
             if not isinstance(error, NotAllowed | Gone | NotDelivered | TaskqError):
                 log.exception("a webhook failed with an internal error", delivery=delivery_id)
-            # NotAllowed is retried: the next node may have newer settings.
+            # Only a 410 Gone is final. Even a URL that is not allowed is retried, because the next
+            # node may have newer settings.
             retry = not isinstance(error, Gone)
             return failed(task, f"{type(error).__name__}: {error}", retry=retry)
         return completed(task, write_json({"status": status}))

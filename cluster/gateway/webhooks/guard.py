@@ -67,6 +67,8 @@ class Guard:
 
     def check(self, origin: Origin, address: Address) -> None:
         """Raises NotAllowed unless webhooks for `origin` may be sent to this IP address."""
+        # This unwraps an IPv4 address inside IPv6. It also raises for addresses that are always
+        # forbidden, such as link-local addresses.
         address = receiver_at(origin, address)
         if _is_public(address):
             return

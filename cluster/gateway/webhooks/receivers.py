@@ -4,9 +4,8 @@ A delivery must pass two concurrency limits. `Receiver` limits the requests to o
 `Places` limits the requests to all receivers together, and each request occupies one place. A
 delivery that waits too long raises `Later`, and returns to the queue for a while.
 
-From feature level 3 on, the cluster also limits how many deliveries it hands out per receiver. (The
-feature level is the version of the cluster's replicated rules.) The limits here apply in addition,
-and also cover deliveries that were created at an older level.
+Newer clusters also limit how many deliveries they hand out per receiver. The limits in this module
+apply in addition.
 """
 
 from __future__ import annotations
@@ -21,8 +20,8 @@ from taskq.messages.webhook_url import Origin
 TURN_SECS = 1.0
 # How long a postponed delivery stays in the queue.
 LATER_SECS = 5.0
-# How long a delivery waits for a place. While it waits, it counts against the cluster's limit for
-# its receiver, so the cluster does not hand out the rest of that receiver's backlog.
+# How long a delivery waits for a place. A long wait is useful: the waiting delivery counts against
+# the cluster's limit for its receiver, which keeps that receiver's backlog in the queue.
 PLACE_SECS = 60.0
 # Beyond this many deliveries to slow receivers, further deliveries wait only briefly. This
 # bounds the number of leases that the worker holds.
@@ -38,8 +37,8 @@ PAUSE_SECS_MAX = 300.0
 IDLE_COUNT_MAX = 10_000
 # A request that takes longer than this is slow.
 SLOW_SECS = 1.0
-# A slow receiver is temporarily excluded from the places that are reserved for fast receivers. The
-# exclusion doubles at most this many times (see `Places`).
+# Some places, called the *reserve*, are kept for fast receivers. A slow receiver is excluded from
+# the reserve for a period that doubles each time it is found slow, at most this many times.
 _STRIKES_MAX = 10
 
 
@@ -128,6 +127,7 @@ class Receivers:
         Raises Later if the delivery must be postponed.
         """
         name = origin.host, origin.port
+        # Reinserting the receiver marks it as the most recently used.
         receiver = self._known.pop(name, None) or Receiver(self._concurrency)
         self._known[name] = receiver
         receiver.users += 1
@@ -138,6 +138,7 @@ class Receivers:
         try:
             await receiver.enter()
             try:
+                # A receiver with strikes has been slow. See `PARKED_COUNT_MAX`.
                 is_crowded = receiver.speed.strikes and self.slow_count > PARKED_COUNT_MAX
                 secs = 2 * SLOW_SECS if is_crowded else PLACE_SECS
                 async with self._places.place(receiver.speed, secs, LATER_SECS):
@@ -163,6 +164,7 @@ class Responsiveness:
     def was_slow(self, now: float) -> None:
         """Records that a request has exceeded `SLOW_SECS`."""
         if not self.is_slow:
+            # 0, 1, 3, 7, ... times `SLOW_SECS`.
             barred_secs = (2 ** min(self.strikes, _STRIKES_MAX) - 1) * SLOW_SECS
             self._barred_until = now + barred_secs
             self.is_slow = True
@@ -229,7 +231,7 @@ class Places:
                 self._waiting.setdefault(speed, []).append(request)
                 self._hand_out()
                 await request.turn.wait()
-                limit.reschedule(None)
+                limit.reschedule(None)  # the wait is over, so disable its timeout
                 request.timer = asyncio.get_running_loop().call_later(
                     SLOW_SECS, self._mark_overdue, request
                 )
@@ -262,6 +264,7 @@ class Places:
         if request.timer is not None:
             request.timer.cancel()
             if not request.is_overdue and not speed.overdue:
+                # This request was fast, and no other request to the receiver is overdue.
                 speed.is_slow = False
                 speed.strikes = 0
         self._hand_out()
@@ -276,10 +279,10 @@ class Places:
         overdue = [request for request in self._reserve if request.is_overdue]
         # Receivers that are known to be fast come first.
         for speed in sorted(eligible, key=lambda speed: (speed.is_slow is None, speed.strikes)):
-            # A receiver of unknown speed gets only one request at a time.
             if speed.is_slow is False:
                 requests = list(self._waiting[speed])
             elif speed.running:
+                # The speed is unknown, and such a receiver gets only one request at a time.
                 requests = []
             else:
                 requests = self._waiting[speed][:1]
@@ -289,6 +292,8 @@ class Places:
                     continue
                 if not overdue:
                     return
+                # The reserve is full, so abort its oldest slow request by expiring that request's
+                # timeout. `_leave` then hands out the freed place.
                 victim = overdue.pop(0)
                 if not victim.is_aborted:
                     victim.is_aborted = True

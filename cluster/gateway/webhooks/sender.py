@@ -82,8 +82,8 @@ class Resolver:
 def new_transport() -> httpx.AsyncBaseTransport:
     """Creates an HTTP transport that trusts the system's certificate authorities.
 
-    Connections are not reused. The pool identifies them by IP address, so it could otherwise reuse
-    a connection for another host without checking that host's certificate.
+    Connections are not reused. Requests are addressed to IP addresses, so two host names with the
+    same address would share a connection. The second name's certificate would then go unchecked.
     """
     limits = httpx.Limits(max_connections=None, max_keepalive_connections=0)
     return httpx.AsyncHTTPTransport(verify=ssl.create_default_context(), limits=limits)
@@ -165,6 +165,7 @@ class Sender:
         addresses = addresses[:ADDRESS_COUNT_MAX]
         failure: Exception = OSError("the host name has no address")
         for address in addresses:
+            # The URL has the checked IP address. The host name is sent in `Host` and used for TLS.
             request = httpx.Request(
                 "POST",
                 f"{origin._replace(host=address)}{destination.target}",
