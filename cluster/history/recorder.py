@@ -4,8 +4,8 @@ The counters come from this node's state machine. The activity of one queue in o
 `Point`, and all points of a minute form a `Slot`.
 
 Followers also record, so that a new leader already has a history. A minute is skipped if the node
-was catching up with the cluster, or if its state was replaced. In both cases the counters include
-activity from other minutes.
+was catching up with the cluster, or if its state machine was replaced, as after a snapshot. In both
+cases the change in the counters would include activity from other minutes.
 """
 
 from __future__ import annotations
@@ -113,6 +113,7 @@ class Recorder:
         wall_ms = int(self._wall() * 1000)
         has_applied_entries = self._replica.applied_index != self._applied_index
         self._applied_index = self._replica.applied_index
+        # `machine.wall_ms` is the timestamp of the last applied log entry.
         if has_applied_entries and machine.wall_ms < wall_ms - _BEHIND_MS:
             self._was_catching_up = True
         if machine is not self._machine:
@@ -130,13 +131,14 @@ class Recorder:
         self._last_counters = {}
         self._ticks = 0
         self._was_catching_up = False
+        # Only the update of `_last_counters` matters here, so the samples are discarded.
         self._rounds = self._sample(machine, [])
         self._run_round()
 
     def _run_round(self) -> None:
         """Runs one round of the sampling in progress, and schedules the next round."""
         if self._timer is None or self._rounds is None:
-            return
+            return  # the recorder was stopped, or no sampling is in progress
         if self._replica.unavailable() is not None or self._replica.machine is not self._machine:
             self._rounds = None
             return
@@ -200,7 +202,7 @@ def _point_between(before: Activity, now: Activity) -> Point:
     return Point(
         waiting=now.waiting,
         running=now.running,
-        oldest_secs=0,
+        oldest_secs=0,  # `_record` fills this in for the busiest queues
         submitted=now.submitted - before.submitted,
         completed=now.completed - before.completed,
         failed=max(now.failed - before.failed, 0),

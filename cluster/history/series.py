@@ -59,7 +59,7 @@ class Slot(NamedTuple):
     """The statistics of all queues for one minute."""
 
     wall_ms: int  # when the minute ended
-    sequence: int  # the state machine's counter at that time, which orders ready tasks
+    sequence: int  # the value of `Machine.sequence` at that time
     points: dict[str, bytes]  # the packed `Point` of each queue, by name
 
 
@@ -70,7 +70,10 @@ class Series:
         self.slots = deque(slots, maxlen=SLOT_COUNT)
 
     def add(self, slot: Slot) -> None:
-        """Appends a slot if it is newer than the last slot. The clock may have been set back."""
+        """Appends a slot, but only if it is newer than the last slot.
+
+        A new slot can have an older time if the clock was set back.
+        """
         if not self.slots or slot.wall_ms > self.slots[-1].wall_ms:
             self.slots.append(slot)
 
