@@ -30,27 +30,29 @@ log = structlog.get_logger("cluster.monitors.schedules")
 # The longest time between two checks of deadlines.
 ADVANCE_POLL_MS = 10_000
 
-# The time between two checks of schedules while none exist. Otherwise they are checked at least
-# every `LOOK_MS`, because the wall clock can jump.
+# The time between two checks of schedules while no schedule exists. Existing schedules are checked
+# at least once a second (`LOOK_MS`), because the wall clock can jump.
 IDLE_POLL_MS = 60_000
 
 # The longest time between two checks for tasks to delete.
 RETAIN_POLL_MS = 60_000
-# Tasks are deleted this much later than they are due, so that one entry deletes several.
+# Deletion is delayed by this long, so that one command can delete several tasks.
 COLLECT_MS = 1_000
-# A warning is logged this long before the oldest dead letter is deleted.
+# A warning is logged this long before the oldest dead letter (a task that has failed permanently)
+# is deleted.
 WARN_MS = 86_400_000
 # Warnings begin at this share of a limit.
 WARN_PERCENT = 80
-# The smallest batch size of a `Retain`, for tasks and for remembered ids of deleted tasks. Such a
-# batch takes a few milliseconds, even if every record must be read from disk.
+# The smallest batch size of `Retain`, the command that deletes old tasks. Such a batch takes a few
+# milliseconds, even if every record must be read from disk.
 PIECE_COUNT = 200
 
-# The most cluster time that a restart of all nodes may lose.
+# After a restart of all nodes, cluster time continues from the last log entry. To limit the time
+# that is lost, the leader writes a *time mark* entry when the log has been idle for this long.
 MARK_MS = 10_000
 # Replaces `MARK_MS` while cluster time matters only for the deletion of old tasks.
 AGE_MARK_MS = 3_600_000
-# The command that records the time. It does minimal work, because only its timestamp matters.
+# The command of a time mark. Only its timestamp matters, so it processes at most one deadline.
 _MARK = Advance(1)
 
 
@@ -75,6 +77,7 @@ def propose_advance(machine: Machine, elapsed_ms: int, wall_ms: int) -> Advance 
     One duty covers all four, because one `Advance` processes them in a fixed order. A lease and its
     worker that expire together must count as a single expiry.
     """
+    # The next deadline in cluster time, and the next deadline in wall-clock time.
     by_elapsed, by_wall = machine.next_due()
     if by_elapsed <= elapsed_ms or by_wall <= wall_ms:
         return Advance()
@@ -93,7 +96,7 @@ class ScheduleMonitor:
     def __init__(self) -> None:
         self._planner = Planner()
         try:
-            zone_of("Europe/London")
+            zone_of("Europe/London")  # an arbitrary zone, to test for the time zone database
         except ValueError:
             log.warning(
                 "this machine has no time zone database: while this node is the leader, only"
@@ -119,8 +122,9 @@ class ScheduleMonitor:
 class RetentionPace:
     """Adapts the batch size of `Retain`, the command that deletes old tasks, to the load.
 
-    The size is twice the number of tasks that were submitted or claimed since the previous batch.
-    So deletion keeps up, and clears a backlog without delaying requests.
+    The size is twice the number of submits or of claims since the previous batch, whichever is
+    higher. So tasks are deleted faster than they arrive, in batches that stay small under light
+    load.
     """
 
     def __init__(self) -> None:
@@ -144,6 +148,7 @@ class RetentionPace:
 def propose_retain(machine: Machine, elapsed_ms: int, wall_ms: int) -> Retain | None:
     """Returns a `Retain` command if ended tasks or dead letters exceed an age or size limit."""
     due_ms, is_over_limit = machine.next_retention()
+    # `age_ms` returns the current time on the clock that `due_ms` uses.
     now_ms = machine.age_ms(elapsed_ms, wall_ms)
     if is_over_limit or due_ms + COLLECT_MS <= now_ms:
         return Retain()
@@ -164,6 +169,7 @@ def dead_letter_warning(machine: Machine) -> str:
 
     An operator may want to run those tasks again first.
     """
+    # Small and large tasks are counted separately, and each total is compared with the limit.
     size = max(small_dead_size(machine.state), machine.state.large.totals.dead_size)
     size_max = machine.settings.dead_size_max
     if size > size_max:
@@ -209,7 +215,8 @@ def _mark_ms(machine: Machine) -> int:
     deadline_ms, _ = machine.next_due()
     if deadline_ms != NEVER or machine.state.memory(Schedules).next_wake() != NEVER:
         return MARK_MS
-    if machine.runs(AGE_BY_CLUSTER_TIME):  # at lower feature levels, tasks age by the wall clock
+    # Clusters that still use older rules measure a task's age by the wall clock, and need no marks.
+    if machine.runs(AGE_BY_CLUSTER_TIME):
         next_deletion_ms, _ = machine.next_retention()
         if next_deletion_ms < NEVER:
             return AGE_MARK_MS
@@ -218,6 +225,7 @@ def _mark_ms(machine: Machine) -> int:
 
 def queue_warning(machine: Machine) -> str:
     """Returns a warning if the number of queues is near its limit, or "" otherwise."""
+    # Unused queues do not count if the cluster evicts them to make room for new queues.
     count = machine.lasting_queue_count()
     if count * 100 < QUEUE_COUNT_MAX * WARN_PERCENT:
         return ""

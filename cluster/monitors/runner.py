@@ -72,9 +72,9 @@ class Duty:
     warning: Callable[[Machine], str] | None = None
     # Called when this node begins to lead, and after a refused proposal.
     begin: Callable[[Machine], None] = lambda _: None
-    # Whether the duty submits tasks. Such a duty pauses while the disk is nearly full. It also
-    # pauses while the cluster's wall time lags behind the nodes' clocks, as after an outage.
-    # Otherwise it would mistake long-past due times for current ones.
+    # Whether the duty submits tasks, as the duty for schedules does. Such a duty pauses while the
+    # disk is nearly full. It also pauses after an outage, until the wall-clock time in the log has
+    # caught up with the nodes' clocks. Otherwise it would submit tasks that were due long ago.
     submits: bool = False
 
 
@@ -100,7 +100,8 @@ class Runner:
         self._epoch = 0
         self._running = False
         # All dicts are keyed by the name of a duty, and all times are event loop times.
-        self._in_flight: dict[str, Any] = {}  # the state's `_fingerprint` at each open proposal
+        # For each proposal in progress, the state's counters and deadlines when it was proposed.
+        self._in_flight: dict[str, Any] = {}
         self._paused_until: dict[str, float] = {}
         self._warnings: dict[str, str] = {}  # the last warning, to avoid logging it again
         self._refusals: dict[str, str] = {}  # the last error code, to avoid logging it again
@@ -152,8 +153,9 @@ class Runner:
         if now >= self._reviewed_at + REVIEW_MS / 1000:
             self._arm(self._next_ms())
             return
-        # Under load, asking all duties after each entry is too slow. The entry's timestamps are
-        # only milliseconds old, so they are good enough to tell whether a deadline is near.
+        # The duties were asked very recently, and asking them after every entry would be too slow.
+        # So ask again only if a deadline is near. The last entry's timestamps stand in for the
+        # current time, because they are only milliseconds old.
         machine = self._replica.machine
         by_elapsed, by_wall = machine.next_due()
         is_near = min(by_elapsed - machine.elapsed_ms, by_wall - machine.wall_ms) < REVIEW_MS
@@ -172,6 +174,7 @@ class Runner:
                 wake_ms = duty.wake_ms(machine, elapsed_ms, wall_ms)
                 pause_ms = (self._paused_until.get(name, 0.0) - now) * 1000
                 waits.append(max(wake_ms, pause_ms))
+        # If every duty has a proposal in progress, only the warnings remain to be checked.
         return min(waits, default=WARN_MS)
 
     def _arm(self, wait_ms: float) -> None:
@@ -233,6 +236,7 @@ class Runner:
                 self._warn(duty)
                 self._in_flight[name] = _fingerprint(machine)
                 self.proposed[name] += 1
+                # The replica passes the result to `self.deliver`, with this tuple as the tag.
                 replica.propose(command, self, (self._epoch, name))
 
     def _is_held(self) -> bool:
@@ -244,7 +248,7 @@ class Runner:
         epoch, name = tag
         if epoch != self._epoch:
             return
-        self._reviewed_at = -inf
+        self._reviewed_at = -inf  # makes the next `_applied` ask all duties again
         fingerprint_before = self._in_flight.pop(name)
         refused = type(value) is Refusal
         if refused and self._refusals.get(name) != value.code:
@@ -259,7 +263,8 @@ class Runner:
             self._paused_until[name] = self._loop.time() + PAUSE_MS / 1000
         if refused:
             self._duties[name].begin(self._replica.machine)
-            self._arm(PAUSE_MS)  # there may be no log entry to restart the timer
+            # `_applied` normally sets the timer, but a refused command may never reach the log.
+            self._arm(PAUSE_MS)
 
     # --- warnings ---------------------------------------------------------------------------------
 
