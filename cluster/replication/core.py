@@ -1,7 +1,7 @@
 """Builds a node's *core*: all the objects that work on the open data folder.
 
 The core consists of the Raft log, the state that results from applying the log, the Raft algorithm,
-and the driver that runs them.
+and the driver that runs them. A *single broker* is a node that runs alone, without a cluster.
 
 After a failed write, none of these objects knows for certain what is on disk. `Keeper` therefore
 discards the whole core and builds a new one from the disk (rule L2 in `cluster/DESIGN.md`). It does
@@ -42,7 +42,7 @@ from cluster.storage.log.log_store import LogStore, Opened
 from cluster.storage.state.state_store import StateStore
 from taskq import levels
 
-notes = structlog.get_logger(__name__)
+notes = structlog.get_logger(__name__)  # in this module, `log` means the Raft log
 
 
 @dataclass(frozen=True)
@@ -129,6 +129,8 @@ class Core:
         state = self.state if self._applies else UnreadState(self.state)
         self.applier = Applier(state, environment.build, self._skips)
         machine = self.applier.machine
+        # Large entries may be stored in separate files once the cluster's feature level (the
+        # version of its data formats) allows that.
         self.log.may_use_files = lambda: machine.level >= levels.ENTRY_FILES
         self.raft = Raft(
             node_id,
@@ -146,9 +148,10 @@ class Core:
         clock = ClusterClock(environment.monotonic, environment.wall)
         cluster_options: dict[str, Any] = {}
         if others is not None:
-            builds = others.links.builds
-            announced = others.links.announced
+            builds = others.links.builds  # each peer's version of taskq
+            announced = others.links.announced  # the Raft address that each peer has reported
             cluster_options["on_members"] = others.on_members
+            # `unfit` returns the reason why a peer's version cannot join this cluster, if any.
             cluster_options["unfit"] = lambda peer_id: unfit(peer_id, machine.level, builds)
             cluster_options["announced"] = lambda peer_id: announced.get(peer_id, "")
             cluster_options["failure"] = others.links.failure
@@ -192,7 +195,7 @@ class Core:
             return founders([node_id])
         return self.applier.voters() or self._others.founding
 
-    # --- the group --------------------------------------------------------------------------------
+    # --- communication with other members ---------------------------------------------------------
 
     def _connect_to_peers(self, others: Others, environment: Environment, hooks: Hooks) -> None:
         """Sets up snapshot transfers, and connects Raft to the network."""
@@ -272,16 +275,19 @@ class Core:
         member would need a snapshot, and its disk may be too full for one.
         """
         journal = self.raft.journal
-        leading = self.consensus.leading
+        leading = self.consensus.leading  # None unless this node is the leader
         written_index = self.state.index
         tail_size = 0
         if self._others is not None:
             all_caught_up = self._others.links.connected().issuperset(self.raft.others)
             if leading is not None:
+                # A peer is behind if its log ends (at `match`) before the last `SHORT_TAIL_SIZE`
+                # bytes of this log.
                 start = journal.tail_start(SHORT_TAIL_SIZE)
                 if any(peer.match < start for peer in leading.peers.values()):
                     all_caught_up = False
             tail_size = SHORT_TAIL_SIZE if all_caught_up else spared_size
+        # `start` returns the first index to keep, or None if nothing can be dropped.
         journal.drop_below(self._checkpoints.start(journal, written_index, tail_size) or 0)
 
     async def close(self) -> None:

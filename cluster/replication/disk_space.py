@@ -1,9 +1,8 @@
 """Checks once a second that the data folder exists and has free space.
 
 The *reserve* is the free space that the broker tries to keep. Below the reserve, it refuses
-commands that need more space: submits, redrives and large results. Completions, releases,
-heartbeats, expiry and retention continue, so that the queues can drain (rule L6 in
-`cluster/DESIGN.md`).
+commands that need more space, such as submits and large results. Commands that finish or delete
+tasks are still accepted, so that the queues can drain (rule L6 in `cluster/DESIGN.md`).
 """
 
 from __future__ import annotations
@@ -20,8 +19,8 @@ log = structlog.get_logger(__name__)
 
 # The interval between two checks.
 LOOK_SECS = 1.0
-# Large payloads could use up the whole reserve within a second. So the space is also checked after
-# this many bytes of log entries.
+# Large payloads could use up the whole reserve within a second. So `Replica` also calls `look`
+# after this many bytes of log entries.
 LOOK_BYTES = 1 << 20
 # How long a refused client should wait before it retries.
 RETRY_MS = 5_000
@@ -51,14 +50,15 @@ class DiskSpace:
         self._reserve_bytes = reserve_bytes
         # Returns the bytes that were accepted but are not written yet. They count as used.
         self.owed: Callable[[], int] = lambda: 0
-        # Returns the bytes that LevelDB's next merge needs. They are kept free even if the reserve
-        # is smaller, because a database that cannot merge rejects all writes, even deletions.
+        # Returns the bytes that the database (LevelDB) needs to merge its files. That much is kept
+        # free even if the reserve is smaller: without merges, LevelDB rejects even deletions.
         self.merge_size: Callable[[], int] = lambda: 0
         self._task: asyncio.Task[None] | None = None
         self._last_read_error = ""  # why the free space could not be read last time
         self.free_bytes = 0
         self.refused_count = 0  # how many checks found too little space
-        # If a compaction of the state fills the disk, the next one waits until this loop time.
+        # The event loop time before which `upkeep.py` must not compact the database. That module
+        # sets it after a compaction may have filled the disk.
         self.compact_after = 0.0
         # The answer to commands that need space, or None while there is enough.
         self.refusal: Refusal | None = None

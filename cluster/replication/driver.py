@@ -7,9 +7,10 @@ loop. All events that arrive before a round share its log entries, its disk sync
 More load therefore makes the batches larger instead of increasing the latency.
 
 The *journal* holds the newest part of the Raft log in memory. *Flushing* it syncs its changes to
-disk. The *state* is the result of applying the log, and is written to disk separately.
+disk. The *state* is the result of applying the log, and is written to disk separately. To *propose*
+a command is to queue it for the log.
 
-A *whole* round has these steps, in this order:
+A round is either *whole* or *short*. A whole round has these steps, in this order:
 
 1. Read the messages from the other members. This comes before the timers, so that a busy node does
    not start an election while a heartbeat is waiting in its inbox (rule A5 in `cluster/DESIGN.md`).
@@ -18,8 +19,8 @@ A *whole* round has these steps, in this order:
 3. Pack the waiting commands into entries, and append them to the journal in memory (group commit).
 4. Send the entries to the other members. A leader may do so before they are on its own disk (Raft
    dissertation, 10.2.1), because it counts itself for a majority only up to what it has flushed.
-5. Begin to flush the journal: one synced batch, in the log's thread. The messages are written
-   first, since that thread competes for the interpreter lock. Now all disks sync at the same time.
+5. Begin to flush the journal, in a separate thread. This comes after step 4, because that thread
+   competes for the interpreter lock and would delay the messages. All members now sync in parallel.
 6. Commit what a majority has on disk, apply it, and answer the clients. These are entries of
    earlier rounds, so the state machine works while the disks are busy with the new ones. A round
    applies entries for about 2 ms, and leaves the rest to the next.
@@ -36,9 +37,9 @@ unchanged and up to date, and they exchange only entries, heartbeats and replies
 
 - A follower only flushes and acknowledges, so its answer does not wait for the state machine. It
   applies the entries together, in its next whole round.
-- A leader does steps 3 to 6. It sends the first entry after a whole round to all members. It sends
-  further small entries only to the fastest majority. Heartbeats that confirm reads are sent in the
-  same way.
+- A leader does steps 3 to 6. The first entry after a whole round goes to all members. Further small
+  entries go only to the *fastest majority*: the quickest members that suffice for a commit. The
+  same applies to the heartbeats with which a leader confirms its leadership before a read.
 
 A short round only postpones work. A whole round follows after any other kind of event, and at the
 latest after `SHORT_ROUNDS_SECS`. It sends the slower members the entries that they lack. So if one
@@ -92,17 +93,16 @@ LINGER_SECS = 0.003
 QUICK_COMMIT_SECS = 0.005
 # A small entry with at least this many commands counts as shared by several callers.
 SHARED_ENTRY_COUNT_MIN = 3
-# How far a follower may fall behind while it waits for a write of its state. The lag is limited
-# because a follower must catch up before it can lead. At full load on shared cores, a follower is
-# sometimes two seconds behind anyway.
+# To save memory, a follower may pause applying entries while its state is being written. It resumes
+# when it is this far behind the leader, because it must stay able to take over quickly.
 LAG_MS_MAX = 3_000
-# With this many bytes of unwritten state, a follower stops applying entries regardless of its lag.
-# With twice as many, a leader stops too.
+# With this many bytes of unwritten state, a follower pauses even beyond `LAG_MS_MAX`. With twice as
+# many bytes, a leader pauses too.
 UNWRITTEN_SIZE_MAX = 48 * MIB
 # A log write that takes longer than this is reported. Even a busy disk needs only about a second.
 LOG_STUCK_SECS = 3.0
 # A state write that takes longer than this is reported, and a leader that waits for it steps down.
-# The other members' disks may be just as slow, so this is well above the election timeout.
+# This is well above the election timeout, because a new leader's disk may be just as slow.
 STATE_STUCK_SECS = 10.0
 # Entries count as small up to this many bytes, which is one disk page.
 SMALL_SIZE = 4_096
@@ -137,15 +137,15 @@ class Driver:
     _shared_entry_index: int
     # How long the last entry took from being proposed to being applied.
     _commit_secs: float
-    # Holds large commands back while single submits are arriving, to keep those fast.
+    # Defers large commands while submits of single tasks arrive, so that those submits stay fast.
     _overtaking: Overtaking
     # When this leader began to wait for a write of its state.
     _waited_from: float | None
 
     # Whether the cluster has been steady since the last whole round.
     _is_steady: bool
-    # The version of the member list at the last whole round. It has to be compared, because an
-    # append that changes the members looks like any other append.
+    # The version of the member list at the last whole round. A different version shows that a
+    # received entry has changed the members, which requires a whole round.
     _roster_number: int
     # Whether a short round has set the timer for the next whole round.
     _is_whole_round_armed: bool
@@ -361,12 +361,15 @@ class Driver:
         self._stopping = True
         deadline = self._loop.time() + STOP_SECS
         try:
-            # A follower applies entries only in whole rounds, and each round has a time limit.
+            # Apply the committed entries (`raft.behind` means that some are left). This needs whole
+            # rounds on a follower, and each round applies only a part.
             while self.raft.behind and not self.stopped and self._loop.time() < deadline:
                 self._is_steady = False
                 self._round()
                 if self.raft.behind:
                     await asyncio.sleep(0.001)
+            # Wait until all proposals are flushed and applied. The deadline counts only if that
+            # depends on other members.
             while self.failure is None and (
                 self._proposals or self._proposed or self._journal.dirty
             ):
@@ -407,6 +410,7 @@ class Driver:
                 self._inbox = []
                 for peer_id, message in inbox:
                     if not self.consensus.receive(peer_id, message):
+                        # The message was not a routine entry, heartbeat or reply.
                         self._is_steady = False
             if self._may_be_short():
                 self._short_round()
@@ -419,8 +423,8 @@ class Driver:
         """Returns whether this round may skip the checks of timers, members and leadership."""
         if not self._is_steady or self.raft.roster.number != self._roster_number:
             return False
-        # Only whole rounds apply entries on a follower. So run one if committed entries are
-        # waiting, no new entries need flushing, and no whole round is scheduled.
+        # A follower applies entries only in whole rounds. That work can wait if a whole round is
+        # already scheduled, if new entries must be flushed first, or if there is nothing to apply.
         return self._is_whole_round_armed or self._journal.dirty or not self.raft.behind
 
     def _whole_round(self) -> None:
@@ -442,15 +446,16 @@ class Driver:
         # Steps 3 to 5: send new entries to the network, and then to the disk.
         self._pack()
         consensus.send()
-        consensus.release()
+        consensus.release()  # sends the votes and acknowledgements whose data is now on disk
         consensus.outbox.flush()  # before the log's thread competes for the interpreter lock
         self._log_writer.begin()
         # Step 6: commit and apply earlier entries.
         is_waiting = self._waits_for_state()
         if is_waiting:
+            # Nothing is applied in this round, but the journal's cache must still be trimmed.
             self._journal.forget_applied(self.raft.applied_index)
         else:
-            self.raft.doTick(0)
+            self.raft.doTick(0)  # PySyncObj's method that commits and applies entries
         consensus.applied()
         self._update_clock()
         self._notice_leadership()
@@ -472,12 +477,14 @@ class Driver:
         the log meanwhile. The limit is higher if this node leads or there is no leader, because
         waiting then also delays clients.
         """
+        # `is_full` means that enough changes have accumulated for the next write.
         if self._state_writer.write is None or not self.applier.is_full or self._stopping:
             return False
         if self.leader in ("", self.raft.node_id):
             return self.applier.unwritten_size >= 2 * UNWRITTEN_SIZE_MAX
         if self.applier.unwritten_size >= UNWRITTEN_SIZE_MAX:
             return True
+        # A follower waits only while it is not too far behind the leader's latest timestamp.
         lag_ms = self.consensus.following.heard.elapsed_ms - self.applier.machine.elapsed_ms
         return lag_ms < LAG_MS_MAX
 
@@ -504,6 +511,7 @@ class Driver:
             self._set_timer(self._loop.time() + SHORT_ROUNDS_SECS)
         leading = consensus.leading
         if leading is None:
+            # This node is a follower, so it only acknowledges and flushes.
             consensus.release()
             consensus.outbox.flush()
             self._log_writer.begin()
@@ -530,6 +538,7 @@ class Driver:
         """
         if not self._proposals or self._linger_timer is not None or self._log_writer.busy:
             return False
+        # An entry leaves `_proposed` when it is applied.
         return self._shared_entry_index not in self._proposed
 
     def _replicate(self, leading: Leading) -> None:
@@ -581,6 +590,7 @@ class Driver:
             if not self._proposals:
                 self._proposals = deferred
                 return
+            # Pack only about one full entry per round, so that heartbeats can go out in between.
             count = count_for_round(self._proposals)
             if count < len(self._proposals):
                 deferred = self._proposals[count:] + deferred
@@ -614,17 +624,19 @@ class Driver:
             self._commit_secs = self._loop.time() - proposed_at
             self._unapplied_bytes -= size
             reply = self.applier.machine.small_reply
-            count = 0
+            answered_count = 0
             try:
                 for (_, sink, tag), value in zip(batch, result.results, strict=True):
                     answer = reply(value)  # reads the disk, which may fail
-                    count += 1
+                    answered_count += 1
                     sink.deliver(tag, answer)
             except BaseException:
-                self._proposed[index] = batch[count:]  # `fail` reports their outcome as unknown
+                # `fail` reports an unknown outcome for the commands that are still unanswered.
+                self._proposed[index] = batch[answered_count:]
                 raise
             if self._overtaking.holds:
-                # Pack the held-back commands after the callbacks that send these answers have run.
+                # `_pack` has deferred large commands. Pack them in a new round, which runs after
+                # the answers above have been sent.
                 self._schedule()
 
         self.raft.propose(entry, done)
@@ -635,7 +647,7 @@ class Driver:
             sink.deliver(tag, value)
 
     def _flushed(self) -> None:
-        """Runs a round right after a flush, unless one is scheduled. Answers are waiting for it."""
+        """Runs a round as soon as a flush ends, to send the answers that waited for the disk."""
         if not self._round_scheduled and not self.stopped:
             self._round()
 
@@ -661,6 +673,7 @@ class Driver:
         self._loop.call_soon(self._loop.call_soon, self.wake)
 
     def _update_clock(self) -> None:
+        """Tells the clock the last applied timestamp, and whether wall time may move backwards."""
         machine = self.applier.machine
         self.clock.may_go_back = machine.runs(WALL_GOES_BACK)
         self.clock.applied(machine.elapsed_ms)

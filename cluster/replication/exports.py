@@ -27,7 +27,7 @@ from taskq.errors import ErrorCode, Refusal, refuse
 # The polling interval while waiting for the state to be written, which happens about once a second.
 POLL_SECS = 0.05
 RETRY_AFTER_MS = 1_000
-# Earlier log entries only set up the cluster, so there is nothing to back up before this index.
+# Entry 1 is a no-op that starts every log, so there is nothing to back up before this index.
 INDEX_MIN = 2
 
 _Result = TypeVar("_Result")
@@ -112,6 +112,7 @@ class Exports:
 
         def start_pause(outcome: tuple[bytes, float]) -> bytes:
             data, secs = outcome
+            # The pause is `REST` times as long as the read's processor time.
             export.next_read_at = self._loop.time() + REST * secs
             return data
 
@@ -174,6 +175,7 @@ class Exports:
             done(convert(call.result()))
             return
         done(_unavailable(f"the state is no longer readable: {error}"))
+        # Report damaged data and unexpected errors. Other storage errors only fail this call.
         if isinstance(error, DataDamaged) or not isinstance(error, StorageError):
             self._on_damage(error)
 

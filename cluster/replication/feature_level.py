@@ -33,7 +33,8 @@ Builds = Mapping[str, Build | None]
 FOUNDING_SECS = 10.0
 RETRY_MS = 300
 _BEING_RAISED = refuse(ErrorCode.UNAVAILABLE, "the feature level is being raised", RETRY_MS)
-# The index of the no-op entry that a cluster's first leader writes. Entry 1 is in every new log.
+# Each new leader first writes a no-op entry. A new log already has entry 1, so a no-op at this
+# index identifies the cluster's very first leader.
 FIRST_NO_OP = 2
 
 
@@ -73,6 +74,7 @@ def _level_needed(command: object) -> int:
     """Returns the lowest level at which every member can decode the command."""
     if type(command) is WriteValues and has_large_value(command):
         return LARGE_VALUES
+    # `LATER` maps each command that was added after level 1 to the level that introduced it.
     return LATER.get(type(command), 0)
 
 
@@ -82,6 +84,7 @@ def too_early(command: object, level: int) -> Refusal | None:
     if needed <= level:
         return None
     if type(command) is WriteValues and needed == LARGE_VALUES:
+        # The command itself may be supported, so the refusal names the value's size as the problem.
         return VALUE_TOO_LARGE
     name = type(command).__name__
     text = f"{name} needs feature level {needed}, and the cluster is at level {level}"
@@ -141,13 +144,14 @@ class FeatureLevel:
     def too_new_for(self, node_id: str, command: object) -> Refusal | None:
         """Returns a refusal if the version of `node_id` does not know the command, or else None.
 
-        Such a command must not be forwarded. If it contained a long list, that member would drop
-        the whole batch of forwarded requests without an answer.
+        Such a command must not be forwarded to that node. Requests are forwarded in batches, and an
+        unknown command can make an older version drop the whole batch without an answer.
         """
         refusal = too_early(command, self._machine().level)
         if refusal is None:
             return None
-        # The level may have been raised by an entry that this node has not applied yet.
+        # This node's level may be outdated, because it may not have applied the latest entries. So
+        # refuse only if the other node's version is known to be too old.
         build = self._last_builds().get(node_id)
         if build is not None and _level_needed(command) > build.level_max:
             return refusal
@@ -193,6 +197,7 @@ class FeatureLevel:
             return
         highest = highest_common(self._last_builds())
         if 0 < highest <= self._machine().level:
+            # All builds are known, and the cluster already has the highest level that they support.
             self._founding_until = 0.0
         elif now >= self._founding_until:
             self._founding_until = 0.0
@@ -202,7 +207,7 @@ class FeatureLevel:
                     " responded. Run `taskq cluster upgrade` to raise it"
                 )
         elif highest and self._is_leader:
-            # After a refusal, the next leader proposes it.
+            # The result is ignored. If the proposal fails, a later `look` on the leader repeats it.
             self._propose_raise(highest, lambda _: None)
 
     # --- ordered by an operator -------------------------------------------------------------------
@@ -215,7 +220,8 @@ class FeatureLevel:
         """
         current = self._machine().level
         builds = self._builds()
-        # If a build is unknown, try the next level, so that the refusal names the missing node.
+        # `highest_common` is 0 if a node's build is unknown. The target is then the next level,
+        # which `obstacle` rejects below with a message that names that node.
         target = level or highest_common(builds) or current + 1
 
         def done(value: object) -> None:

@@ -2,7 +2,8 @@
 
 The *core* is the set of objects that work on the open folder. The folder holds the Raft *log* and
 the *state* that results from applying it. Damaged data is *set aside*: it is no longer used, and
-the other members send a replacement.
+the other members send a replacement. A *member* is a node of a cluster, and a *single broker* is a
+node that runs alone.
 
 | Event                            | Reaction                                                   |
 |----------------------------------|------------------------------------------------------------|
@@ -11,7 +12,7 @@ the other members send a replacement.
 | Data is damaged.                 | A member sets it aside once the others can do without it.  |
 |                                  | A single broker exits.                                     |
 | A snapshot has arrived.          | The folder is reopened with the snapshot as its state.     |
-| The state differs from the rest. | The log and the state are set aside, and the node exits.   |
+| The state differs from peers'.   | The log and the state are set aside, and the node exits.   |
 | Any other error occurs.          | The node exits.                                            |
 
 See rules L2, L6, A8, A11 and A14 in `cluster/DESIGN.md`.
@@ -52,7 +53,8 @@ REPEAT_WARNING_SECS = 60.0
 # How many attempts `open` makes. One may fail on a damaged state, and another on a damaged log.
 OPENINGS = 3
 # A leader with a damaged state transfers leadership, because it cannot send snapshots. These are
-# the first and the longest pause between two attempts. The other members may be damaged too.
+# the first and the longest pause between two attempts. The pause grows, because the other members
+# may be damaged too and may pass leadership back.
 HAND_OVER_SECS = (2.0, 300.0)
 
 
@@ -104,7 +106,8 @@ class Keeper:
         self.core: Core | None = None  # None while the folder is closed
         self.fatal: BaseException | None = None  # the error that makes the node exit
         self.folder_gone = False  # whether the last attempt to open the folder did not find it
-        # If the folder is closed for a routine reason: (condition code, description).
+        # (condition code, description) while the folder is closed for a reason other than a
+        # failure, such as installing a snapshot.
         self.routine: tuple[str, str] | None = None
         self.stopped = asyncio.Event()  # set together with `fatal`
         self.reopened = 0  # how often the folder was reopened
@@ -151,7 +154,8 @@ class Keeper:
         if self.membership is None or not openings_left:
             raise damage
         if self._is_in_state(damage) and self._reads_state:
-            # The other members are not connected yet. `look` sets the state aside later.
+            # It is not known yet whether the other members can do without this node, so continue
+            # with the log only. The periodic check in `look` sets the state aside later.
             log.error(
                 "the state on disk is damaged. This node keeps voting until the other members can"
                 " replace the state. Recovery is automatic; check the disk",
@@ -180,6 +184,7 @@ class Keeper:
         membership = self.membership
         if membership is None:
             return directory.open_stores()
+        # `listed` says whether this disk took part in founding the cluster.
         stores = directory.open_member_stores(listed=membership.listed)
         self._note_unsynced(stores.log, stores.state)
         if stores.loss:
@@ -223,6 +228,8 @@ class Keeper:
         new number, because the leader must learn of every loss (rule A8). Both stores are closed if
         an error is raised.
         """
+        # This marker file exists while the log may have unsynced entries. A clean close removes it,
+        # so finding it here means that the node crashed.
         mark = UnsyncedMark(self._directory.path)
         try:
             if mark.is_there:
@@ -230,6 +237,8 @@ class Keeper:
                     "the node was not stopped cleanly with durability: interval, so it may have"
                     " lost its last acknowledged entries. The other members will resend them"
                 )
+                # A node that already has no vote renews that flag, which is the stricter of the
+                # two.
                 flag_name = NON_VOTING_FLAG if NON_VOTING_FLAG in store.flags else UNCERTAIN_FLAG
                 store.write(LogBatch(flags={**store.flags, flag_name: new_flag_id()}))
             if self._policy.sync_interval_secs:
@@ -283,7 +292,7 @@ class Keeper:
         closing = self._closing
         self._closing = None
         self.core = None
-        closing.result()
+        closing.result()  # raises if closing has failed
         journal = core.raft.journal
         failure = core.driver.failure
         if failure is None and journal.synced_index == journal.last_index:
@@ -304,7 +313,8 @@ class Keeper:
     def failed(self, error: BaseException) -> None:
         """Reacts to an error as the table in the module's docstring describes."""
         if self._stopping and isinstance(error, OtherVersionNeeded):
-            return  # each status message from a peer raises this error again
+            # The node is already stopping. Each status message from a peer raises this error again.
+            return
         if self._stopping:
             log.error("the disk failed while the node stopped", error=str(error))
         elif self._on_start_failed(error):
@@ -368,10 +378,11 @@ class Keeper:
         if self._damage is None or core is None or core.driver.stopped:
             return
         if not self._is_needed(self._damage):
-            core.driver.fail(self._damage)
+            core.driver.fail(self._damage)  # leads to `failed`, which sets the data aside
         elif core.raft.is_leader and now >= self._hand_over_at:
             self._hand_over_at = now + self._hand_over_secs
             self._hand_over_secs = min(2 * self._hand_over_secs, HAND_OVER_SECS[1])
+            # An empty target selects the most up-to-date member.
             core.driver.transfer("", lambda refusal: None)
 
     def _is_needed(self, damage: DataDamaged) -> bool:
@@ -382,8 +393,10 @@ class Keeper:
         """
         core = self.core
         membership = self.membership
+        # `raft.loss` is nonzero if this node has no vote.
         if core is None or membership is None or core.raft.loss or membership.others_suffice():
             return False
+        # The state can be rebuilt if the log still starts at its very first entry.
         can_be_rebuilt = self._is_in_state(damage) and core.raft.journal.first_index <= 1
         return not can_be_rebuilt
 

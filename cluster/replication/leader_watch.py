@@ -18,13 +18,15 @@ log = structlog.get_logger(__name__)
 # An election, or the founding of a cluster, normally takes less time than this.
 WARN_AFTER_SECS = 5.0
 AGAIN_SECS = 60.0  # how often an unchanged error is repeated
-# A node that has just started may wait this long for the other founders, or for members of version
-# 0.2.0. That version dials only host names, and DNS may still return this node's old address.
+# For this long after its start, a node logs no error for two normal delays. First, the other nodes
+# of a new cluster may not be running yet. Second, members that run version 0.2.0 find this node
+# only through DNS, which may still return its old address.
 START_SECS = 60.0
 # At most this much time counts between two checks. A longer gap means that the node was busy, for
 # example with reading its log at startup.
 CHECK_GAP_SECS_MAX = 1.0
-# The advice is cautious, because this node may be cut off while the other members work normally.
+# The advice in the error message. It suggests no repair, because this node may merely be cut off
+# while the other members work normally.
 REMEDY = "run `taskq cluster status`: it queries all nodes and suggests what to do"
 _FOUNDING = "waiting for the other nodes, to found or join the cluster"
 _NOT_FOUND = "waiting for members to connect to this node: its name may still have an old address"
@@ -44,7 +46,8 @@ class LeaderWatch:
         self._checked_at = now
         self._is_new = True  # true until this process has known a leader
         self._logged_delays: set[str] = set()  # the startup messages that were already logged
-        self._waited_at = now - WARN_AFTER_SECS  # when a normal startup delay was last seen
+        # When a normal startup delay was last seen. The initial value is too old to have an effect.
+        self._waited_at = now - WARN_AFTER_SECS
 
     def look(self, leader: str, now: float) -> None:
         """Checks for an outage.
@@ -72,7 +75,8 @@ class LeaderWatch:
         status = self._status()
         members = status.members
         if any(member.node_id == status.node_id and member.role in OUTSIDE for member in members):
-            # Leaders send no heartbeats to non-members. `Membership` logs a warning for that case.
+            # This node is not a member, so it gets no heartbeats and cannot know the leader.
+            # `Membership` logs a warning for that case.
             self._since = now
             self._logged_at = None
             return
@@ -87,6 +91,7 @@ class LeaderWatch:
             return
         self._logged_at = now
         self._missing = missing_members
+        # `COUNTED` has the roles in which a member can currently vote.
         counted = sum(1 for member in members if member.role in COUNTED)
         advice = {"remedy": REMEDY} if counted < majority(members) else {}
         log.error(
@@ -102,6 +107,7 @@ class LeaderWatch:
         """Returns whether a normal startup delay explains why there is no leader."""
         if not self._is_new or now - self._since >= START_SECS:
             return False
+        # The members that this node can reach, but that have not connected back to it.
         one_way = [member.node_id for member in members if member.condition == Condition.ONE_WAY]
         if any(member.role == MemberRole.FOUNDING for member in members):
             self._note_delay(_FOUNDING, missing(members), now)

@@ -6,7 +6,8 @@ closed and rebuilt after a disk failure.
 
 A node that is new or has lost its log carries a non-voting *flag* in its log until it has caught up
 (rule A8 in `cluster/DESIGN.md`). A *learner* is a node that receives the log while it is being
-added.
+added. A *note* is the status message that nodes send each other. `raft.peers` is the setting that
+lists the nodes and their addresses.
 """
 
 from __future__ import annotations
@@ -83,7 +84,7 @@ class Membership:
         self._timer: asyncio.TimerHandle | None = None
         self._core: Core | None = None
         self._outside = ""  # the code from `outside` that was last logged
-        # The log index of the member list that was last sent to the peers.
+        # The log index of the member list that was last sent to the peers, or -1 at first.
         self._sent_list_index = -1
         # Addresses of the members when the process started.
         self._initial_addresses: dict[str, str] | None = None
@@ -174,6 +175,7 @@ class Membership:
     def _founding_set(self) -> Voters:
         """Returns the founding members, or the nodes in `raft.peers` before the founding."""
         members = self._group.members
+        # `disks` is keyed by the founders' ids, and is empty until the cluster is founded.
         ids = self._founder.founding.record.disks or members
         return founders({node_id: members.get(node_id, "") for node_id in ids})
 
@@ -186,12 +188,15 @@ class Membership:
     def removed(self) -> str:
         """A message saying that this node was removed, or "" if it was not."""
         core = self._core
+        # A non-member with a flag is waiting to be added, and does not count as removed.
         if core is None or core.raft.roster.is_member or core.raft.journal.flag:
             return ""
         roster = core.raft.roster
         own_id = self._group.node_id
+        # `known` is the newest committed list, whereas `newest` may be uncommitted.
         if own_id in self._trust.known.members and own_id not in roster.newest.members:
             return ""  # the removal is not committed, and may be undone
+        # `dismissed_index` is set if a peer has reported a removal that this log may lack.
         index = max(roster.newest.entry, roster.dismissed_index)
         return f"{own_id} was removed from the cluster, by entry {index} of the log"
 
@@ -265,14 +270,15 @@ class Membership:
         if core is None or core.raft.journal.flag or not core.raft.is_member:
             return "", ""
         if core.raft.loss:
-            # The node has no flag but may not vote, so its id must belong to a newer disk.
+            # `loss` means that the node may not vote. Its log has no flag, so the only other cause
+            # applies: the same node id was added again, with a newer disk.
             return Condition.SUPERSEDED, ""
         return "", ""
 
     def _changed(self) -> None:
         """Schedules `_sync_members`.
 
-        The driver calls this at a time when connections must not change.
+        The driver calls this in the middle of its work, when connections must not change.
         """
         self._loop.call_soon(self._sync_members)
 
@@ -283,6 +289,7 @@ class Membership:
             return
         voters = core.raft.roster.newest
         if self._sent_list_index < 0:
+            # This is the first call since the node started.
             self._compare_with_configuration(voters)
         peer_addresses = self._group.members
         addresses = {
@@ -291,8 +298,8 @@ class Membership:
         }
         if self._initial_addresses is None:
             self._initial_addresses = addresses
-        # The configuration was read at startup. A configured address is therefore used as a
-        # fallback only if the member's address in the log has not changed since then.
+        # A configured address that differs from the member list is dialled as a fallback. But if
+        # the list's address has changed since startup, the configured address is outdated.
         spare = {}
         for node_id, address in addresses.items():
             configured_address = peer_addresses.get(node_id, address)
@@ -302,11 +309,12 @@ class Membership:
         self.links.set_members({**learners, **addresses}, spare, learners)
         self._trust.update()
         self._dismiss(core)
-        known = self._trust.known.entry
-        if known != self._sent_list_index:
-            self._sent_list_index = known
+        known_index = self._trust.known.entry
+        if known_index != self._sent_list_index:
+            self._sent_list_index = known_index
             for peer_id in sorted(self.links.connected()):
                 self._send_members(peer_id)
+        # `graces` has the removed nodes that may still serve clients for a short time.
         for peer_id in sorted(core.consensus.changes.graces):
             self._send_members(peer_id)
         self._drop_untrusted_requests()

@@ -4,8 +4,8 @@ There are three degrees of trust:
 
 - A *trusted* peer may send anything. A peer is trusted if it is in the newest known member list, or
   in a later list in this node's log. A leader also trusts the nodes that it is adding or removing.
-- A *believed* peer may report the cluster's members and feature level. A peer is believed if it is
-  trusted, or if it is in `raft.peers` and is not a former member.
+- A *believed* peer may report the cluster's members and feature level (its data format version). A
+  peer is believed if it is trusted, or if the setting `raft.peers` lists it and it was not removed.
 - Any other peer may only report its address and ask to found a cluster.
 
 The newest known member list comes from this node's committed log or from a believed peer. That is
@@ -66,6 +66,7 @@ class PeerTrust:
 
     def hear(self, peer_id: str, entry: int, members: Iterable[str]) -> None:
         """Records the committed member list that a peer reports. `entry` is its log index."""
+        # `founders` only serves to build a member list from plain ids.
         reported = founders(members)._replace(entry=entry)
         if reported.members:
             self._reported_by[peer_id] = reported
@@ -104,6 +105,7 @@ class PeerTrust:
             return False
         leading = core.consensus.leading
         receives_log = leading is not None and peer_id in leading.peers
+        # `names` checks the member lists that come after the entry `known.entry` in this log.
         return receives_log or core.raft.roster.names(peer_id, known.entry)
 
     def believes(self, peer_id: str) -> bool:
@@ -130,6 +132,8 @@ class PeerTrust:
         core = self.core
         if core is None:
             return own_id in known.members
+        # `loss` means that entries may be missing. If only the log's end is in doubt (`uncertain`),
+        # the node's vote still counts in a unanimous election.
         lost_log = bool(core.raft.loss) and not core.raft.uncertain
         if lost_log:
             return False

@@ -5,6 +5,8 @@ are passed to a *sink*, together with a *tag* that the caller chooses to identif
 
 The work is done by the *core*, which consists of Raft and the open data folder. After a disk
 failure, `Keeper` rebuilds the core, and all requests are refused with `UNAVAILABLE` meanwhile.
+
+A *single broker* is a node that runs alone. A *member* is a node of a cluster.
 """
 
 from __future__ import annotations
@@ -47,7 +49,7 @@ RETRY_MS = 1_000
 # The retry delay for clients of a removed node. It is short, because they retry at another node.
 ELSEWHERE_MS = 100
 _NOT_LEADER = refuse(ErrorCode.NO_LEADER, "this node is not the leader", NOT_LEADER_RETRY_MS)
-# An announced stop is forgotten if the node is still running after this time.
+# If the node is still running this long after `announce_stop`, it counts as healthy again.
 STOP_NOTICE_SECS = 60.0
 
 
@@ -106,7 +108,7 @@ class Replica:
         self._removals: _Listeners[[]] = _Listeners()
 
         self._membership: Membership | None = None
-        self._machine = Machine(MemoryView())
+        self._machine = Machine(MemoryView())  # an empty placeholder until the folder is open
         self.build = self._environment.build
         self.level = FeatureLevel(
             lambda: self._machine,
@@ -185,6 +187,7 @@ class Replica:
             if not handed.done():  # else the caller has given up
                 handed.set_result(refusal)
 
+        # An empty target selects the most up-to-date member.
         self.transfer("", CallbackSink(answered), None)
         refusal = await handed
         if refusal is not None:
@@ -199,7 +202,7 @@ class Replica:
         log.info("a stop was announced: this node no longer counts as healthy")
         self._stop_expected_until = asyncio.get_running_loop().time() + STOP_NOTICE_SECS
         if self._membership is not None:
-            self._membership.links.tell()
+            self._membership.links.tell()  # sends this node's status to its peers
 
     @property
     def expects_stop(self) -> bool:
@@ -223,7 +226,10 @@ class Replica:
 
     @property
     def routine(self) -> tuple[str, str] | None:
-        """(condition code, description) if the folder is closed for a routine reason, else None."""
+        """(condition code, description) while the folder is closed without a failure, else None.
+
+        For example, the folder is closed while a snapshot is installed.
+        """
         return self._keeper.routine
 
     @property
@@ -237,12 +243,14 @@ class Replica:
         assert self._core is not None
         return self._core.driver
 
-    # The open core. Each request reads it several times, and `attrgetter` is faster than a method.
+    # A property that returns `self._keeper.core`. Each request reads it several times, and
+    # `attrgetter` is faster than a method.
     _core = cast("Core | None", property(attrgetter("_keeper.core")))
 
     def _formed(self) -> None:
         """Opens the data folder, because this node has become part of a cluster."""
         if self._membership is not None and self._membership.listed:
+            # This node is a founder, so the cluster is new and may raise its level automatically.
             self.level.founded(asyncio.get_running_loop().time())
         self._keeper.open_when_formed()
 
@@ -271,6 +279,7 @@ class Replica:
     def _leadership_changed(self, leads: bool) -> None:
         """Handles the start or the end of this node's leadership."""
         core = self._core
+        # A leader's term begins with a no-op entry. The index 0 means that this node does not lead.
         noop_index = core.raft.noop_index if leads and core is not None else 0
         self.level.leads(noop_index, asyncio.get_running_loop().time())
         if leads and core is not None:
@@ -298,6 +307,7 @@ class Replica:
             done()
 
         settings = self._settings
+        # `coming` is the feature level, including any raise that is proposed but not applied.
         if self.level.coming < LARGE_DEFAULTS:
             settings = self._earlier_settings
         if self.machine.settings == settings:
@@ -319,6 +329,7 @@ class Replica:
     def unavailable(self) -> Refusal | None:
         """Returns a refusal if the state cannot be read now, or else None."""
         core = self._core
+        # `applies` is false while the node runs with a damaged state.
         if core is not None and not core.driver.stopped and core.raft.applies:
             return self.removed()
         text = "the node's disk failed and its data folder is being reopened"
@@ -398,7 +409,7 @@ class Replica:
         return core is not None and not core.driver.stopped and core.raft.is_leader
 
     def clocks_jumped(self) -> bool:
-        """Returns whether the members' clocks are far ahead, and wall time has not followed yet."""
+        """Returns whether the members' clocks are far ahead of the wall time stamped on entries."""
         core = self._core
         return core is not None and core.driver.clock.jump is not None
 
@@ -475,6 +486,7 @@ class Replica:
             return 0
         clock = self._core.driver.clock
         clock.advance()
+        # A node that does not lead uses the timestamp of the last applied entry.
         return clock.wall_ms if self.is_leader() else self.machine.wall_ms
 
     def subscribe(self, listener: Callable[[Applied], None]) -> None:
@@ -531,6 +543,7 @@ class Replica:
         """Returns the refusal for commands that need space if the disk is nearly full, or None."""
         core = self._core
         if core is not None and core.driver.unchecked_bytes >= LOOK_BYTES:
+            # So much was written since the last periodic check that its result may be outdated.
             core.driver.unchecked_bytes = 0
             self._space.look()
         return self._space.refusal
@@ -550,6 +563,7 @@ class Replica:
         return 0 if self._core is None else self._core.driver.owed_bytes
 
     def _merge_size(self) -> int:
+        """Returns the free bytes needed for LevelDB's next merge, plus the unwritten bytes."""
         core = self._core
         if core is None or core.driver.stopped:
             return 0

@@ -6,7 +6,8 @@
 
 A member's problem is reported as a *condition* code and a description. The `core` argument holds
 Raft and the stores, and is None while the data folder is closed. The `membership` argument is None
-for a single broker.
+for a single broker, which runs without a cluster. `leading` holds the leader's view of the other
+members, and is None on a node that does not lead.
 """
 
 from __future__ import annotations
@@ -35,8 +36,8 @@ from taskq.results import ClockState, ClusterStatus, MemberRole, MemberView
 if TYPE_CHECKING:
     from cluster.replication.replica import Replica
 
-# A member is behind if it has not applied entries that were committed this long ago. A burst of
-# work or a slow disk causes a shorter delay.
+# A member is behind if it has not applied entries that were committed this long ago. Shorter delays
+# are normal during a burst of work or on a slow disk.
 BEHIND_SECS = 5.0
 
 # The conditions in which a member has no vote.
@@ -117,6 +118,8 @@ def _own_condition(
     The description is empty if the standard one applies. Both are empty for a healthy node.
     """
     if core is None or core.driver.stopped or not core.raft.applies:
+        # The state is unusable: the cluster is not founded yet, the folder is closed for a routine
+        # reason such as a snapshot, or the disk has failed.
         obstacle = "" if membership is None else membership.obstacle
         if obstacle:
             return Outside.FOUNDING, obstacle
@@ -124,7 +127,7 @@ def _own_condition(
     condition, description = ("", "") if membership is None else membership.outside
     if condition:
         return condition, description
-    if core.raft.loss:
+    if core.raft.loss:  # nonzero while the node has no vote because entries may be missing
         return Condition.LOST_LOG, ""
     leading = core.consensus.leading
     if leading is not None and leading.differing:
@@ -133,7 +136,7 @@ def _own_condition(
     if core.driver.is_disk_stuck:
         return Condition.DISK_STUCK, ""
     if replica.expects_stop:
-        # Peers of version 0.2.0 have no standard description for this condition.
+        # Send the standard description explicitly, because peers of version 0.2.0 lack it.
         return Condition.STOPPING, _describe(Condition.STOPPING)
     if replica.growth_refused() is not None:
         return Condition.DISK_FULL, ""
@@ -207,6 +210,7 @@ def _clock(replica: Replica, core: Core | None) -> tuple[str, int]:
     if clock.jump is not None:
         return ClockState.JUMPED, int(clock.jump.by_ms)
     if clock.ahead_ms:
+        # `ahead_ms` is how far the cluster's time is ahead of the members, so the sign is reversed.
         return ClockState.AHEAD, -clock.ahead_ms
     return ClockState.STEADY, 0
 
@@ -279,7 +283,8 @@ def _peer_view(
     progress = None if leading is None else leading.peers.get(node_id)
     role, condition, description = _connection_status(node_id, replica, membership, heard_ms_ago)
     if report is not None and not condition and role == MemberRole.FOLLOWER:
-        # A report of JOINING is outdated, because the node has been added since.
+        # The connections work, so use the peer's own report. JOINING is the exception: the peer is
+        # already a member, and only has not learned of that yet.
         if report.condition != Outside.JOINING:
             condition = report.condition
             description = report.words
@@ -287,6 +292,7 @@ def _peer_view(
             # The node lacks the entry that added it, and there is no leader to send that entry.
             condition = Condition.LOST_LOG
             description = ""
+        # Some conditions also determine the role.
         if condition == Condition.DISK_FAILED:
             role = MemberRole.UNREACHABLE
         elif condition == Outside.FOUNDING and not replica.leader:
@@ -359,6 +365,7 @@ def _connection_status(
     condition = "" if obstacle is None else _OBSTACLES.get(obstacle.kind, "")
     description = "" if obstacle is None else _describe(condition, own_id, obstacle.text)
     if membership.formed and node_id not in membership.voters.members:
+        # The peer is not in the member list, so it is still being added.
         if is_connected:
             return MemberRole.LEARNER, condition, ""
         return MemberRole.LEARNER, condition, description or _UNREACHED
@@ -415,6 +422,7 @@ def vitals(replica: Replica, core: Core | None, recovery: Recovery) -> Vitals:
     raft = core.raft
     driver = core.driver
     leading = core.consensus.leading
+    # The leader's commit index, as far as this node knows it.
     target = raft.commit_index if leading is not None else core.consensus.following.told_commit
     recovery.replayed(raft.applied_index, raft.commit_index)
     return Vitals(
@@ -438,7 +446,7 @@ def _waits_for_majority(raft: Raft, leading: Leading | None) -> bool:
     peers = [leading.peers[node_id] for node_id in leading.voting()]
     accepting_count = sum(1 for peer in peers if peer.stage is not Stage.SNAPSHOT)
     if raft.own_disk_counts and raft.is_member:
-        accepting_count += 1
+        accepting_count += 1  # the leader itself
     return accepting_count >= raft.majority
 
 

@@ -25,7 +25,8 @@ log = structlog.get_logger(__name__)
 
 # The scrub runs once a day. It reads one table (2 MiB) at a time, with a pause after each.
 SCRUB_INTERVAL_SECS = 86_400.0
-# The first scrub comes sooner, because a node that is restarted every day would never run one.
+# The delay before the first scrub, and before retrying a failed scrub. It is less than a day,
+# because a node that is restarted daily would otherwise never scrub.
 SCRUB_FIRST_SECS = 3_600.0
 SCRUB_PAUSE_SECS = 0.05
 # How often to check whether a slow scan calls for a gap search.
@@ -35,7 +36,7 @@ SEARCH_PAUSE_SECS = 0.005
 # The pause after a gap search has failed to read the disk.
 SEARCH_RETRY_SECS = 60.0
 # The rest between two compactions is this multiple of the last one's duration, but at least
-# `REST_SECS`. So small states are compacted often, and large states every `compact_secs`.
+# `REST_SECS`. So small states are compacted often. `Upkeep`'s `compact_secs` caps the rest.
 REST_FACTOR = 100
 REST_SECS = 30.0
 # The longest rest while the disk is nearly full.
@@ -68,6 +69,7 @@ class Upkeep:
         reopened.
         """
         duties = [asyncio.create_task(self._scrub_daily()), asyncio.create_task(self._search())]
+        # `applies` is false while the node runs with a damaged state.
         if self._compact_secs is not None and self._core.raft.applies:
             duties.append(asyncio.create_task(self._compact_regularly(self._compact_secs)))
         try:
@@ -80,8 +82,8 @@ class Upkeep:
                 loop = asyncio.get_running_loop()
                 await loop.run_in_executor(None, self._executor.shutdown)
             finally:
-                # A database must not be closed during a compaction, even if this is cancelled
-                # twice.
+                # A second cancellation can interrupt the waits above. So also wait here, blocking,
+                # because a database must not be closed during a compaction.
                 self._executor.shutdown(wait=True)
 
     async def _compact_regularly(self, interval_secs: float) -> None:
@@ -95,6 +97,7 @@ class Upkeep:
         while True:
             await asyncio.sleep(min(interval_secs, LOOK_SECS))
             rest_secs = max(work_secs * REST_FACTOR, REST_SECS)
+            # The count rises with each check that finds too little free space.
             if space.refused_count != refused_count:
                 refused_count = space.refused_count
                 # The disk is nearly full. Keep compacting often for a while, because a large
@@ -103,7 +106,8 @@ class Upkeep:
             if loop.time() < urgent_until:
                 rest_secs = min(work_secs, URGENT_REST_SECS)
             due_at = ended_at + min(rest_secs, interval_secs)
-            if loop.time() + LOOK_SECS / 2 < due_at:  # round to the nearest check
+            # This loop wakes every `LOOK_SECS`. Compact at the wake-up that is nearest to `due_at`.
+            if loop.time() + LOOK_SECS / 2 < due_at:
                 continue
             # Start with the log. Compacting it needs little space, and frees space for the state.
             await self._delete_entries()
@@ -122,8 +126,12 @@ class Upkeep:
         core = self._core
         journal = self._core.raft.journal
         if self._space.refusal is not None:
+            # The disk is nearly full. Keep fewer entries for lagging members if even compaction has
+            # failed.
             core.shorten_log(SHORT_TAIL_SIZE if self._stuck else TAIL_SIZE)
         first = journal.first_index
+        # The entries before `first` are no longer used, but stay on disk from `lowest_index` on.
+        # Each iteration requests one batch of deletions, which the driver writes.
         while 0 < core.log.lowest_index < first and len(journal):
             journal.delete_dropped()
             core.driver.wake()
@@ -139,7 +147,7 @@ class Upkeep:
             is_done: bool | None = False
             while not is_done:
                 began = loop.time()
-                # `next` returns its default, True, after the last step.
+                # Each step yields None. After the last step, `next` returns its default, True.
                 is_done = await loop.run_in_executor(self._executor, next, steps, True)
                 secs = loop.time() - began
                 work_secs += secs

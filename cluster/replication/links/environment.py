@@ -49,7 +49,7 @@ def _at_once(work: Callable[[], Any]) -> asyncio.Future[Any]:
 
 @dataclass(frozen=True)
 class Environment:
-    """A node's access to the outside world. The simulator replaces the real defaults.
+    """A node's access to the outside world. Tests replace the defaults with simulations.
 
     All clocks return seconds.
     """

@@ -3,7 +3,8 @@
 The first byte of a message is its *channel*, which selects the handler. Every few seconds, nodes
 also send each other a *note* with their client address, version and health (see `note.py`).
 
-The connections stay open while the node reopens its data folder after a failure.
+Two nodes have one connection for each direction, and each node sends on the connection that it has
+dialled. The connections stay open while the node reopens its data folder after a failure.
 """
 
 from __future__ import annotations
@@ -45,7 +46,8 @@ class Links:
       for the outgoing connection, and false for the incoming one.
     - `on_failure`: called with a fatal error, such as an unsupported feature level.
     - `trusts`: returns whether a peer may send Raft messages and snapshots.
-    - `believes`: returns whether to accept the feature level that a peer reports.
+    - `believes`: returns whether to accept a peer's report of the cluster's feature level, which is
+      the version of the cluster's commands and data formats.
     - `is_member`: returns whether to call a peer a member in log messages.
     """
 
@@ -138,14 +140,15 @@ class Links:
         - `addresses`: maps node ids to the "host:port" of their Raft ports. Empty addresses are
           skipped.
         - `spare`: fallback addresses for some of the nodes.
-        - `learners`: nodes that must be reached at exactly their given address. A connection to
-          another address is closed.
+        - `learners`: the nodes that are being added. They must be reached at exactly their given
+          address, so a connection to another address is closed.
 
         A removed member stays connected. It may lead until its removal is committed, and it has to
         learn of the removal.
         """
         members = {node_id: address for node_id, address in addresses.items() if address}
         if (members, spare, {*learners}) != (self._members, self._spare, self._learners):
+            # Connected nodes that are no longer in the list continue to be dialled as non-members.
             connected = self._network.heard_from()
             previous_members = {
                 node_id: self.announced.get(node_id) or address
@@ -247,7 +250,8 @@ class Links:
         self._on_down(peer_id, True)
 
     def _incoming_opened(self, peer: Introduction) -> None:
-        # A newer connection ends the older one, and its undelivered messages are lost (rule A4).
+        # The new connection replaces any older one, whose undelivered messages are lost (rule A4).
+        # So report the older connection as closed.
         self.builds.pop(peer.node_id, None)
         self._on_down(peer.node_id, False)
 
@@ -293,6 +297,6 @@ class Links:
         try:
             refuse_cluster(self._build, note.level, peer_id, build)
         except OtherVersionNeeded as error:
-            # A note is the first message on a connection, so the node stops before any entry
-            # arrives.
+            # This stops the node. A note is the first message on a connection, so the peer has not
+            # yet delivered any log entry that this version cannot read.
             self._on_failure(error)

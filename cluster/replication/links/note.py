@@ -42,7 +42,7 @@ class Note(NamedTuple):
     free_bytes: int  # on the disk of the data folder
     log_bytes: int
     version: str
-    level_min: int  # the range of feature levels that this version supports
+    level_min: int  # the range of feature levels (data format versions) that the node supports
     level_max: int
     level: int  # the cluster's feature level; 0 if the node does not know it
     condition: str = ""  # a code from `Condition` or `Outside`, or "" for a healthy node
@@ -87,12 +87,14 @@ def encode_note(note: Note) -> bytes:
 def decode_note(data: bytes | memoryview) -> Note:
     """Decodes a note from any version. Raises `ValueError` if `data` is not a valid note."""
     try:
+        # The slice drops any fields that a newer version has added.
         note = Note(*msgpack.unpackb(data)[: len(_TYPES)])
     except Exception as error:
         raise ValueError(f"invalid status message: {error}") from error
     if any(type(value) not in types for value, types in zip(note, _TYPES, strict=True)):
         raise ValueError("a status message has fields of the wrong type")
     if not note.condition:
+        # The sender is healthy, or runs version 0.1.0 and has sent only a sentence.
         note = note._replace(condition=_code_of(note.words))
     if note.condition in _SENTENCES:
         return note._replace(words="")  # the sentence was only meant for version 0.1.0

@@ -69,6 +69,7 @@ class Checkpoints:
         self, log: CheckpointLog, written_index: int, tail_size: int = TAIL_SIZE
     ) -> int | None:
         """Returns the first index that the log must keep, or None if nothing can be dropped."""
+        # The tail is never larger than the growth that triggers a checkpoint.
         tail_size = min(tail_size, self._size_max)
         # Always keep the last two entries that the state includes (rule A12).
         start = written_index - 1
@@ -76,5 +77,6 @@ class Checkpoints:
             start = min(log.tail_start(tail_size), start)
         held = self._held_index()
         if held is not None:
+            # Likewise, keep the last two entries that the snapshot includes.
             start = min(start, held - 1)
         return start if start > log.first_index else None

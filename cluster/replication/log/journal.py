@@ -22,7 +22,8 @@ from taskq.limits import MIB
 Entry = tuple[bytes, int, int]
 
 MEMORY_SIZE_MAX = 4 * MIB
-# The command of a placeholder for an entry whose effect is in the state but whose content is gone.
+# A log that starts from a snapshot begins with *placeholders* for the snapshot's last two entries.
+# A placeholder has the original index and term, and this value as its command.
 STAND_IN = b"\2"
 # The log's size is sampled after every `MARK_SIZE` bytes, so that sizes can be mapped to indexes.
 MARK_SIZE = MIB
@@ -74,12 +75,14 @@ class LogJournal:
         self.flushed_index = self._last
         # The flags on disk, which record for example that this node has lost entries.
         self.flags = dict(store.flags)
-        # (index, term) of the newest membership entry, as recorded outside the log before startup.
+        # (index, term) of the newest entry that changed the cluster's members. The store records
+        # this outside the log, so that the loss of that entry can be detected.
         self.noted = (0, 0) if store.note is None else store.note.members
         self._flags_taken: dict[str, int] | None = None  # the flags in the batch being written
         self._members_taken = False  # whether that batch has a membership entry
 
-        # Batches are numbered from 1, so that a message can wait for the batch that it depends on.
+        # Batches are numbered from 1, and a batch's number is called a *mark*. An outgoing Raft
+        # message can wait until the batch with a given mark is on disk.
         self._taken_count = 0
         self.flushed_mark = 0  # the number of the last batch that is on disk
         self.term_mark = 0  # the number of the batch with the current term and vote
@@ -110,7 +113,7 @@ class LogJournal:
         self._recent.append((command, index, term))
         self._recent_size += len(command)
         self._pending.entries.append((index, term, command))
-        if command[:1] == MEMBERS:
+        if command[:1] == MEMBERS:  # the first byte is the entry's type
             self._pending.members = index, term
         self._appended += len(command)
         if self.roster is not None:
@@ -154,7 +157,7 @@ class LogJournal:
         self.drop_below(self._first + entryTo)
 
     def rebase(self, entries: list[Entry], term: int) -> None:
-        """Replaces the whole log with `entries` (rule A12 in `cluster/DESIGN.md`).
+        """Replaces the whole log with the placeholders `entries` (rule A12 in `cluster/DESIGN.md`).
 
         Call this only before any other change.
         If `term` is higher than the current term, it is adopted without a vote. Otherwise the term
@@ -173,6 +176,7 @@ class LogJournal:
         self._stand_ins_end = self._last
         self._appended += self._recent_size
         self._size_samples = [(self._last, self._appended)]
+        # Nothing of the new log is on disk yet.
         self._taken = 0
         self.flushed_index = 0
         self.synced_index = 0
@@ -188,7 +192,7 @@ class LogJournal:
         """Sets the term and the vote. No message may be sent until they are flushed (rule A2)."""
         self._term = term
         self._vote = votedForNodeId
-        self.term_mark = self._taken_count + 1
+        self.term_mark = self._taken_count + 1  # the number of the pending batch
         self._pending.term = term
         self._pending.vote = votedForNodeId
 
@@ -246,6 +250,7 @@ class LogJournal:
             uncached_count = min(count, self._recent_first - first)
             found = self._read_from_disk(first, uncached_count, size_max)
             if len(found) < uncached_count or len(found) == count:
+                # Either the read stopped at `size_max`, or no cached entries are needed.
                 return _within(found, size_max)
             first = first + len(found)
             count = count - len(found)
@@ -340,6 +345,7 @@ class LogJournal:
         if self._flags_taken is not None:
             self.flags = self._flags_taken
             self._flags_taken = None
+        # A truncation during the write has lowered `_taken` below `last_index`.
         self.synced_index = max(self.synced_index, min(last_index, self._taken))
         self.flushed_index = max(self.flushed_index, self.synced_index)
 
@@ -384,6 +390,7 @@ class LogJournal:
 
     def delete_dropped(self) -> None:
         """Asks for a batch that deletes some of the dropped entries from the disk."""
+        # The store deletes a limited number per batch, so the same bound is requested again.
         self._pending.drop_below = self._first
 
     def tail_start(self, size: int) -> int:
@@ -402,6 +409,7 @@ class LogJournal:
         if self._size_samples:
             oldest_index, appended_then = self._size_samples[0]
             if oldest_index <= self._first:
+                # Subtract the bytes of the entries that have been dropped.
                 return self._appended - appended_then
         return self._appended
 

@@ -62,6 +62,7 @@ class LogWriter:
     @property
     def busy(self) -> bool:
         """Whether an entry that is proposed now would have to wait for the current write."""
+        # With a sync interval, entries count as stored without waiting for any write.
         return self.writing and not self._interval_secs
 
     def stuck_secs(self) -> float:
@@ -74,8 +75,8 @@ class LogWriter:
     def overdue_secs(self) -> float:
         """Returns `stuck_secs` minus the time that large entries may take on a healthy disk.
 
-        Large entries fill LevelDB's buffer. The next write then waits for LevelDB's only background
-        thread, which may be busy with a merge. Another leader would be just as slow.
+        The previous write's size counts too. Large entries fill LevelDB's buffer, and the next
+        write must wait until LevelDB has emptied that buffer in the background.
         """
         size = self._size + self._previous_size
         allowance = min(size // _SLOWEST_RATE, _ALLOWANCE_SECS_MAX)

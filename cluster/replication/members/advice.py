@@ -52,6 +52,7 @@ def unreached_text(address: str, announced: str, failure: str) -> str:
     - `failure`: why the last connection to the node failed, or "".
     """
     if first_usable(announced) not in ("", address):
+        # The node reports a usable address that differs from the one that was dialled.
         return other_address_hint(announced)
     if is_other_cluster(failure):
         return (

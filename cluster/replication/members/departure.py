@@ -38,6 +38,7 @@ class Departure:
         if secs:
             self._granted[peer_id] = now + secs
         elif peer_id in self._granted:
+            # Keep the expired grant, so that `look` still knows that there was a grace period.
             self._granted[peer_id] = min(self._granted[peer_id], now)
 
     def serves(self, leader: str, now: float) -> bool:
@@ -55,6 +56,7 @@ class Departure:
         if not is_removed:
             self._closed = False
             self._refuses = False
+            # Keep unexpired grants, which may arrive before this node learns of its removal.
             self._granted = {peer_id: end for peer_id, end in self._granted.items() if end > now}
             return
         if self._granted and not self._closed and self._left_secs(leader, now) <= CLOSING_SECS:

@@ -1,18 +1,18 @@
 """Implements the protocol by which nodes with empty disks agree to form one cluster.
 
-The *founding members* are the nodes in `raft.peers`. The one with the lowest id is the
-*coordinator*.
+The *founding members* are the nodes in the setting `raft.peers`. The one with the lowest id is the
+*coordinator*. Each data folder has a unique *disk id*, so a node that loses its disk gets a new id.
 
 1. The coordinator creates a cluster id, and sends it to the others in a `Prepare` message.
-2. Each node saves the cluster id, and answers with the id of its disk. It still accepts a later
-   `Prepare`.
+2. Each node saves the cluster id, and answers with its disk id. The cluster id is not final yet: a
+   later `Prepare` may replace it.
 3. When all have answered, the coordinator saves the list of disks and sends it in a `Formed`
    message.
 
 From then on, the Raft log defines the members. A node votes only after it has saved the `Formed`
-data. Members send that message to any node without a cluster, even much later. Such a node adopts
-the cluster id, but may vote immediately only if its disk is on the list. This keeps the protocol
-safe if nodes crash or lose their disks. `chaos/models/founding.py` models it.
+data. A node without a cluster sends `Ask`, and members answer with `Formed`, even much later. Such
+a node adopts the cluster id, but may vote immediately only if its disk is on the list. This keeps
+the protocol safe if nodes crash or lose their disks (see the model in `chaos/models/founding.py`).
 
 A node that has only itself in `raft.peers` cannot ask anyone. Yet it may have founded a cluster
 earlier, and lost its disk after other members were added. So it listens briefly for a `Formed`
@@ -192,7 +192,9 @@ class Founding:
         if self.formed:
             return self._receive_formed(peer_id, message)
         if not self._others and not isinstance(message, Formed):
-            return []  # the sender is a new node, which is answered once the cluster exists
+            # This node is about to found a cluster alone. The sender will repeat its message, and
+            # gets an answer once that cluster exists.
+            return []
         match message:
             case Ask(members):
                 return self._on_ask(peer_id, members)
@@ -268,8 +270,9 @@ class Founding:
 
     def _take_over(self, peer_id: str, formed: Formed) -> list[Step]:
         """Joins the cluster that a peer has announced."""
+        # If `raft.peers` names other nodes, only their announcements are accepted.
         if self._others and peer_id not in self._others:
-            return []  # only the nodes that `raft.peers` names are believed
+            return []
         listed = formed.disks.get(self._node_id) == self._disk_id
         founders = tuple(sorted(formed.disks))
         # A listed disk votes immediately, so its `raft.peers` must match the founding members. Any
@@ -294,7 +297,8 @@ class Founding:
             f" {', '.join(self._members)}: raft.peers must list the same nodes on all of them"
         )
         if members == self._members:
-            # The peer's complaint was about an earlier configuration of this node.
+            # The peer sent `Differ`, but the lists are equal now. Its message was about an earlier
+            # configuration of this node.
             self._differing.pop(peer_id, None)
         elif self._differing.get(peer_id) != text:
             self._differing[peer_id] = text

@@ -54,7 +54,7 @@ def decode(data: bytes | memoryview) -> MemberMessage:
     grace_ms = later_fields[0] if later_fields else 0  # older versions do not send it
     if type(address) is not str or len(address) > ADDRESS_SIZE_MAX:
         raise ValueError("an invalid address")
-    parse_address(address)
+    parse_address(address)  # raises ValueError if the address is malformed
     if type(entry) is not int or not 0 <= entry <= _NUMBER_MAX:
         raise ValueError("an invalid index")
     if type(grace_ms) is not int or not 0 <= grace_ms <= _NUMBER_MAX:

@@ -46,7 +46,8 @@ class Roster:
     def __init__(self, node_id: str, base: Voters) -> None:
         self._node_id = node_id
         self._sets = [base]  # all known member lists, oldest first
-        # The index of a committed list that excludes this node, or 0. This log may lack that entry.
+        # The log index at which this node was removed according to a peer, or 0. This node's own
+        # log may not have that entry yet.
         self.dismissed_index = 0
         self.number = 0  # increases with every change, so that callers can detect changes
         self._refresh()
@@ -58,6 +59,7 @@ class Roster:
         members = self.newest.members
         self.others = tuple(sorted(node_id for node_id in members if node_id != self._node_id))
         self.majority = len(members) // 2 + 1
+        # `entry` is the list's log index. A list from before a reported removal does not count.
         self.is_member = self._node_id in members and self.newest.entry >= self.dismissed_index
 
     def at(self, index: int) -> Voters:
@@ -111,16 +113,18 @@ class Roster:
 
     def truncated(self, index: int) -> None:
         """Discards the member lists at `index` and later, because the log was truncated there."""
+        # The first list is `base`, which is never discarded.
         kept = [voters for voters in self._sets[1:] if voters.entry < index]
         if len(kept) + 1 < len(self._sets):
             self._sets[1:] = kept
             self._refresh()
 
     def loss_of(self, node_id: str, flag: int) -> int:
-        """Returns 0 if a node that reports `flag` may vote, or else a number for its data loss.
+        """Returns 0 if a node that reports `flag` may vote, or else the flag that prevents that.
 
         A *flag* is a random number that a node stores when its log is new or has lost entries (rule
-        A8). The flag with which the node was added does not mean a loss.
+        A8), and 0 means no flag. Every node is added with a new log, so the flag that it had at
+        that time does not prevent voting.
         """
         flag_when_added = self.newest.members.get(node_id, _NOBODY).flag
         if flag == flag_when_added:
@@ -128,6 +132,7 @@ class Roster:
         if flag:
             return flag
         if is_kept(flag_when_added):
-            # The node should still report that flag, so it must be running on another disk.
+            # `is_kept` means that the node's version keeps this flag on its disk permanently. The
+            # node reports no flag, so it is not running on the disk with which it was added.
             return flag_when_added
         return 0

@@ -1,6 +1,7 @@
 """Defines the cluster's member list, and its encoding in the Raft log and in the state.
 
-Each member is encoded as a row `[node id, address, flag]`, and the rows are sorted by id.
+The *state* is the database that results from applying the log. In both places, each member is a row
+of its node id and the fields of `Voter`: `[node id, address, flag]`. The rows are sorted by id.
 
 - A log entry is the byte `MEMBERS`, followed by `[format, rows]` in msgpack. It always contains the
   complete new list.
@@ -33,9 +34,9 @@ class Voter(NamedTuple):
 
     # "host:port" of the Raft port; empty if it is not known.
     address: str = ""
-    # The number of the non-voting flag that the node had when it was added, or 0. Such a flag marks
-    # a log as incomplete. This particular flag does not prevent voting, because a new member cannot
-    # have lost acknowledged entries. It also distinguishes this disk from older disks of the node.
+    # A node whose log is new or incomplete stores a random number, its *flag*, and normally may not
+    # vote. This field is the flag that the node had when it was added, or 0. The node may vote with
+    # that flag, because a new member cannot have lost acknowledged entries.
     flag: int = 0
 
 

@@ -23,7 +23,7 @@ from taskq.machine.records.entry import encode_entry
 
 
 def identity_alone(node_id: str, *, member: bool) -> Identity:
-    """Returns a new identity for a cluster's only member, or else for a single broker."""
+    """Returns a new identity for a cluster's only member, or a single broker if not `member`."""
     fresh = new_identity(node_id)
     return as_only_member(fresh) if member else fresh
 
@@ -40,7 +40,7 @@ def entries_alone(
     tokens = encode_entry(*stamps, [SkipTokens(SKIPPED_TOKEN_COUNT)])
     return [
         (index + 1, term + 1, encode_members({node_id: Voter(address)})),
-        (index + 2, term + 1, REGULAR + tokens),
+        (index + 2, term + 1, REGULAR + tokens),  # `REGULAR` is the type byte of ordinary entries
     ]
 
 

@@ -42,13 +42,13 @@ async def existing_cluster(
     It waits indefinitely for the answers, and regularly calls `report` with the reason for the
     wait.
     """
-    incarnation = secrets.token_bytes(INCARNATION_SIZE)
+    incarnation = secrets.token_bytes(INCARNATION_SIZE)  # identifies this process to the peers
     names = Names()
     cluster_ids: dict[str, str] = {}  # node id -> the cluster id in its last answer
 
     async def answer_of(peer_id: str) -> Introduction:
         address = group.members[peer_id]
-        generations = itertools.count(1)
+        generations = itertools.count(1)  # numbers the connection attempts
         unchanged_since = 0.0
         report_at = time.monotonic() + QUIET_SECS
 
@@ -73,6 +73,8 @@ async def existing_cluster(
                     unchanged_since = time.monotonic()
                 is_confirmed = [*cluster_ids.values()].count(peer.cluster_id) > 1
                 has_lasted = time.monotonic() - unchanged_since >= TIMINGS.stale_secs
+                # Only a cluster id that was found through a host name (`may_move`) needs
+                # confirmation.
                 if not peer.cluster_id or not may_move(address) or is_confirmed or has_lasted:
                     return peer
                 reason = (
@@ -118,7 +120,7 @@ async def _ask(
         # If this node has several secrets, each attempt tries the next one.
         key = trust.keys[own.generation % len(trust.keys)]
         dialling = Dialling(own, peer_id, key, secrets.token_bytes)
-        hang_up = SendingLink.abort
+        hang_up = SendingLink.abort  # only the handshake is needed
         links.append(
             SendingLink(
                 dialling,
@@ -133,5 +135,6 @@ async def _ask(
         return links[-1]
 
     await dial(group.members[peer_id], make_link, names, trust, TIMINGS)
+    # `dial` makes one link per attempt, and the last attempt is the successful one.
     assert links[-1].peer is not None
     return links[-1].peer

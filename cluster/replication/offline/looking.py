@@ -42,7 +42,7 @@ class Findings:
     state_index: int  # the last entry that the state includes
     # The newest member list, as {node id: address of the Raft port}.
     members: dict[str, str]
-    # Cluster time and wall time of the last entry.
+    # The last entry's timestamps: (the cluster's monotonic time, wall-clock time).
     stamps: tuple[int, int]
     # The problems that make the folder unusable, one sentence each.
     trouble: tuple[str, ...]
@@ -65,6 +65,8 @@ class _LogTail:
 
     def take(self, entry: Entry) -> None:
         index, term, command = entry
+        # The first byte is the entry's type. Regular entries have timestamps, and `STAND_IN` is a
+        # placeholder without content.
         if command[:1] == REGULAR:
             self._last_regular = command
         elif command != STAND_IN:
@@ -109,12 +111,13 @@ def examine(path: Path) -> Findings:
         missing = state_check.mistake()
         if missing:
             trouble.append(f"the state in {path} is incomplete: {missing}")
-    operation = marked(path)
+    operation = marked(path)  # the name of an unfinished operation, such as a restore, or ""
     warnings = [f"{operation} was interrupted"] if operation else []
     if log_head is not None and NON_VOTING_FLAG in log_head.flags:
         warnings.append("it had lost its log and was catching up: much of its data may be missing")
     if log_head is not None and UNCERTAIN_FLAG in log_head.flags:
         warnings.append("the end of its log may be missing")
+    # Use the state's last entry, unless the log is not empty and reaches at least as far.
     last_index = folder.index
     _, last_term = folder.terms
     if log_head is not None and log_head.last >= max(1, folder.index):

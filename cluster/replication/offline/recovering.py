@@ -31,7 +31,7 @@ from cluster.storage.folder.unfinished import marked, put_mark, remove_mark
 from cluster.storage.folder.unsynced import UnsyncedMark
 from cluster.storage.offline.log_end import end_log
 
-# The name with which the folder is marked while the recovery is unfinished.
+# A marker file with this text stays in the folder until the recovery has finished.
 ACT = "the recovery"
 # The metadata files that are backed up before the recovery changes them.
 _METADATA_FILES = (IDENTITY_NAME, "witness")
@@ -60,6 +60,7 @@ def obstacles(findings: Findings) -> Iterator[str]:
             f"{problem}; run `taskq repair {_shell_quoted(findings.path)}` first, or choose"
             " another node"
         )
+    # An interrupted recovery may be repeated, but any other unfinished operation is an obstacle.
     if marked(findings.path) not in ("", ACT):
         yield f"{marked(findings.path)} of {findings.path} was interrupted"
 
@@ -101,13 +102,16 @@ def _recover(before: Findings) -> Recovered:
     put_received(path / "state")
     identity = identity_alone(before.node_id, member=True).with_log()
     address = before.members.get(before.node_id, "")
+    # Append the entries that make this node the only member.
     end_log(
         path,
         lambda last: entries_alone(before.node_id, address, last, before.stamps),
         stand_ins,
     )
     write_identity(path / IDENTITY_NAME, identity)
+    # This marker would make the node distrust the end of its log at the next start.
     UnsyncedMark(path).remove()
+    # Record the recovery in the folder's audit file.
     note_act(
         path,
         "recover",

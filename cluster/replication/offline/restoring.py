@@ -13,7 +13,7 @@ from taskq.backup.contents import Contents
 from taskq.backup.file_format import BackupHead, BackupReader
 from taskq.levels import LEVEL_MAX, LEVEL_MIN
 
-# The name with which the folder is marked while the restore is unfinished.
+# A marker file with this text stays in the folder until the restore has finished.
 ACT = "the restore"
 
 
@@ -67,6 +67,8 @@ def restore(
         _, last_term = head.terms
         last = head.index, last_term
         stamps = contents.elapsed_ms, contents.wall_ms
+        # The new log has placeholders for the backup's last two entries. They are followed by
+        # entries in the next Raft term, which make this node the only member.
         entries = [
             *stand_ins(head.index, head.terms),
             *entries_alone(node_id, address, last, stamps),

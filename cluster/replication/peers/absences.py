@@ -16,9 +16,10 @@ import structlog
 
 log = structlog.get_logger(__name__)
 
-# The time before the first warning. A restart takes less. This has no effect on elections.
+# The time before the first warning, which is longer than a normal restart.
 STAYS_AWAY_SECS = 5.0
-# The time before the first warning if the absence is expected. A pod may be moving to another host.
+# The time before the first warning if the absence is expected. It is long enough for a node to move
+# to another host.
 ANNOUNCED_AWAY_SECS = 60.0
 # The interval between warnings starts at `AGAIN_SECS`, and doubles up to `AGAIN_SECS_MAX`.
 AGAIN_SECS = 60.0
@@ -64,7 +65,7 @@ class Absences:
             now = self._clock()
             is_unexpected = self.is_member(peer) and peer not in self._stopping
             secs = STAYS_AWAY_SECS if is_unexpected else ANNOUNCED_AWAY_SECS
-            self._stopping.discard(peer)
+            self._stopping.discard(peer)  # an announcement covers only one absence
             absence = _Absence(now, reason, warn_at=now + secs)
             self._away[peer] = absence
             log.info(f"{self._who(peer)} is unreachable", member=peer, reason=reason)

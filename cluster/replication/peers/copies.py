@@ -7,7 +7,8 @@ process is identified by its *incarnation*, a random value that it chooses at st
 When a new process connects while another one with its id is connected:
 
 - Normally the new process is admitted, and the old connection is closed.
-- If the old process is at the node's address and was active recently, the new process must wait.
+- If the old process was active recently and answers at the *node's address* (the address that other
+  nodes dial for this id), the new process must wait.
 - If the old process then sends more data or reconnects, both are running, so one is a copy.
 
 The real node is the process that answers at the node's address. If neither does, it is the process
@@ -23,7 +24,7 @@ from enum import Enum, auto
 # Every node sends something at least every 2 s. A process that was silent for longer may have ended
 # without closing its connection, as after a power cut.
 LIVELY_SECS = 2.5
-# The most node ids to remember, and the most processes per id. All of them are authenticated.
+# The most node ids to remember, and the most processes per id. A full collection is cleared.
 REMEMBERED_MAX = 64
 
 
@@ -76,6 +77,7 @@ class Copies:
             self._known[node_id] = processes
         at_address = self._found(node_id)
         if arriving == at_address:
+            # The process at the node's address is the real node, whatever was concluded earlier.
             processes.copies.discard(arriving)
         elif arriving in processes.copies:
             return Admittance.COPY
@@ -103,13 +105,17 @@ class Copies:
         """Judges a process that is not at the node's address, while another one is connected."""
         if present != at_address:
             if arriving in processes.displaced:
-                # The arriving process was connected first, so its replacement is the copy.
+                # The arriving process was connected first and is still running. So `present`, which
+                # replaced it, is the copy.
                 self._remember(processes.copies, present)
             return Admittance.ADMITTED
+        # From here on, `present` is the process at the node's address.
         if len(processes.first_tried) >= REMEMBERED_MAX:
             processes.first_tried.clear()
         waiting_since = processes.first_tried.setdefault(arriving, now)
         if arriving in processes.displaced or heard_at > waiting_since:
+            # Both are running: `arriving` has returned after being replaced, or `present` has sent
+            # data since the first attempt of `arriving`.
             self._remember(processes.copies, arriving)
             return Admittance.COPY
         return Admittance.WAITS if now - heard_at < LIVELY_SECS else Admittance.ADMITTED

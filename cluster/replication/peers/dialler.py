@@ -3,8 +3,8 @@
 While there is no connection, the dialler starts a *round* of concurrent attempts several times a
 second. The first attempt that finds the peer completes the handshake.
 
-Each round dials the peer's configured address. A host name may have a stale DNS record, so in that
-case the round also dials:
+Each round dials the peer's *main* address, and some rounds also dial a *fallback* address. If
+either is a host name, its DNS record may be stale, so the round also dials:
 
 - *guesses*, which are IP addresses at which the peer was seen (see `whereabouts.py`);
 - the address in `raft.discovery`, which reaches an arbitrary node.
@@ -52,7 +52,7 @@ from taskq.client.network.race import STAGGER_SECONDS
 log = structlog.get_logger(__name__)
 
 # The fallback address is dialled only in every fourth round, so that the main address is preferred.
-# During a provisional connection, the main address is dialled at this rate too.
+# During a provisional connection, the main address is also dialled at most that often.
 SPARE_EACH = 4
 # Guesses may lead to unrelated machines. So they are dialled in every round only for the first 200
 # rounds (30 s), and then in every 16th. New information about the peer restarts the count.
@@ -100,7 +100,7 @@ class _Dial:
 
     address: str
     way: _Way
-    key_turn: int = 0  # selects the secret that this attempt uses
+    key_turn: int = 0  # which of this node's secrets to use; it has two during a rotation
     found: bool = False  # whether the node that answered has claimed the peer's id
 
 
@@ -136,8 +136,8 @@ class Dialler:
         self._authenticating: SendingLink | None = None
         self._round = 0  # rounds since the connection was last opened or lost
         self._eager_until = EAGER_ROUNDS  # guesses are dialled in every round up to this one
-        # Up to this round, `obstacle` keeps an error from the peer itself. Such an error is more
-        # informative than a failure to find the peer at its main address.
+        # If the peer was found at a guess but the handshake failed, `obstacle` keeps that error up
+        # to this round. It is more informative than a failure to find the peer at its main address.
         self._refused_until = 0
         # When a wrong node first answered at the peer's address.
         self._wrong_node_since: float | None = None
@@ -171,7 +171,8 @@ class Dialler:
         timings = self._shared.timings
         while True:
             if self._link is not None and not self._provisional:
-                # The shield lets the link finish sending even if this task is cancelled.
+                # Wait until the connection is lost. Cancelling this task must not cancel the link's
+                # `lost` future, hence the shield.
                 await asyncio.shield(self._link.lost)
             else:
                 self._round += 1
@@ -194,6 +195,7 @@ class Dialler:
             for host, port in self._shared.whereabouts.of(self._peer_id):
                 self._begin(_Dial(str(Address(host, port or usual_port)), _Way.GUESS))
             if self._shared.discovery:
+                # Each slot holds one attempt, so this bounds the number of concurrent attempts.
                 slot = random.randrange(DISCOVERY_COUNT_MAX)
                 self._begin(_Dial(self._shared.discovery, _Way.DISCOVERY), slot)
 
@@ -258,10 +260,14 @@ class Dialler:
             if is_configured and not may_move(attempt.address):
                 return  # a configuration error: finish the handshake, so that both sides log it
             if peer.cluster_id == link.own.cluster_id and attempt.way is not _Way.DISCOVERY:
+                # Another node of this cluster has answered. Remember its address as a guess.
                 self._shared.on_met(peer.node_id, link.far_end)
-            # Wrong nodes are normal here. Closing before authentication keeps their logs quiet.
+            # Wrong nodes are normal at guesses and stale host names. Closing before authentication
+            # keeps those nodes from logging a refusal.
             raise
         attempt.found = True
+        # Drop a guessed connection if guesses are disabled, if the peer is already connected, or if
+        # the answering process is a known duplicate of the peer.
         if not is_configured and (
             self.exact or self._link is not None or self._shared.is_copy(peer)
         ):
@@ -269,13 +275,15 @@ class Dialler:
         if self._link is not None:
             connected_peer = self._link.peer
             if connected_peer is not None and connected_peer.incarnation == peer.incarnation:
-                # The configured address confirms the provisional connection.
+                # The same process answers at the configured address, so the existing connection is
+                # no longer provisional.
                 self._provisional = False
                 self.dialled = attempt.address
             if not self._provisional:
                 raise _UnwantedError
         if self._authenticating is not None and not self._authenticating.ready.done():
-            raise _UnwantedError  # the peer would keep only the last connection
+            # Another attempt is authenticating, and the peer keeps only one connection.
+            raise _UnwantedError
         self._authenticating = link
 
     def _ready(self, attempt: _Dial, link: SendingLink) -> None:
@@ -315,18 +323,24 @@ class Dialler:
         if isinstance(error, SecretRefused):
             self._denials += 1
             self._key_turn = attempt.key_turn + 1
+            # A single rejection may only mean that the peer has exited, or uses our other secret.
             kind = "secret" if self._denials >= DENIALS_MIN else "unreachable"
         if attempt.way is not _Way.GIVEN:
-            # The peer itself has answered. Keep its error until the guesses are dialled again.
+            # `_dial` reports a failed guess only if the peer itself has answered. Keep this error
+            # for two intervals between guesses, so that the next guess can renew it.
             self._refused_until = self._round + 2 * GUESS_EACH
         elif not attempt.found and self._round <= self._refused_until:
             return
         if kind == "certificate":
+            # Count the peer as unreachable with the full error, then continue with the short TLS
+            # reason.
             self._note("unreachable", attempt.address, text)
             text = str(getattr(error, "verify_message", "") or getattr(error, "reason", "")).lower()
         if kind == "unreachable" or attempt.found or not self._may_be_stale(attempt.address):
             self._note(kind, attempt.address, text)
         else:
+            # A stale DNS record may have led to a wrong node. Count that only as unreachable, but
+            # keep the specific cause in `obstacle`.
             self._note("unreachable", attempt.address, f"{text} (the name may have an old address)")
             obstacle_kind = kind if kind == "certificate" else "wrong_node"
             self.obstacle = Obstacle(obstacle_kind, text)

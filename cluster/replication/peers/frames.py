@@ -47,7 +47,7 @@ Frame = tuple[int, bytes]
 
 def pack_frame(kind: int, payload: bytes) -> bytes:
     """Returns the bytes of one frame without a seal."""
-    return _HEAD.pack(len(payload) + 1, kind) + payload
+    return _HEAD.pack(len(payload) + 1, kind) + payload  # 1 byte for the kind
 
 
 class FrameReader:
@@ -82,7 +82,7 @@ class FrameReader:
         if len(buffer) - position < HEAD_SIZE:
             return None
         length, kind = _HEAD.unpack_from(buffer, position)
-        if not 1 <= length <= self.size_max + 1:
+        if not 1 <= length <= self.size_max + 1:  # the length includes 1 byte for the kind
             raise FrameError(
                 f"a frame of {length} bytes; the size must be 1 to {self.size_max + 1}"
             )
@@ -114,7 +114,7 @@ class Sealer:
             )
         seal = _seal(self._key, self._number, kind, message)
         self._number += 1
-        head = _HEAD.pack(len(message) + SEAL_SIZE + 1, kind)
+        head = _HEAD.pack(len(message) + SEAL_SIZE + 1, kind)  # 1 byte for the kind
         return b"".join((head, message, seal))
 
 

@@ -50,7 +50,7 @@ class Verdict(IntEnum):
     OWN_ID = 3  # it has the same id as the acceptor
     WRONG_NODE = 4  # it wanted to reach another node
     WRONG_CERTIFICATE = 5  # its certificate is for another name
-    SUPERSEDED = 6  # dial again: a newer connection came first, or the cluster was just founded
+    SUPERSEDED = 6  # this attempt is outdated, for example by a newer connection; dial again
     COPY = 7  # another process with its id is already connected
 
 
@@ -169,6 +169,7 @@ class Accepting:
         """Whether the peer says that it wants another node, or belongs to another cluster."""
         if self._claimed is None:
             return False
+        # A node without a cluster has an empty cluster id, which conflicts with no other id.
         clusters = {self.own.cluster_id, self._claimed.peer.cluster_id} - {""}
         return self._claimed.to != self.own.node_id or len(clusters) > 1
 

@@ -76,6 +76,7 @@ def _texts(payload: bytes) -> list[str]:
     texts = []
     position = _FIXED.size
     for _ in range(_TEXT_COUNT):
+        # If even the length byte is missing, `end` exceeds the payload and the check below fails.
         size = payload[position] if position < len(payload) else 0
         end = position + 1 + size
         if end > len(payload) or size > TEXT_SIZE_MAX:

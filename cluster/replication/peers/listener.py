@@ -46,7 +46,8 @@ from taskq.limits import NAME_PATTERN
 BACKLOG = 256
 # The form of `raft.node_id`. Other names are not admitted.
 _NODE_ID = re.compile(NAME_PATTERN)
-# A running copy connects several times a second. After this long without an attempt, it has ended.
+# A running copy connects several times a second. After this long without an attempt, the copy is
+# assumed to have exited.
 COPY_SECS = 10.0
 # The pause after `accept` has failed, for example because no file descriptor was free.
 ACCEPT_PAUSE_SECS = 0.05
@@ -76,6 +77,7 @@ class Listener:
 
     - `own`: returns this node's current ids.
     - `known`: the ids of all peers.
+    - `tally`: counts failures by their kind, and logs them.
     - `non_member_count_max`: how many nodes that are not in `known` may be connected.
     - `found`: returns the (incarnation, address) at the other end of the outgoing connection to a
       peer, or None if there is no such connection.
@@ -203,7 +205,7 @@ class Listener:
                 kind = "attach" if isinstance(error, ssl.SSLError) else "hung_up"
                 self._tally.note(kind, UNAUTHENTICATED, f"{link.address}: {error}")
         if error is not None:
-            # A transport closes its socket by itself. If none was made, it is closed here.
+            # The socket may not have an asyncio transport yet, which would otherwise close it.
             stream.close()
             self._forget(link)
 
@@ -250,6 +252,8 @@ class Listener:
             self._refuse_copy(link, peer)
         except Refused as refused:
             text = f"{link.address}: {refused}"
+            # In the tally, "twice" means that a peer has a copy. "copy" would mean that this node
+            # is one.
             kind = "twice" if refused.verdict is Verdict.COPY else refused.verdict.name.lower()
             self._tally.note(kind, peer.node_id, text)
             return refused.verdict
@@ -267,7 +271,7 @@ class Listener:
         )
         if admittance is Admittance.WAITS:
             text = f"another process with the id {peer.node_id} was active a moment ago"
-            raise Refused(Verdict.SUPERSEDED, text)
+            raise Refused(Verdict.SUPERSEDED, text)  # this verdict asks the peer to dial again
         if admittance is Admittance.COPY:
             self._refused_copies[peer.node_id] = self.now(), link.address
             found = self._found(peer.node_id)
@@ -288,6 +292,7 @@ class Listener:
 
     def copy_of(self, peer_id: str) -> str:
         """Returns the address of a recently refused copy of the peer, or "" if there is none."""
+        # The default has an empty address, so the result is "" if no copy was ever refused.
         refused_at, address = self._refused_copies.get(peer_id, (-COPY_SECS, ""))
         return address if self.now() - refused_at < COPY_SECS else ""
 
@@ -346,7 +351,7 @@ class Listener:
             if claimed in self._known:
                 peer_id = claimed
                 if self._tolerates_denial(claimed):
-                    self._tally.counts[kind] += 1
+                    self._tally.counts[kind] += 1  # count the failure without logging it
                     link.close()
                     return
         self._tally.note(kind, peer_id, f"{link.address}: {error}")
