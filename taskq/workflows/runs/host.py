@@ -27,7 +27,8 @@ from taskq.messages.steps import (
 from taskq.results import ClaimedTask
 from taskq.workflows.runs.history import Histories
 
-# In a claim, the cluster appends one of these to the name of a workflow that has begun its steps.
+# When a worker claims a workflow that already has stored steps, the cluster appends one of these
+# suffixes to the task's name. Each suffix begins with "+".
 RESUMED_SUFFIXES = STEPS_SUFFIX, NEW_STEPS_SUFFIX
 # A callback that is called once, from any thread, with the reply to a command or a TaskqError.
 Done = Callable[[Any], None]
@@ -70,15 +71,16 @@ class Host:
         self.replays = replays
         self.outlet = outlet
         self.clock = clock
-        # Whether a workflow may wait for several children to end before it resumes, to save
-        # replays.
+        # Whether a suspended workflow may resume once for several finished children, instead of
+        # once for each child. Resuming is costly, because it replays the workflow's function.
         self.merges_wakes = True
         # The cache of workflows' stored steps.
         self.histories = Histories()
-        # The cluster's feature level at the last read. It says which features all nodes support.
+        # The cluster's feature level, which says which features all nodes support. It arrives with
+        # every read of a workflow's steps (see `learn`).
         self.level = 0
-        # The cluster's size limits at that read. They are at least `VALUE_SIZE_MAX`, because
-        # smaller values are left for the cluster to check.
+        # The cluster's size limits, from the same reply. A limit below `VALUE_SIZE_MAX` is recorded
+        # as `VALUE_SIZE_MAX`, so only the cluster enforces such a low limit.
         self.result_size_max = VALUE_SIZE_MAX
         self.payload_size_max = VALUE_SIZE_MAX
         # The (queue, task name) pairs that this process has announced to the cluster as workflows.
@@ -102,12 +104,17 @@ def ask(host: Host, command: object) -> object:
 
     host.send(command, done)
     while not replies:
+        # Wake up regularly, because the worker cannot stop a thread while it is blocked.
         bell.wait(LOOK_SECS)
     return replies[0]
 
 
 def resumed(task: ClaimedTask, cluster_id: str = "") -> ClaimedTask:
-    """Returns a claimed task with any of `RESUMED_SUFFIXES` replaced by `RESUMED_HEADER`."""
+    """Removes a suffix in `RESUMED_SUFFIXES` from a claimed task's name, and returns the task.
+
+    A task that had such a suffix gets the header `RESUMED_HEADER` instead. The header's value is
+    `cluster_id`, which the cache of steps needs.
+    """
     if not task.name.endswith(RESUMED_SUFFIXES):
         return task
     headers = {**task.headers, RESUMED_HEADER: cluster_id}

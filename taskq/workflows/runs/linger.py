@@ -1,9 +1,9 @@
 """Lets a busy workflow *linger*: wait briefly for its next signal instead of being suspended.
 
 A suspended workflow starts a new *run* when it resumes, which replays all its earlier signals.
-Lingering avoids that cost. The run stores its pending steps, and sends a read that waits at the
-node. If the node or the worker declines, or nothing arrives, the run ignores the reply and is
-suspended. `docs/internals/runs.md` has all the rules.
+Lingering avoids that cost. The run stores its pending steps, and then long-polls the cluster for
+the next signal. If the poll is declined or returns nothing, the run is suspended as usual.
+`docs/internals/runs.md` has all the rules.
 """
 
 from __future__ import annotations
@@ -40,11 +40,14 @@ def try_to_linger(run: Run, waitables: Sequence[Waitable]) -> bool:
 def _is_busy(run: Run) -> bool:
     """Returns whether a replay is costly, and the next signal is likely to arrive in time."""
     has_many_signals = run.mailbox.received_count >= SIGNAL_COUNT_MIN
+    # The length of the last suspension predicts how soon the next signal will arrive.
     return has_many_signals and run.exchange.suspended_ms <= LINGER_MS
 
 
 def _can_wait_in_worker(run: Run, waitables: Sequence[Waitable]) -> bool:
     """Returns whether the run waits for a signal, and nothing requires a real suspension."""
+    # `cancel.number` is set once the workflow is cancelled, and `undos.ending` is set once its
+    # compensation is due.
     if not run.exchange.may_linger or run.cancel.number or run.undos.ending is not None:
         return False
     # Failed attempts and the delays before retries reach the cluster only with a suspension.

@@ -4,9 +4,14 @@ A *signal* is a named value that is sent to a workflow. An *ask* is a signal who
 an answer. A *run* is one call of the workflow's function, which must read the same signals as
 earlier runs did.
 
-So a wait *takes* a signal by storing a step that refers to it. For `Signal.wait`, the code names
-that step. For a loop with `each`, the name is `signal/(read N)`, where N is the signal's own
-number. Such names stay valid even if a deploy changes the loops.
+To ensure that, a wait *takes* its signal: it stores a step that says which signal was read. For
+`Signal.wait`, the workflow's code chooses the step's name. A loop over signals (`each`) uses the
+name `signal/(read N)`, where N is the number that the cluster gave to the signal. Such names stay
+valid even if a deploy changes the loops.
+
+A signal is itself stored as a `Step` named `name/key`, where `key` distinguishes signals of the
+same name. A signal that cannot be decoded is *invalid*. An extra step can *mark* it as invalid for
+later runs.
 
 If a signal's definition declares an answer, the code that reads the signal *owes* that answer. So
 do the asyncio tasks that this code creates. The reader gives up the answer when it waits for the
@@ -50,8 +55,8 @@ _log = logging.getLogger("taskq.worker")
 
 # The caller's latest signal for each (task id, signal name). New asyncio tasks inherit the dict.
 _last_taken: ContextVar[dict[tuple[bytes, str], Step]] = ContextVar("taskq_last_taken")
-# Identifies the current iteration of a signal loop. It holds a weak reference to the mailbox, and
-# the number of the iteration's signal.
+# Identifies the current iteration ("round") of a signal loop, as the pair (weak reference to the
+# mailbox, number of the iteration's signal).
 _round: ContextVar[tuple[object, int]] = ContextVar("taskq_round", default=(None, 0))
 
 
@@ -79,21 +84,23 @@ class Mailbox:
         self._counts: dict[str, int] = {}
         # How this run decodes the signals of each name.
         self._schemas: dict[str, Schema] = {}
-        # For each name, this run's position in `History.arrivals` and in `History.looped`.
+        # For each signal name, how many leading items this run has finished with in two lists:
+        # `History.arrivals` (all signals) and `History.looped` (those that loops have read).
         self._past_arrivals: dict[str, int] = {}
         self._past_looped: dict[str, int] = {}
         # The names for which `check_replayed` has passed.
         self._checked: set[str] = set()
-        # The names and stored checksums of outgoing asks whose values have changed in this run.
-        # They are used to detect reordered asks (see `taskq/app/signals.py`).
+        # The (name, stored checksum) of each ask that this workflow sends with a different value
+        # than in an earlier run. `taskq/app/signals.py` uses them to detect reordered asks.
         self.displaced_asks: set[tuple[str, str]] = set()
         # The invalid signals that this run skips.
         self._skipped: set[str] = set()
         # For each unanswered signal, by `name/key`, the callers that may still answer it.
         self._owed: dict[str, set[Caller]] = {}
-        # Pairs of owed signals and the asyncio task that failed or was cancelled while owing them.
+        # For each asyncio task that failed or was cancelled: (the signals that it owed, the task).
         self.failed: list[tuple[list[Step], Caller]] = []
-        # The unanswered signals whose readers have not begun their next wait, with those readers.
+        # The (signal, reader) of each unanswered signal, by `name/key`. An item is removed when its
+        # reader waits for the next signal of that name.
         self._held: dict[str, tuple[Step, Caller]] = {}
 
     def numbered(self, name: str, separator: str) -> str:
@@ -113,7 +120,7 @@ class Mailbox:
         """
         owner, number = _round.get()
         is_first_use = self.numbered(name, " #") == name
-        if is_first_use or owner != ref(self):
+        if is_first_use or owner != ref(self):  # `owner` differs outside of this run's loops.
             return name
         return self.numbered(f"{name} after {number}", " #")
 
@@ -131,6 +138,7 @@ class Mailbox:
         if self._held:
             caller = self._run.cancel.caller()
             for signal, reader in self._held_of(kind.name):
+                # Only a caller that has ended has a `surviving_ancestor`.
                 has_reader_ended = reader.surviving_ancestor is not None
                 if reader is caller or has_reader_ended:
                     del self._held[signal.name]
@@ -139,8 +147,8 @@ class Mailbox:
     def replayed(self, name: str) -> Step | None:
         """Returns the next signal of this name that a loop took in an earlier run, or None.
 
-        These signals come before all others, so a deploy cannot put an old, unread signal between
-        them.
+        A loop reads these signals again before any unread signal, even an older one. So their order
+        stays the same after a deploy.
         """
         looped = self._history.looped.get(name, [])
         index = self._past_looped.get(name, 0)
@@ -152,19 +160,23 @@ class Mailbox:
     def check_replayed(self, names: Sequence[str] = ()) -> None:
         """Halts the run if its code has skipped signals that an earlier run has handled.
 
-        The workflow's state would lack their effects. A loop calls this method with its `names`
-        before it reads new signals. The end of the function calls it without names. With several
-        asyncio tasks, only that last call checks, since another task may still read the signals.
+        The workflow's state would lack the effects of the skipped signals. A loop calls this method
+        with its signal `names` before it reads new signals. The method is also called without names
+        when the workflow's function ends. A loop's call does nothing while the workflow has several
+        asyncio tasks, because another task may still read the signals.
         """
         steps = self._run.steps
         history = self._history
         if names and (self._checked.issuperset(names) or not self._run.is_alone):
             return
         self._checked.update(names)
+        # `winners` maps the step of each finished wait to the event that ended the wait.
         for step, (kind, source) in history.winners.items():
             signal = history.signals.get(source) if kind == SIGNAL else None
             if signal is None or step in steps.used or step == invalid_mark_name(signal):
                 continue
+            # This run has not reached the step that took the signal. That is an error if a loop
+            # took the signal, or if the calling loop reads signals of that name.
             if step == read_step_name(signal) or source.partition(SEPARATOR)[0] in names:
                 steps.release_for_other_code(
                     f"has read a signal that this code passes over ({step})"
@@ -198,14 +210,18 @@ class Mailbox:
         """
         run = self._run
         schema = kind.schema
-        # A marked signal has made the workflow fail before a redrive.
+        # A marked signal has already made the workflow fail, and the workflow was redriven. Skip
+        # the signal, unless the current code can decode it.
         if invalid_mark_name(signal) in self._history.steps:
             return bool(run.steps.problem_with(signal, schema))
+        # `check` handles these two cases: an ordinary signal outside of a loop, and a signal whose
+        # encryption key this worker lacks.
         if not (signal.asked or in_loop) or run.codec.missing_key_text(signal, schema):
             return False
         problem = run.steps.problem_with(signal, schema)
         if not problem:
             return False
+        # Log only once. Later runs find the answer step that `_refuse` stores below.
         if answer_name(signal.name, signal.number) not in self._history.steps:
             text = "Task %s %s passes over the signal %r, which it cannot decode: %s."
             _log.warning(text, run.context.name, run.context.id, signal.name, problem)
@@ -223,18 +239,20 @@ class Mailbox:
         problem = run.steps.problem_with(signal, schema)
         if not problem:
             return
-        if lack := run.codec.missing_key_text(signal, schema):
+        if missing_key := run.codec.missing_key_text(signal, schema):
             # Mark all signals that need this key. Otherwise each would need a redrive of its own.
-            others = [
+            unmarked = [
                 other
                 for other in self._unread(name)
                 if invalid_mark_name(other) not in self._history.steps
             ]
             invalid = [
-                other for other in others if run.codec.missing_key_text(other, schema) == lack
+                other
+                for other in unmarked
+                if run.codec.missing_key_text(other, schema) == missing_key
             ]
             text = (
-                f"The signal {name!r} {lack}. Add the key to all workers, "
+                f"The signal {name!r} {missing_key}. Add the key to all workers, "
                 f"or a redrive passes over the signals that need it ({len(invalid):,})."
             )
         else:
@@ -259,7 +277,7 @@ class Mailbox:
         self._run.exchange.pending.add_result(StepResult(step, WAIT, value, timer=timer))
 
     def read_numbers(self) -> list[int]:
-        """Returns the numbers of the signals that a restart must drop."""
+        """Returns the numbers of the read or invalid signals, which `taskq.restart` drops."""
         history = self._history
         problem_with = self._run.steps.problem_with
         done = history.taken | self.taken
@@ -300,7 +318,10 @@ class Mailbox:
         return owed
 
     def give_up(self, signals: list[Step], caller: Caller) -> None:
-        """Records that `caller` will not answer these signals. If nobody can, tells the sender."""
+        """Records that `caller` will not answer these signals.
+
+        If no other caller owes a signal's answer, the sender is told that none will come.
+        """
         for signal in signals:
             callers = self._owed.get(signal.name)
             if callers is not None:
@@ -311,8 +332,9 @@ class Mailbox:
     def before_suspension(self) -> None:
         """Gives up the answers that failed asyncio tasks still owe.
 
-        Only now is it certain that the workflow has survived those failures. If it had died, a
-        redrive could still have answered.
+        This is delayed until the workflow is suspended, which shows that it has survived those
+        failures. A workflow that dies must leave the signals open, so that a redrive can answer
+        them.
         """
         while self.failed:
             self.give_up(*self.failed.pop())
@@ -357,17 +379,20 @@ class Mailbox:
     def _check_answer_size(self, title: str, step: str, size: int) -> None:
         """Raises ValueError if an answer is too large.
 
-        The cluster's limit may have changed, so a replay uses the stored answer as its guide. If
-        the stored answer is small, a large answer must have been rejected in the earlier run. The
-        code has caught that error, and must get it again.
+        A replay must accept and reject the same answers as the earlier run, even if the cluster's
+        limit has changed since. So the current limit applies only if no answer is stored yet. Every
+        cluster accepts answers up to `VALUE_SIZE_MAX`.
         """
         stored = self._run.history.steps.get(step)
         is_new = stored is None or stored.outcome != OK
         if stored is None or is_new:
             size_max = clear_size_max(self._run, size)
         elif stored.size > VALUE_SIZE_MAX:
+            # The earlier run was allowed to store a large answer, so accept any size.
             size_max = size
         else:
+            # The earlier run stored a small answer. If the code first tried a large answer, that
+            # try raised an error, and must raise it again.
             size_max = VALUE_SIZE_MAX
         if size > size_max:
             raise too_large(f"{title} has {size:,} bytes, and may have {size_max:,}")
@@ -375,7 +400,10 @@ class Mailbox:
             check_space(self._run, title, size)
 
     def _compare_answer(self, name: str, stored: Step, packed: bytes, schema: Schema) -> None:
-        """Warns if a replay gives a different answer, which means that its state differs too."""
+        """Warns if a replay's answer differs from the stored answer.
+
+        Such a difference means that the replay has not rebuilt the workflow's state correctly.
+        """
         run = self._run
         earlier = stored.value
         if run.codec.key is not None:

@@ -7,8 +7,9 @@ If that order changed in a later run, one call would get another call's result, 
 be done twice. So each step is stored with a *digest* of its arguments. If a repeated name has
 another digest than before, the workflow fails.
 
-A later run may skip an `except` block that an earlier run entered. The steps of that block
-keep their names. A call with other arguments outside of the block gets the next number.
+There is one exception. A later run may skip an `except` block in which an earlier run stored a
+step, such as `mail`. If the code calls `mail` with other arguments after that block, the workflow
+does not fail. The call gets the next name, `mail #2`.
 """
 
 from __future__ import annotations
@@ -37,16 +38,17 @@ class StepNames:
     def __init__(self, run: Run) -> None:
         self._run = run
         self.calls = StepCalls()
-        # How often each name has been given out or asked for.
+        # Maps each name in use to its highest number so far, such as 2 for `mail` after `mail #2`.
         self._counts: dict[str, int] = {}
-        # The names whose first use has had other arguments than the stored step.
+        # The names whose first call in this run had different arguments than the stored step.
         self._with_other_arguments: set[str] = set()
 
     def take(self, name: str, arguments: bytes | None = None) -> str:
         """Returns the name under which a call in the workflow's code is stored.
 
-        `arguments` describes the call of a step or child. Raises TypeError or ValueError for an
-        invalid name. Raises CancelRequested if a cancelled workflow would begin a `taskq.commit()`.
+        `arguments` are the serialized arguments of a step or child, and None for any other call.
+        Raises TypeError or ValueError for an invalid name. Raises CancelRequested if the workflow
+        is cancelled and this call is the first in a `with taskq.commit()` block.
         """
         run = self._run
         if run.is_halted:
@@ -72,6 +74,7 @@ class StepNames:
             numbered = f"{name} #{self._counts[name]}"
         self._counts[numbered] = 1
         if numbered != name:
+            # Tell the cluster that this workflow repeats names, which older workers cannot run.
             self._run.exchange.note_once(REPEATS_NOTE)
         return numbered
 
@@ -95,6 +98,7 @@ class StepNames:
         """
         run = self._run
         if name in self._with_other_arguments:
+            # The first call had different arguments, and now the name is used a second time.
             raise self._arguments_changed(name)
         stored = run.history.steps.get(numbered)
         if stored is None:
@@ -111,6 +115,8 @@ class StepNames:
             )
             if not run.steps.doubt:
                 run.steps.doubt = doubt
+            # The step was created before the latest result that this run has received, so the
+            # stored call came from an earlier place in the code.
             if stored.made < run.steps.position:
                 self._warn_of_moved_call(name)
 
@@ -137,7 +143,11 @@ class StepNames:
         return self._run.fail(NoRetry(text))
 
     def _warn_if_skipped(self, name: str) -> None:
-        """Warns of a step in `finally` that no later run will reach."""
+        """Warns of a step in a `finally` block that will never run.
+
+        A restart or a rollback unwinds the function by raising Suspended. Steps are skipped during
+        the unwinding, and no later run returns to that block.
+        """
         run = self._run
         is_restart = isinstance(run.report, Restart)
         if (is_restart or run.undos.ending) and isinstance(sys.exception(), Suspended):

@@ -1,9 +1,10 @@
 """Prepares the redrive of a workflow that has failed with the stored error of a step or child.
 
-To *redrive* a dead task is to run it again. The failed steps are normally dropped, so that the
-redrive repeats them. That is unsafe if the workflow has *acted on* their errors, by making further
-steps after it received them. The errors then stay stored, and a plain redrive would only raise them
-again. So the run records from which step the operator should redrive instead.
+To *redrive* a permanently failed task is to run it again. The failed steps are normally dropped, so
+that the redrive repeats them. That is unsafe if the workflow has *acted on* an error, which means
+that it made further steps after receiving the error. Such an error stays stored, and a plain
+redrive would only raise it again. So the run records the step from which the operator should
+redrive instead.
 
 A `Caller` is the workflow's function or one of its asyncio tasks. Its `creator` is the caller that
 started the task.
@@ -23,8 +24,8 @@ if TYPE_CHECKING:
     from taskq.workflows.inferred.shields import Caller
     from taskq.workflows.runs.run import Run
 
-# In `Redrive._step_count_after_wait`, marks a child whose end may have decided a race. It counts as
-# acted on.
+# The step count that is recorded for a child in a race, such as a wait for the first of several
+# children. It is lower than any real count, so the child's outcome always counts as acted on.
 _RACED = -1
 
 
@@ -33,15 +34,18 @@ class Redrive:
 
     def __init__(self, run: Run) -> None:
         self._run = run
-        # The names of the steps whose errors the code has received, each with its index.
+        # Maps the name of each failed step to the index of its error: 0 for the first error that
+        # the code has received, 1 for the second, and so on.
         self._errors: dict[str, int] = {}
         # The caller that has received each of those errors, by index.
         self._receivers: list[Caller] = []
         # The code has acted on the errors below this index, except for those in `_unread`.
         self._acted_on_count = 0
-        # The indices of errors that have only ended an asyncio task which nobody has awaited yet.
+        # The indices of errors that have ended an asyncio task whose exception nobody has retrieved
+        # yet.
         self._unread: set[int] = set()
-        # For callers whose submit had to wait, how many errors they knew of before the wait.
+        # For each caller whose submit of a child was delayed, how many errors the caller knew of
+        # when it called submit.
         self._counts_at_call: dict[Caller, int] = {}
         # For each child, the run's step count at the end of the first wait for that child. Any
         # later step may depend on the child's outcome.
@@ -52,7 +56,10 @@ class Redrive:
         self.repeats_failures = False
 
     def error_raised(self, name: str) -> None:
-        """Records that the caller receives a step's error, which may also reach its creators."""
+        """Records that the caller receives the error of the step `name`.
+
+        The error may propagate, so the caller's creators count as knowing of it too.
+        """
         receiver = self._run.cancel.caller()
         if name not in self._errors:
             self._errors[name] = len(self._errors)
@@ -70,8 +77,9 @@ class Redrive:
     def known_error_count(self) -> int:
         """Returns how many of the stored errors the caller may react to.
 
-        An asyncio task does not react to a sibling's error, even if the failure has released a
-        semaphore that it was waiting for. A task in an exception handler may react to any error.
+        The workflow's function may react to every error so far. So may an asyncio task that is
+        shielded from cancellation, as in an exception handler. Any other asyncio task knows only of
+        its first `error_count` errors. A later error of a sibling task does not count.
         """
         if not self._errors:
             return 0
@@ -88,6 +96,7 @@ class Redrive:
         if self._acted_on_count == len(self._errors) and not self._unread:
             return
         known_count = max(self._acted_on_count, self.known_error_count())
+        # Check the errors that were unread so far, and the errors that are newly known.
         indices = [*self._unread, *range(self._acted_on_count, known_count)]
         self._unread = {index for index in indices if self._receivers[index].has_unread_error()}
         self._acted_on_count = known_count
@@ -134,16 +143,21 @@ class Redrive:
         if repeatable:
             self.repeats_failures = True
             for name in self._siblings_of(set(repeatable)):
+                # With this suffix, the cluster drops the child's step only if the child fails.
                 run.exchange.pending.add_drop(name + IF_FAILED_SUFFIX)
         elif failed and (run.undos.log.is_in_doubt or not run.undos.log.pending):
+            # A plain redrive would fail again, so store the name of the step to redrive from. This
+            # is skipped if compensation tasks (undos) are pending and are able to run.
             note = StepResult(dead_end_name(run.context.token), NOTE, failed[0].encode())
             run.exchange.store(note)
 
     def _siblings_of(self, fatal: set[str]) -> list[str]:
         """Returns the other children that a redrive should also repeat if they fail.
 
-        The workflow would receive their errors next. They are the children that it is awaiting, and
-        the children with the same task name as a `fatal` child.
+        `fatal` names the steps whose errors have failed the workflow. After a redrive, the next
+        failed child would fail it again. So the result has the children that the code has awaited,
+        and those with the same task name as a `fatal` child. A child is excluded if the code has
+        acted on its outcome.
         """
         run = self._run
         children = [step for step in run.history.steps.values() if step.kind == CHILD]

@@ -27,6 +27,7 @@ _REFUSAL_TYPES = frozenset({QueueFull.__name__, RequestRefused.__name__})
 
 def step_of_send(run: Run, name: str) -> str:
     """Returns the name of the step that makes the send `name` in this run."""
+    # `wait_instead_of_failing` stores this marker if the code has not caught the refusal.
     if name + UNCAUGHT_SUFFIX in run.history.steps:
         return name + AGAIN
     return name
@@ -51,6 +52,7 @@ def is_sent_again(step: str) -> bool:
 def has_ask_timed_out(run: Run, step: str, ask: Timer) -> bool:
     """Returns whether an ask has timed out while it was waiting to be accepted."""
     timer = run.history.steps.get(ask.name)
+    # A timer's `number` is 0 until the timer has ended.
     return is_sent_again(step) and timer is not None and timer.number > 0
 
 
@@ -68,6 +70,7 @@ def wait_instead_of_failing(run: Run, error: BaseException) -> Wait | None:
     for name in names:
         run.exchange.note_once(name + UNCAUGHT_SUFFIX)
     note = wait_note(names[0], reason_of(run, names[0]))
+    # Resume almost at once, so that the next run makes the step `name/(again)`.
     return run.exchange.wait(note=note, pause_ms=1)
 
 

@@ -4,6 +4,9 @@ A *run* is one call of the workflow's function. It begins as a *replay*, in whic
 stored results. The cluster numbers a workflow's events in order: `Step.made` is the number of a
 step's creation, and `Step.number` is the number of its result.
 
+A *note* is a hidden step in which taskq stores its own bookkeeping. To *release* a task is to give
+it back to the cluster, so that another worker can claim it.
+
 `taskq.patched`, cancellation and logging need to know where the replay ends. Nothing marks that
 place, so it is derived from three things:
 
@@ -99,7 +102,7 @@ class RunSteps:
         run.state.steps = self.running
         # The number of the latest result that the workflow's code has received.
         self.position = 0
-        # The waits that suspended the task, if they have no steps and are not reached yet.
+        # The waits at which the task was last suspended, and which this run has yet to reach.
         self.awaited = Suspension()
         # Whether the code has made an asyncio task in this run.
         self.has_had_branches = False
@@ -107,16 +110,17 @@ class RunSteps:
         self._ahead: list[Step] | None = None
         # The generated defaults, such as random ids, that this run has stored (`results.py`).
         self.defaults: dict[str, dict[str, Any]] = {}
-        # For `taskq check`: a warning that stored results may belong to other calls.
+        # Two findings that the command `taskq check` reports, or "". `doubt` warns that stored
+        # results may belong to other calls.
         self.doubt = ""
-        # For `taskq check`: how this code contradicts an answer that the workflow has given.
+        # Describes how this run answers a signal differently than an earlier run did.
         self.contradiction = ""
-        # Whether a step was already failed for the crashes of earlier runs; see
-        # `Attempts.check_lost_runs`.
+        # If earlier runs have crashed, a step may be blamed and stored as failed. This says whether
+        # that has happened in this run (see `Attempts.check_lost_runs`).
         self.has_blamed_step = False
         # The old names of tasks that a deploy has moved to another module, by their new names.
         self.moved_tasks: dict[str, str] = {}
-        # The answers of `patched`.
+        # What `taskq.patched` has returned in this run, by the name of the patch.
         self.patches: dict[str, bool] = {}
         # The errors of steps that are retried without failing this run.
         self.failures: list[BaseException] = []
@@ -145,6 +149,8 @@ class RunSteps:
         if stored is None:
             if not is_checked:
                 self.check_name(name)
+            # Store the events that have led to this new step: interrupted steps, and the asyncio
+            # events that `turn_log` has buffered.
             if self._interruptions or run.turn_log.ticks or run.turn_log.marks:
                 self.store_interruptions(name)
             if kind == CHILD:
@@ -166,6 +172,7 @@ class RunSteps:
             advice = "Restart the workflow, or split it into children"
             raise run.fail(NoRetry(f"The step {name!r} is one too many: {limit}. {advice}."))
         if stored is not None and stored.kind != kind:
+            # An "untyped" step is an ordinary step whose value did not fit its annotation.
             is_compatible = stored.kind == UNTYPED_STEP and kind == STEP
             if not is_compatible:
                 raise self.changed(name, f"is stored as a {stored.kind}, but is now a {kind}")
@@ -208,6 +215,7 @@ class RunSteps:
 
     def reach(self, number: int) -> None:
         """Advances `position`, because the code receives the result with this number."""
+        # `LAST` is not a real number of a result. It stands for a step that has yet to run.
         if self.position < number < LAST:
             self.position = number
 
@@ -221,7 +229,8 @@ class RunSteps:
             step = as_in_code(stored)
             if step is None or step.name in self.used:
                 continue
-            # The timer of a retry represents its step only if that step is not stored itself.
+            # `as_in_code` turns the timer of a retry into a stand-in for the retried step. Use the
+            # stand-in only if the real step is not stored.
             if step is stored or step.name not in steps:
                 unused[step.name] = step
         return sorted(unused.values(), key=lambda step: step.made)
@@ -231,6 +240,8 @@ class RunSteps:
 
         The steps on the earlier path may have done the same work under other names.
         """
+        # An earlier run interrupted `step` and continued with `following`. This run deviates if it
+        # has used `step` without interrupting it, and has not reached `following`.
         for step, interruption in self._history.interrupted.items():
             following = interruption.following
             is_missed = following in self._history.steps and following not in self.used
@@ -241,6 +252,7 @@ class RunSteps:
                     "by options(timeout=...), and redrive the task from it."
                 )
                 raise self._run.fail(NoRetry(text))
+        # This run also deviates if it skips the code behind a stored `taskq.patched` call.
         for note in self._history.patches.values():
             if note.name not in self.used and self._has_skipped_patch(note):
                 patch = note.name.removesuffix(PATCHED)
@@ -265,8 +277,9 @@ class RunSteps:
     def _has_skipped_patch(self, note: Step) -> bool:
         """Returns whether the code has skipped the steps that followed a stored `patched` call.
 
-        If the code has reached them, a deploy has only removed the call. With several asyncio
-        tasks, `position` is ignored, because it may come from any of them.
+        `note` records a call that this run has not made. That is harmless if the code has still
+        reached the steps after the call, which shows as `position` having passed the note. With
+        several asyncio tasks, `position` proves nothing, because any task may have advanced it.
         """
         return (self.has_had_branches or note.made > self.position) and self.is_replaying
 
@@ -279,10 +292,12 @@ class RunSteps:
         if self._ahead is None:
             self._ahead = self.unreached()
         ahead = self._ahead
+        # Only the newest step that is still unused matters.
         while ahead and ahead[-1].name in self.used:
             ahead.pop()
         if self.awaited and self.position in self._run.exchange.numbers.values():
-            # The code has received a new result, so a deploy must have removed the old wait.
+            # The code has received a result that this very run has stored, so the replay is over.
+            # The waits that it has not reached must have been removed by a deploy.
             self.awaited = Suspension()
         return bool(self.awaited or (ahead and ahead[-1].made > self.position))
 
@@ -339,10 +354,10 @@ class RunSteps:
             raise self.changed(stored.name, problem) from None
 
     def require_key(self, stored: Step, schema: Schema) -> None:
-        """Releases the task if this worker lacks a value's encryption key, as another may have it.
+        """Releases the task if this worker lacks a value's encryption key.
 
-        After too many releases, it returns instead. The caller then fails with an error that names
-        the key.
+        Another worker may have the key. If the task has been released too often, this method does
+        nothing. The caller then fails with an error that names the key.
         """
         run = self._run
         context = self._run.context
@@ -359,6 +374,7 @@ class RunSteps:
         try:
             self._run.codec.read(signal, schema, self._history.scalars)
         except DecryptionError as error:
+            # The caller inserts this text into a sentence that already names the signal.
             return str(error).replace("The signal", "it", 1).removesuffix(".")
         except _UNREADABLE as error:
             return f"its value{problem_of(error)}"

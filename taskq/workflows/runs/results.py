@@ -67,7 +67,8 @@ ARGUMENTS = "(arguments)"
 # Separates the message from the traceback in the stored text of an error.
 _DETAILS = f"\n{STEP_RAISED}"
 _MESSAGE_SIZE_MAX = ERROR_SIZE_MAX // 4
-# A full workflow gets a reserve of space for compensation. It accepts results up to this size.
+# A workflow that reaches the limits on its steps gets a reserve of extra space for compensation,
+# and stores the note `RESERVE_NOTE`. From then on, a result may have at most this size.
 _RESERVE_VALUE_SIZE_MAX = ERROR_SIZE_MAX
 _TYPE_NAME_SIZE_MAX = 200
 # Replaces the middle of a traceback that is too long.
@@ -75,6 +76,8 @@ _OMISSION = b"\n[...]\n"
 # The bytes that are set aside for that marker.
 _OMISSION_SIZE = 8
 
+# The error for an annotation that was corrected too late. The workflow caught the TypeError and ran
+# more steps, and those steps may have reversed the work of the failed step.
 _TOO_LATE = (
     "step %r: its annotation fits now, but the workflow has made further steps after the error, "
     "which may have undone it. Redrive the task from this step, which then runs again"
@@ -167,17 +170,19 @@ def _serialize_misfit(value: object, schema: Schema) -> bytes | None:
     shape = schema.shape
     assert codec is not None, "only children return bytes as they are"
     with suppress(Mismatch, TypeError, ValueError):
+        # Convert the value to plain data, regardless of its annotation.
         data = whole("", Anything(codec.key_types).write, value)
         if shape.converts:
             data = marked(shape, value, data, is_exact=True)
-        elif MASK in repr(data):  # A secret was masked, and no annotation could restore it.
+        elif MASK in repr(data):  # The conversion has hidden a secret, so its value is lost.
             return None
         else:
-            # The wrong annotation may accept the plain data. Its title is then stored too, so that
-            # `_corrected_value` can tell when the annotation has changed.
+            # `_corrected_value` must tell when the annotation has been corrected. Normally, the
+            # sign is that the annotation accepts the data. If the wrong annotation accepts the data
+            # too, store its name (`title`), so that a different name is the sign.
             title = shape.title if takes(shape, data) else ""
             data = [title, data]
-        if not codec.flaw(data, ""):
+        if not codec.flaw(data, ""):  # A flaw is a part that the codec cannot encode.
             return codec.encode(data)
     return None
 
@@ -212,13 +217,15 @@ def _stored_text(error: BaseException) -> str:
 def step_value(run: Run, stored: Step, schema: Schema, *, is_in_order: bool = True) -> Any:
     """Returns the value of a stored step, or raises its error, as `taskq.step` does.
 
-    This also advances the run's position to that step. Steps like `taskq.now` pass
-    `is_in_order=False`, because their numbers do not show how far the run has come.
+    This also records that the run has come as far as that step. Callers pass `is_in_order=False` to
+    prevent that, for steps like `taskq.now` whose place among the stored results does not show the
+    run's progress.
     """
     if is_in_order:
         run.steps.reach(stored.number)
     if stored.outcome != OK:
         if stored.value is not None:
+            # Only `_misfit_result` stores a failed step together with a value.
             return _corrected_value(run, stored, schema)
         error = _step_failed(stored.name, stored.error_type, stored.error)
         raise run.final(error, (stored.name,))
@@ -252,6 +259,8 @@ def _corrected_value(run: Run, stored: Step, schema: Schema) -> Any:
     has_new_annotation = shape.converts or shape.title != title
     if not (has_new_annotation and takes(shape, data)):
         raise run.final(TypeError(stored.error))
+    # The first run with a corrected annotation checks for later steps. It then stores this note, so
+    # that the steps made after the correction do not fail the check.
     note = note_of(stored.name, "corrected")
     if note not in run.history.steps:
         if any(step.made > stored.number for step in run.steps.unreached()):
@@ -300,6 +309,7 @@ def stored_defaults(run: Run, owner: str, codec: Codec) -> tuple[str, dict[str, 
         count += 1
         name = note_of(owner, f"defaults {count}")
         defaults = run.steps.value(note, Schema(codec))
+    # If this run has already written the note `name`, the history may not have that note yet.
     return name, run.steps.defaults.get(name, defaults)
 
 
@@ -310,21 +320,24 @@ def store_defaults(
 
     The note is stored before any further step runs. Logs a warning if it cannot be stored.
     """
-    unstable = reading.unstable  # Describes a value whose default cannot be stored, if any.
+    # Names the value whose default cannot be stored, for the warning. Empty if there is none.
+    warning_subject = reading.unstable
     if reading.defaults != stored:
         defaults = reading.defaults
         run.steps.defaults[name] = defaults
-        packed = b"" if codec.flaw(defaults, "") else codec.encode(defaults)
-        if _count_steps(run) >= STEP_COUNT_MAX // 2:  # The other half is for the code's own steps.
-            unstable = f"a value after {STEP_COUNT_MAX // 2:,} steps"
+        is_encodable = not codec.flaw(defaults, "")
+        packed = codec.encode(defaults) if is_encodable else b""
+        # Notes count towards the limit of steps. Leave half of it for the workflow's own steps.
+        if _count_steps(run) >= STEP_COUNT_MAX // 2:
+            warning_subject = f"a value after {STEP_COUNT_MAX // 2:,} steps"
         elif 0 < len(packed) <= clear_size_max(run, len(packed)):
             run.exchange.store(run.codec.result(name, NOTE, packed))
-        else:
-            unstable = "a value"
-    if unstable:
+        else:  # The defaults are not encodable, or are too large.
+            warning_subject = "a value"
+    if warning_subject:
         text = (
-            f"The workflow {run.context.name} cannot store a generated default of {unstable}, so "
-            "it will differ in each run. Send the value with all its fields."
+            f"The workflow {run.context.name} cannot store a generated default of "
+            f"{warning_subject}, so it will differ in each run. Send the value with all its fields."
         )
         warn_once(_log, text)
 

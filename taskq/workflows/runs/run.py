@@ -10,6 +10,10 @@ A run *halts* when taskq decides its outcome before the function has ended. That
 `report`, which is a command for the cluster, or a `failure`. The halting methods return a
 `Suspended` exception for their caller to raise. Catching it does not change the outcome.
 
+The report `Wait` suspends the task, or ends it if `cancelled` is set. `Restart` starts the workflow
+afresh, and `Nack` gives the task back to its queue. `exchange.page` is the cluster's reply to the
+latest read of the steps, or None before the first read.
+
 A *branch* is an asyncio task of the workflow, and an *undo* is a compensation task.
 `docs/internals/runs.md` explains a run and its parts.
 """
@@ -119,7 +123,7 @@ class RunPhase(Enum):
 class _FinalError(NamedTuple):
     """An error that a retry would only repeat."""
 
-    error: BaseException  # Keeping the exception prevents the reuse of its id.
+    error: BaseException  # Kept alive, because `Run._final` uses its `id()` as a key.
     steps: Sequence[str]  # The steps in which the error is stored, if any.
 
 
@@ -206,8 +210,9 @@ class Run:
         """
         if isinstance(self.report, Wait | Nack) or self.steps.is_replaying:
             return True
-        # An earlier run may have continued after a result without making a step. Any new step,
-        # including a raised cancellation, shows that this run has gone further.
+        # An earlier run may have gone beyond its last step. It has processed all results with
+        # numbers below `page.passed`. So this run repeats that code until it gets as far, or until
+        # it makes a new step (`has_progress`).
         page = self.exchange.page
         return (
             page is not None
@@ -227,7 +232,8 @@ class Run:
         # whenever an operator reruns (redrives) the workflow from a chosen step.
         life = 1
         if page is not None:
-            # An older node does not report the life. Use `generation`, which counts every redrive.
+            # An older node reports the life as 0. The fallback, `generation`, counts every redrive,
+            # and starts at 0 instead of 1.
             life = page.life or (1 + page.generation)
         return uuid5(self.state.idempotency_key, f"life {life}: {name}")
 
@@ -240,10 +246,10 @@ class Run:
 
     @property
     def order(self) -> list[int]:
-        """How far the code has come. It orders the values that the workflow publishes.
+        """A sort key for the values that the workflow publishes, which grows as the code proceeds.
 
-        Signals and the cancellation are counted separately, because they may be older than the
-        latest result, and then do not advance `steps.position`.
+        `steps.position` is the number of the latest result that the code has received. Receiving an
+        older signal or cancellation does not advance it, so those events are counted separately.
         """
         events = self.mailbox.received_count
         if self.cancel.is_raised:
@@ -309,19 +315,22 @@ class Run:
         """
         self.undos.check_swallowed_cancel()
         if self.undos.ending is not None:
+            # The run has already halted so that its undos can follow.
             return
+        # The cluster uses `awaited` to detect deadlocks. An empty list means "not known".
         awaited = [] if has_locks else awaited_by(waitables)
         if self.fail_if_deadlocked(awaited):
             return
         self.exchange.awaited = awaited
         self.prepare_waits(waitables)
-        if self.state.output is not None:  # The next run must not repeat this run's output.
+        if self.state.output is not None:
+            # Tell the next run not to repeat this run's output. `passed` is an exclusive bound.
             self.exchange.passed = self.steps.position + 1
         self.halt(wait_for(self, waitables, has_locks=has_locks))
         self._log_deferral(waitables)
 
     def prepare_waits(self, waitables: Sequence[Waitable]) -> None:
-        """Adds the notes and timers that must be stored before the whole run waits."""
+        """Queues the bookkeeping and timers that must be stored before the whole run waits."""
         self.steps.store_interruptions()
         self.mailbox.before_suspension()
         for waitable in waitables:
@@ -336,7 +345,8 @@ class Run:
         page = self.exchange.page
         if page is None or not page.fatal_cycle or self.exchange.has_progress:
             return False
-        if not awaited or TIME in awaited:  # A deploy has changed the wait.
+        if not awaited or TIME in awaited:
+            # A deploy has changed the wait. An outside event or a timer can now end it.
             return False
         error = NoRetry(
             f"Deadlock: {cycle_words(page.fatal_cycle)}. This workflow is the youngest."
@@ -345,6 +355,7 @@ class Run:
         return True
 
     def _log_deferral(self, waitables: Sequence[Waitable]) -> None:
+        """Logs which shielded waits are delaying the workflow's cancellation, if any."""
         if not self.cancel.is_deferred:
             return
         notes = [waitable.note(self) for waitable in waitables if waitable.is_shielded]
@@ -368,8 +379,8 @@ class Run:
     def prepare_step(self) -> None:
         """Requests everything that must be stored or read before a step has side effects.
 
-        If the worker is shutting down, the task is released instead, because the worker might have
-        to interrupt the step.
+        If the worker is shutting down, the task goes back to its queue instead. Otherwise the
+        shutdown might interrupt the step.
         """
         exchange = self.exchange
         self.undos.check_swallowed_cancel()
@@ -407,9 +418,11 @@ class Run:
 
         `error` is the function's exception, or None if it has returned.
         """
+        # `undos.log.ending` is set if an earlier run has already stored the function's outcome.
         has_ended_itself = not (self.is_halted or self.undos.log.ending)
         if error is None and self.history.looped and has_ended_itself:
-            self.mailbox.check_replayed()  # This may halt the run.
+            # Halts the run if the code has skipped signals that an earlier run read in a loop.
+            self.mailbox.check_replayed()
         is_decided = self.is_halted or self.undos.log.ending
         self.phase = RunPhase.CONCLUDED
         self.exchange.conclude()
@@ -427,7 +440,8 @@ class Run:
         if isinstance(error, BaseExceptionGroup):  # A group's own message names no step.
             error.add_note(f"(the first is {first_line(describe(errors[0]))})")
         if not all(isinstance(leaf, Exception) for leaf in errors):
-            self.exchange.close()  # the run was stopped, and must end soon
+            # A BaseException means that the run was stopped. Do not wait to store its steps.
+            self.exchange.close()
             self.exchange.is_cut_off = True
             return
         self.send_values()
@@ -442,6 +456,7 @@ class Run:
         """Chooses the failed steps to repeat if an operator runs the failed workflow again."""
         repeatable: list[str] = []
         for names in self._steps_by_cause(error):
+            # `final` has registered the error under the first of its step names.
             if names and not self.redrive.is_acted_on(names[0]):
                 repeatable += names
         self.redrive.prepare(list(dict.fromkeys(repeatable)), self.failed_steps(error))
@@ -492,6 +507,7 @@ class Run:
         lost = [
             step for step in self._unseen_refusals() if step.error_type != ErrorCode.ALREADY_EXISTS
         ]
+        # Drop the refused children's steps, so that a redrive submits the children again.
         for step in lost:
             self.exchange.pending.add_drop(step.name)
         if lost:

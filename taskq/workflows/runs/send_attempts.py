@@ -37,6 +37,7 @@ class SendAttempts(Attempts):
         # Whether this is the step `name/(again)`.
         self._is_unlimited = self._send_name != self.name
         if self.backoff is not None and reason_of(self._run, self._send_name):
+            # An earlier run has started a retry timer. Make its status text show the refusal.
             self.backoff = _NextTry(self, self._send_name, self.backoff.timer)
 
     def _is_temporary_refusal(self, error: BaseException | None) -> bool:
@@ -57,6 +58,7 @@ class SendAttempts(Attempts):
         """
         page = self._run.exchange.page
         if page is None:
+            # The run has not read its steps from the cluster yet, so rely on the task's headers.
             return bool(self._run.state.key_header)  # Parents give this header to their children.
         return bool(page.parent)
 
@@ -84,6 +86,7 @@ class SendAttempts(Attempts):
 
     def _retries_silently(self, error: BaseException | None) -> bool:
         """Returns whether an error is retried with a timer, without reporting a failed attempt."""
+        # Timers count towards the task's limit of steps, so stop adding them at half the limit.
         has_capacity = len(self._run.history.steps) < STEP_COUNT_MAX // 2
         return has_capacity and self._is_temporary_refusal(error)
 
@@ -113,8 +116,8 @@ class _NextTry(Backoff):
 class _AfterPause(_NextTry):
     """Waits before the next of an unlimited number of tries.
 
-    Timers count towards the task's limit of steps, so this wait has none. The task is suspended for
-    `pause_ms` instead, and tries the send again whenever it resumes.
+    This wait uses no timer, because timers count towards the task's limit of steps. The task is
+    suspended for `pause_ms` instead, and tries the send again whenever it resumes.
     """
 
     __slots__ = ("_due", "pause_ms")
@@ -131,8 +134,10 @@ class _AfterPause(_NextTry):
         self._due = run.host.clock() + self.pause_ms / 1000
 
     def number(self, run: Run) -> int:
-        """Returns 0 during the pause. Afterwards returns `LAST`, which lets a new step begin.
+        """Returns 0 while the wait must continue, and `LAST` once the pause is over.
 
-        This matters only if other asyncio tasks keep the workflow from being suspended.
+        Other waits return the number of the stored result that ends them. This wait has no such
+        result, and `LAST` sorts after all real numbers. The pause can end within a run only if
+        other asyncio tasks keep the workflow from being suspended.
         """
         return LAST if run.host.clock() >= self._due else 0

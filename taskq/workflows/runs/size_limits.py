@@ -27,8 +27,8 @@ _SPACE_CHECK_SIZE_MIN = 64 * KIB
 def too_large(text: str) -> ValueError:
     """Returns the error for a value that is too large.
 
-    Its cause is NoRetry. The error therefore counts as a failure of the workflow and not as a bug,
-    and the workflow's compensation runs.
+    The error's `__cause__` is a NoRetry. If the workflow does not catch the error, that cause makes
+    its compensation run. A plain ValueError would count as a bug, which starts no compensation.
     """
     error = ValueError(text)
     error.__cause__ = NoRetry("A value exceeds a size limit of the cluster.")
@@ -44,7 +44,8 @@ def check_space(run: Run, title: str, size: int) -> None:
     if size < _SPACE_CHECK_SIZE_MIN or run.is_direct:
         return
     history = run.history
-    # Asking for the steps after the highest possible number returns only the totals.
+    # Only the total size is needed. So ask for the steps after `U63`, the highest possible step
+    # number, which returns the total without any steps.
     no_steps = LoadSteps(
         run.state.task_id, run.context.token, U63, history.generation, history.origin
     )

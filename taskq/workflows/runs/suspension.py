@@ -32,6 +32,7 @@ class Subjects(NamedTuple):
         if stored.signals:
             return not stored.signals.isdisjoint(self.signals)
         if stored.has_several_children:
+            # The note of a wait for several children does not list their names.
             return len(self.children) > 1
         return stored.child in self.children
 

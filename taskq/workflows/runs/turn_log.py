@@ -1,8 +1,9 @@
 """Buffers the order of asyncio's events in an async workflow, and stores it for replays.
 
 A *tick* records that timers have fired, or that a call in a thread has ended. A *mark* records that
-a cancelled step or a submit hook did not finish at once. Both are stored in *notes*, which are
-hidden steps (`turn_notes.py`).
+an operation did not finish at once. That operation is either the cancellation of a step, or a hook
+that runs when a child is submitted. Ticks and marks are stored in *notes*, which are hidden steps
+(`turn_notes.py`).
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ from taskq.workflows.runs.turn_notes import TICKS, Tick, encode_ticks, turn_note
 if TYPE_CHECKING:
     from taskq.workflows.runs.run import Run
 
-# An older cluster counts these notes towards a task's limit of steps, so their number is limited.
+# The most notes that a task stores on a cluster below the feature level `FREE_TURN_NOTES`. Such a
+# cluster counts the notes towards the task's limit of steps.
 COUNTED_NOTE_COUNT_MAX = STEP_COUNT_MAX // 20
 
 _log = logging.getLogger("taskq.worker")
@@ -46,12 +48,13 @@ class TurnLog:
         """Adds the buffered marks and ticks to the run's next request."""
         if not (self.marks or self.ticks):
             return
-        # Store the marks first. If an operator reruns the workflow from a marked step, the ticks
-        # that led to its mark are then dropped along with it.
+        # Rerunning a workflow from a step drops the step's mark and everything stored after it. The
+        # ticks that led to the mark must be dropped too, so store them after the marks.
         for name in self.marks:
             self._store_note(name, None)
         for value in encode_ticks(self.ticks):
-            # Each stored note advances `history.last`, so any higher serial number is unused.
+            # The serial must differ from those of earlier runs. `history.last` is the number of the
+            # latest stored event. It grows with each note, so no earlier serial exceeds it.
             self._last_serial = max(self._last_serial, self._run.history.last) + 1
             self._store_note(turn_note_name(TICKS, str(self._last_serial)), value)
         self.marks.clear()
@@ -66,7 +69,8 @@ class TurnLog:
         """Returns whether another note may be stored. Logs one warning when it may not."""
         run = self._run
         if run.exchange.page is None and len(self._stored) >= COUNTED_NOTE_COUNT_MAX // 2:
-            run.exchange.wants_read = True  # A read tells whether the cluster has the limit.
+            # The cluster's feature level is not known yet. Read it before the limit is reached.
+            run.exchange.wants_read = True
         if not run.lacks(FREE_TURN_NOTES):
             return True
         if len(self._stored | run.history.turn_notes) < COUNTED_NOTE_COUNT_MAX:

@@ -14,9 +14,9 @@ from typing import NamedTuple
 
 from taskq.messages.steps import SEPARATOR, TURN_NOTE_PREFIX, Step
 
-# A note is full once its ticks contain this many names.
+# The number of timers and thread calls after which `encode_ticks` starts another note.
 _NAME_COUNT_MAX = 1_000
-# Stands in place of a step's name in the notes that list ticks.
+# A note is normally named after its step. Notes that list ticks have no step, and use this name.
 TICKS = "(ticks)"
 
 
@@ -47,14 +47,15 @@ class TickPlace(NamedTuple):
 
 
 def turn_note_name(step: str, subject: str) -> str:
-    """Returns the name for one of these notes, such as `charge/(turn outlasts 1)`."""
+    """Returns the name of a note about `step`, in the form `STEP/(turn SUBJECT)`."""
     return f"{step}{SEPARATOR}{TURN_NOTE_PREFIX}{subject})"
 
 
 def encode_ticks(ticks: Sequence[Tick]) -> Iterator[bytes]:
     """Yields the values of the notes for these ticks.
 
-    They are compressed, because a heartbeat loop repeats nearly the same tick thousands of times.
+    The values are compressed, because a loop with `asyncio.sleep` can repeat nearly the same tick
+    thousands of times.
     """
     start = 0
     name_count = 0

@@ -57,7 +57,8 @@ class Event(NamedTuple):
     happened: str
     # The task name of an undo, or the name of the first step of a commit.
     subject: str = ""
-    # Identifies an undo in every run. It is a digest of the call, with a count for equal calls.
+    # Identifies an undo in every run: a digest of its task and arguments, followed by a count that
+    # tells identical declarations apart.
     key: str = ""
     always: bool = False
     # The serials of the undos that a commit drops.
@@ -137,7 +138,7 @@ class UndoLog:
 
     @property
     def state(self) -> UndoState:
-        """The state after the last entry. It is stored as that entry's kind, for the cluster."""
+        """The state after the last entry. The cluster reads it from that entry's `kind` field."""
         if self.ending in SUCCESSES:
             return UndoState.CLEANED_UP if self.is_finished else UndoState.CLEANING_UP
         if self.ending:
@@ -167,6 +168,7 @@ class UndoLog:
         elif event.happened == Happened.COMMIT_FAILED:
             del self.open_commits[event.subject]
         elif event.happened == Happened.COMMITTED:
+            # A commit that ran no new step has no COMMIT_BEGAN entry, and begins with this entry.
             began = self.open_commits.pop(event.subject, self.length)
             self._drop(event.dropped)
             if not any(undo.serial < began for undo in self.ordinary):

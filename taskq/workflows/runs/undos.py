@@ -6,6 +6,10 @@ step, which drops the earlier undos. Both are entries in the *undo log*, identif
 
 A *run* is one call of the workflow's function. If the function ends and undos are due, the run
 stores its outcome. The function is never called again, and `settling.py` runs the undos.
+
+An exception is either a *failure* of the work, which makes the undos due, or a *bug*, which does
+not (see `Undos.is_failure`). `run.report` is the command with which the run will end: `Wait`
+suspends or cancels the task, and `Restart` starts the workflow afresh.
 """
 
 from __future__ import annotations
@@ -54,9 +58,9 @@ class Undos:
         self.declared: set[int] = set()
         # The task names of all undos that this run's code has declared.
         self.named_tasks: set[str] = set()
-        # How often the code has declared each call.
+        # How often the code has declared each undo, by the digest of its task and arguments.
         self._call_counts: Counter[str] = Counter()
-        # The commit that the code is in, or has yet to enter.
+        # The current `taskq.commit()`, from that call until the end of its `with` block.
         self.commit: Commit | None = None
         # How the function has ended in this run, if undos are to follow.
         self.ending: Ending | None = None
@@ -75,7 +79,7 @@ class Undos:
 
     @property
     def precedes_other_undos(self) -> bool:
-        """Whether the undos of an ancestor wait for this workflow."""
+        """Whether an ancestor workflow must wait for this workflow before it runs its own undos."""
         return BEFORE_UNDOS_HEADER in self._run.context.headers
 
     @property
@@ -101,6 +105,7 @@ class Undos:
         key = f"{call} {self._call_counts[call]}"
         if key not in self.log.by_key:
             self._warn_if_replaced(name)
+            # First store the timeouts that led the code here, so that replays take the same path.
             self._run.steps.store_interruptions()
             self.record(Event(Happened.DECLARED, name, key, always), pack(key))
         self.declared.add(self.log.by_key[key].serial)
@@ -168,7 +173,8 @@ class Undos:
             return
         has_unsent_children = isinstance(run.report, Wait) and run.report.children
         if run.exchange.is_cut_off or has_unsent_children:
-            self.ending = None  # Some steps were not stored, so the next run repeats the end.
+            # Some steps are not stored yet. The next run will reach the function's end again.
+            self.ending = None
             return
         self.ending = self.ending or self._ending_after(value, error)
         if self.ending is None:
@@ -180,6 +186,7 @@ class Undos:
             run.fail(run.final(unstorable))
             return
         entry = self.log.add(Event(self.ending.how))
+        # Suspend the task instead of ending it. The stored outcome applies after the undos.
         run.failure = None
         run.report = run.exchange.wait(results=[*outcome, entry], note="its undos")
 
@@ -190,6 +197,7 @@ class Undos:
         """
         run = self._run
         if isinstance(run.report, Wait) and run.report.cancelled:
+            # Wait if this workflow has ever used its undo log, or if an ancestor has undos.
             is_awaited = self.log.length > 0 or self.precedes_other_undos
             return is_awaited and run.steps.has_children
         if error is None or run.report is not None or run.failure is not None:
@@ -209,7 +217,9 @@ class Undos:
             return self._cancel_unless_in_doubt()
         if run.report is not None:
             return None
-        if run.failure is not None:  # A step will be retried, or the code does not fit its steps.
+        if run.failure is not None:
+            # taskq has failed the run. A NoRetry, as for code that does not fit its stored steps,
+            # counts as a bug. Any other error is retried.
             return self._after_bug(run.failure) if isinstance(run.failure, NoRetry) else None
         if error is not None:
             if self.is_failure(error) and not self.log.is_in_doubt:
@@ -261,15 +271,17 @@ class Commit:
         self._undos = run.undos
         # Ends the block's protection from cancellation. None until the block is entered.
         self._exits: ExitStack | None = None
+        # Whether the code was already protected from cancellation before the block.
         self._was_shielded = bool(run.cancel.shield())
         self._first_step = ""
         # For each step or child in the block, the exception that the code was handling, if any.
         self._work: dict[str, BaseException | None] = {}
-        # Set if the cancellation has come first, and was raised in place of the first step.
+        # The error that was raised if the workflow was cancelled before the block's first step.
         self._cancellation: CancelRequested | None = None
         # The serials of the undos that were declared before the block.
         self._earlier = set(self._undos.declared)
-        # The serials of the undos of workflows that have called this workflow. They stay pending.
+        # If another workflow has called this one as a function, the serials of that workflow's
+        # undos. This commit does not drop them.
         self._of_callers = undos_of_callers.get()
 
     def __enter__(self) -> None:
@@ -282,7 +294,9 @@ class Commit:
         if self._exits is None:
             raise run.fail(NoRetry("taskq.commit() needs a block: write `with taskq.commit():`."))
         if run.cancel.caller().shield is not Shield.ALL:
-            return  # It is the step of an asyncio task that began before the block.
+            # All code inside the block is fully shielded. So this step is outside of the block, in
+            # an asyncio task that began earlier.
+            return
         if self._cancellation is not None:
             raise self._cancellation
         if has_effects:
@@ -299,6 +313,7 @@ class Commit:
         run = self._run
         log = self._undos.log
         if run.cancel.is_raised and log.pending and not (self._was_shielded or log.is_in_doubt):
+            # The code has caught its cancellation and continued. Run the undos instead.
             raise self._undos.end(Ending(Happened.CANCELLED))
         try:
             run.cancel.check(note_of(name, "commit"), is_shielded=self._was_shielded)
@@ -320,8 +335,9 @@ class Commit:
     def _succeed(self) -> None:
         """Records the success of the commit, which drops the undos from before the block."""
         undos = self._undos
-        # A deploy may have removed an undo from the code, so that `_earlier` lacks it. So also drop
-        # the undos that precede the commit in the log.
+        # Drop the undos in `_earlier`, and also those that precede the commit in the log. The log
+        # may have undos that a deploy has removed from the code. `began` is the serial of the
+        # commit's first entry, or 0 if the log has no such open commit.
         began = undos.log.open_commits.get(self._first_step, 0)
         serials = [
             undo.serial for undo in undos.log.ordinary if undo.serial not in self._of_callers

@@ -54,7 +54,7 @@ class _Unset(Enum):
 UNSET: Any = _Unset.UNSET
 _SCALARS = frozenset({type(None), bool, int, float, str, bytes})
 # The first byte of an encrypted value.
-_MARKED = sealed.MARK[0]
+_ENCRYPTED_FIRST_BYTE = sealed.MARK[0]
 _SCHEMAS_MAX = 10_000
 # A cache of schemas, keyed by the codec's name and by a type or a function's code.
 _schemas: dict[tuple[str, int | str], _CachedSchema] = {}
@@ -78,7 +78,8 @@ class Schema(NamedTuple):
     codec: Codec | None
     # Converts between the annotated type and plain data.
     shape: Shape = UNTYPED
-    # For a child's result or an answer, the keys of the app that wrote it. `StepCodec` uses them.
+    # The encryption keys for a value that another task has written, such as a child's result or the
+    # answer to a signal. Only `StepCodec` uses them.
     encryption: Encrypted | None = None
 
     def write(self, value: object, *, is_exact: bool = True) -> bytes:
@@ -89,10 +90,13 @@ class Schema(NamedTuple):
         assert self.codec is not None, "only children return bytes as they are"
         data = whole("", self.shape.write, value)
         if flaw := self.codec.flaw(data, ""):
+            # The codec cannot encode some part. `flaw` is that part's path, a space, and the
+            # reason.
             place, _, problem = flaw.partition(" ")
             raise Mismatch(problem, place)
         packed = self.codec.encode(data)
         if is_exact and type(value) not in _SCALARS:
+            # Read the value back. For an annotated value, it is enough that this raises no error.
             copy = self.shape.read(self.codec.decode(packed))
             if self.shape is UNTYPED:
                 if type(copy) is not type(value):
@@ -116,6 +120,8 @@ class Schema(NamedTuple):
             if type(data) in _SCALARS:
                 scalars[name] = data
             else:
+                # A result that did not fit its annotation was stored with a mark. Remove the mark,
+                # or raise an error if the annotation still does not fit.
                 data = unmarked(self.shape, data)
         return self.shape.read(data)
 
@@ -152,7 +158,7 @@ class StepCodec(NamedTuple):
         Raises DecryptionError, and the exceptions of `Schema.read`.
         """
         packed = stored.value
-        if self.encryption or schema.encryption or (packed and packed[0] == _MARKED):
+        if self.encryption or schema.encryption or (packed and packed[0] == _ENCRYPTED_FIRST_BYTE):
             packed = self._opened(stored, schema)
         return schema.read(packed, stored.number, scalars)
 
@@ -166,7 +172,8 @@ class StepCodec(NamedTuple):
             return opened(schema.encryption, value, sealed.RESULT, stored.child_id or b"")
         if stored.kind == SIGNAL:
             return opened_signal(self.encryption, value or b"", self.task_id, name)
-        if stored.kind == TIMER:  # A timer with a value holds another workflow's answer.
+        # A wait for another workflow's answer is stored as a timer, whose value is the answer.
+        if stored.kind == TIMER:
             return opened_answer(schema.encryption, value, stored.child_id or b"", name)
         if self.key is None:
             return value
@@ -184,7 +191,9 @@ class StepCodec(NamedTuple):
         """Returns the spec of the child `name` with a payload that is the same in every run.
 
         The cluster resumes a permanently failed child only if a run submits the same bytes again.
-        So an encrypted payload gets a derived nonce, and keeps its key after a key rotation.
+        So an encrypted payload is encrypted anew, with a nonce that is derived from the child's
+        name. It uses the parent's key if possible, which stays the same when the app's keys are
+        rotated.
         """
         if not (spec.headers and sealed.is_encrypted(spec.headers)):
             return spec
@@ -195,9 +204,9 @@ class StepCodec(NamedTuple):
     def for_restart(self, payload: bytes, context: TaskContext, page: StepPage | None) -> bytes:
         """Returns the payload for a restart, encrypted with the app's first key if possible.
 
-        Workers recognize encryption by a header. So an unencrypted task stays unencrypted if the
-        cluster is too old to change that header. An unencrypted child also stays so, because its
-        parent may have no key for the result.
+        An unencrypted task becomes encrypted at its restart, with two exceptions. An old cluster
+        cannot add the header by which workers recognize an encrypted task. And a child stays
+        unencrypted, because its parent may have no key to read the child's result.
         """
         encryption = self.encryption
         headers = context.headers
@@ -227,6 +236,7 @@ def opened_answer(
 def opened_signal(encryption: Encrypted | None, data: bytes, task_id: bytes, name: str) -> bytes:
     """Decrypts the value of the stored signal `name`. Raises DecryptionError."""
     place = sealed.SIGNAL, name.partition(SEPARATOR)[0].encode()
+    # An encrypted signal is bound to its name, and to the receiver's id if the sender knew it.
     with suppress(DecryptionError):
         return opened(encryption, data, *place, task_id)
     return opened(encryption, data, *place, b"")  # The sender did not know the receiver's id.
@@ -242,9 +252,9 @@ def problem_of(error: Exception) -> str:
 
 def schema_of_type(codec: Codec, annotation: object) -> Schema:
     """Returns the schema for values of a type."""
-    # Anything but a class is cached by its `repr`. Its id would not work, since `list[int]` is a
-    # new object each time. Nor would equality, since `A | B` equals `B | A` but is read
-    # differently.
+    # A class is cached by its id, and any other annotation by its `repr`. An id would not work for
+    # `list[int]`, which is a new object each time. The annotation itself is no usable key either:
+    # `A | B` equals `B | A`, but the two decode values differently.
     identity: int | str = id(annotation) if isinstance(annotation, type) else repr(annotation)
     key = codec.name, identity
     cached = _schemas.get(key)

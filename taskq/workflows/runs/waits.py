@@ -36,13 +36,13 @@ if TYPE_CHECKING:
 
 # How long a workflow that waits for a lock is suspended at first.
 _LOCK_MS = 1_000
-# Resuming may be delayed so that more children can end. This is the delay per step of the workflow.
-# For comparison, replaying a step takes about 0.1 ms.
+# Each time a workflow resumes, it replays all its steps, at about 0.1 ms per step. So resuming may
+# be delayed until more children have ended. The delay is this value times the number of steps.
 _RESUME_DELAY_MS = 2
-# The same delay after a run that has made no new step.
+# Replaces `_RESUME_DELAY_MS` after a run that has made no new step.
 _IDLE_RESUME_DELAY_MS = 10
-# The bounds of the total delay. Shorter delays save little, and longer delays hold back a child's
-# error for too long.
+# The bounds of the total delay. A shorter delay would save little, and is skipped. With a longer
+# delay, the workflow would learn of a child's error too late.
 _RESUME_DELAY_MS_MIN = 50
 _RESUME_DELAY_MS_MAX = 10_000
 # How many of a run's latest failed attempts are reported to the cluster.
@@ -58,7 +58,8 @@ class Waitable:
     name: str
     # Identifies the wait within its run. One step may have several waits.
     place: str
-    # Whether the wait ignores a cancellation, unless an earlier run has raised it here.
+    # Whether the wait is shielded. A cancellation that an earlier run raised at this wait is raised
+    # again even so.
     is_shielded: bool
     # The name of the timer that ends the wait at the latest, if any.
     timer = ""
@@ -68,8 +69,8 @@ class Waitable:
     pause_ms = 0
     # Whether it waits for a signal, and not for any child.
     is_listening = False
-    # Among waits with the same number, the lowest rank ends first. Waits of rank 0 end in order of
-    # age.
+    # Orders the waits that the same result ends. The lowest rank ends first, and among waits of
+    # rank 0, the oldest ends first.
     rank = 0
 
     def would_be_shielded(self, run: Run) -> bool:
@@ -79,11 +80,13 @@ class Waitable:
     def begin(self, run: Run) -> None:
         """Records that the workflow's code begins this wait."""
         self.is_shielded = self.would_be_shielded(run)
+        # `awaited` holds the waits at which the task was last suspended, until the code reaches
+        # them again. `page.waited_wall_ms` is the time of that suspension.
         if run.steps.awaited:
             stored = self.decision(run)
             page = run.exchange.page
             if stored is None or page is None or stored.ended_wall_ms > page.waited_wall_ms:
-                # This may be the wait at which the task was last suspended.
+                # This wait had not ended by then, so it may be one of those waits.
                 run.steps.awaited.reach(self.subjects())
 
     def decision(self, run: Run) -> Step | None:
@@ -193,14 +196,17 @@ class Backoff(_Timed):
         self.due_wall_ms = due_wall_ms
 
     def begin(self, run: Run) -> None:
-        """Does nothing, because this wait is internal and has the shield of its step."""
+        """Does nothing, so that `is_shielded` keeps the value that the retried step has."""
 
     def note(self, run: Run) -> str:
         return f"the retry of the step {_quoted(self.name)}"
 
 
 class Children(Waitable):
-    """Waits until all of these children have ended. Returns their steps."""
+    """Waits until all of these children have ended. Returns their steps.
+
+    A wait for a single child has that child's `name`. A `gather` has a name of its own.
+    """
 
     __slots__ = ("_children",)
 
@@ -244,8 +250,8 @@ class Children(Waitable):
 class Choice(_Timed):
     """A race between children, a signal and a timeout. The winner is stored as a step.
 
-    Its value is `(CHILD, step name)` or `(SIGNAL, (signal, decoded value))`. The timeout raises
-    TimeoutError. `is_checked` says that `name` is already valid and unique.
+    The wait's value is `(CHILD, step name)` or `(SIGNAL, (signal, decoded value))`. If the timeout
+    wins, the wait raises TimeoutError. `is_checked` says that `name` is already valid and unique.
     """
 
     __slots__ = ("_children", "_kind", "_signal", "_stored", "is_listening")
@@ -278,6 +284,7 @@ class Choice(_Timed):
         if timeout is not None:
             self.timer = name + TIMEOUT
             if run.steps.use(self.timer, TIMER, is_checked=True) is None and self._stored is None:
+                # No earlier run has started the timer or decided the race.
                 self._unstarted = _timer(run, self.timer, timeout, "timeout")
 
     def would_be_shielded(self, run: Run) -> bool:
@@ -297,6 +304,7 @@ class Choice(_Timed):
         winner = candidates.get(name)
         if winner is not None and winner.number:
             return winner.number
+        # The winner has no stored result, so use the number of the step that recorded it.
         return self._stored.number
 
     def _winner(self, run: Run) -> Step | None:
@@ -317,6 +325,7 @@ class Choice(_Timed):
             return kind, name
         signal = self._signal
         if kind == CHILD or signal is None or name.partition(SEPARATOR)[0] != signal.name:
+            # The stored winner is neither one of this wait's children nor its signal.
             raise run.steps.changed(
                 self.name, f"was ended by the {kind} {name!r}, but waits for others"
             )
@@ -392,6 +401,7 @@ def wait_for(run: Run, waitables: Sequence[Waitable], *, has_locks: bool) -> Wai
     pauses = [pause_ms, *[waitable.pause_ms for waitable in waitables]]
     if has_locks:
         pauses.append(_lock_pause_ms(run))
+    # Take the shortest pause. A pause of 0 means no time limit, so it is ignored.
     pause_ms = min(filter(None, pauses), default=0)
     # The timer whose due time the task's status shows.
     until = waitables[0].timer if len(waitables) == 1 else ""
@@ -409,7 +419,8 @@ def _backoff_results(run: Run) -> list[StepResult]:
     """Returns the results that mark the task as retrying, and report its failed attempts."""
     failures = run.steps.failures[-_FAILURE_COUNT_MAX:]
     errors = [describe(failure)[-ERROR_SIZE_MAX:] for failure in failures]
-    if not errors:  # An earlier run has reported the failure.
+    if not errors:
+        # An earlier run has reported the failure. One result is still needed to mark the task.
         errors = [""]
     return [StepResult("(backoff)", BACKOFF, error=error) for error in errors]
 
@@ -433,8 +444,9 @@ def awaited_by(waitables: Sequence[Waitable]) -> list[Awaited]:
 def joined_notes(notes: list[str]) -> str:
     """Returns one description for several waits.
 
-    With three or more waits, it mentions only those that the search filter `waits_for` needs in
-    order to find the task. The others are counted.
+    With three or more waits, the text has the form "A and B and 5 more". The search filter
+    `waits_for` finds tasks by this text. So a further wait is spelled out only if it adds something
+    that the filter can match.
     """
     first, *others = dict.fromkeys(notes)
     if len(others) < 2:
@@ -471,9 +483,11 @@ def _resume_threshold(run: Run, counts: Sequence[int]) -> tuple[int, int]:
     steps = run.history.steps.values()
     end_times = (step.ended_wall_ms for step in steps if step.kind == CHILD and step.number)
     last_two = heapq.nlargest(2, end_times)
+    # Children end quickly if at least two have ended within the last `pause_ms`.
     are_ending_quickly = len(last_two) == 2 and page.wall_ms - last_two[1] < pause_ms
     if pause_ms < _RESUME_DELAY_MS_MIN or not are_ending_quickly:
         return least, 0
+    # Wait for half of the children, or for all if this run has not led to a new step.
     wanted = sum(counts) // 2 if has_progress else sum(counts)
     return max(least, wanted), pause_ms
 
@@ -487,4 +501,5 @@ def _lock_pause_ms(run: Run) -> int:
     page = run.exchange.page
     if page is None or not page.waited_wall_ms or run.exchange.has_progress:
         return _LOCK_MS
+    # The difference is the length of the previous suspension.
     return max(_LOCK_MS, 2 * (page.wall_ms - page.waited_wall_ms))

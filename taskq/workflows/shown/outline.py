@@ -9,7 +9,8 @@ The list of rows is the *outline*, and each row is an *entry*. An entry may comb
 
 Long outlines can be abridged to the entries that need attention.
 
-To *redrive* a failed workflow is to run it again, optionally from a chosen step.
+To *redrive* a failed workflow is to run it again, optionally from a chosen step. The *undo log* is
+a series of steps that records the workflow's compensation tasks (undos).
 """
 
 from __future__ import annotations
@@ -74,10 +75,12 @@ ASK = "ask"
 _SIGNAL_STEP = re.compile(rf"{SEPARATOR}(?:\(read|\(answer|invalid) (\d{{1,18}})\)?$")
 # Matches the name of the timer of a signal loop or of an ask.
 _WAIT_TIMER = re.compile(rf"{SEPARATOR}\((?:after \d+|answer)\)(?: \d+)?$")
-# The suffixes of the two extra steps of an ask.
+# Besides the step that sends its signal, an ask stores the signal's key, and a timer that the
+# answer ends. The names of those two steps have these suffixes.
 _ASK_KEY = note_of("", "key")
 _ASK_TIMER = note_of("", "answer")
-# An ask without a timeout has the longest possible timer. The margin allows for clock drift.
+# An ask without a timeout is stored with the longest possible timer. So a timer of at least this
+# length means "no timeout". The factor allows for clock drift.
 _NEVER = timedelta(milliseconds=DURATION_MS_MAX * 0.9)
 # Truncated UTF-8 may end with this many bytes of an incomplete character.
 _PARTIAL_CHARACTER_SIZE_MAX = 3
@@ -149,6 +152,7 @@ def outline(task: TaskSteps, submitted_at: datetime | None, note: str = "") -> l
     `note` is the status text that says what the task is waiting for.
     """
     entries = _Outline(task, submitted_at).entries
+    # A wait for several signals is named after the first. Show it as "first or second".
     awaited = {names[0]: " or ".join(names) for names in signal_waits(note)}
     waits = [entry for entry in entries if entry.kind == WAIT and entry.state == WAITING]
     for wait in waits:
@@ -172,7 +176,8 @@ def with_retries(status: TaskStatus, entries: Sequence[Entry]) -> list[Entry]:
     failed = [(failed_step(attempt.error), attempt) for attempt in status.attempts if attempt.error]
     # A step with its own retries has backoff timers.
     names = [entry.name for entry in entries if entry.kind == BACKOFF]
-    # Any other step uses the task's retries, whose count is reset by each stored result.
+    # Any other step is retried by retrying the whole task. Storing a result resets
+    # `status.retries`, so a count above 0 means that the last failed step has not succeeded yet.
     if failed and status.retries:
         last_failed, _ = failed[-1]
         if last_failed:
@@ -207,7 +212,8 @@ class _Outline:
         # The numbers of the signals that the cluster reports as unread.
         unread = set(task.unread)
         self._unread = unread
-        # False if some wait's value is hidden or truncated, so that its signal is not known.
+        # A finished wait's value names the event that ended the wait, its *winner*. This is False
+        # if any such value is hidden or truncated.
         self._knows_winners = True
         # When the task last did something.
         self._last_activity = submitted_at
@@ -217,8 +223,8 @@ class _Outline:
                 if step.name in log_rows:
                     self.entries.append(_log_entry(log_rows[step.name]))
                 continue
-            # A dropped step holds the error that made the task fail. It is hidden once the task has
-            # been redriven.
+            # When a step's error kills the task, the step is marked as dropped so that a redrive
+            # repeats it. Show such a step only while the task is dead.
             is_stale = step.dropped and task.state != TaskState.DEAD
             if _is_internal(step) or is_stale:
                 continue
@@ -230,6 +236,7 @@ class _Outline:
             elif entry.state == WAITING and task.state in FINAL_STATES:
                 entry.state = "unfinished"
             elif entry.state == _UNREAD and not (self._knows_winners or entry.number in unread):
+                # A wait whose winner is unknown may have read this signal.
                 entry.state = "received"
         self.entries = [entry for entry in self.entries if entry.state != _MERGED]
 
@@ -241,10 +248,12 @@ class _Outline:
         if step.kind in (WAIT, ANSWER):
             return self._merge_into_signal(step)
         if step.kind == TIMER and not step.name.endswith(_ASK_TIMER):
-            # The idle timer of a signal loop is shown only while it is running.
+            # Ignore the timeout timer of a signal loop once that timer has ended.
             return bool(step.outcome and _WAIT_TIMER.search(step.name))
         if step.kind != STEP:
             return False
+        # The step that sends an ask is merged into the entry of the ask's timer. The step with the
+        # ask's key is ignored.
         ask = self._by_name.get(step.name + _ASK_TIMER)
         if ask is None:
             return step.name.endswith(_ASK_KEY)
@@ -278,6 +287,7 @@ class _Outline:
 
     def _add(self, step: StepStatus) -> None:
         entry = _entry(step)
+        # A step named `a/b` belongs to the entry named `a`.
         owner = self._by_name.get(step.name.rpartition(SEPARATOR)[0])
         if step.kind == CHILD and owner is not None and owner.kind == GATHER:
             owner.parts.append(entry)
@@ -286,6 +296,7 @@ class _Outline:
             self._signals[step.name] = entry
             self._by_number[step.number] = entry
         elif step.kind == CANCEL_POINT and owner is not None and owner.state == WAITING:
+            # This step records that the workflow's cancellation was raised while `owner` waited.
             owner.state = "cancelled"
             owner.number = step.number
             owner.ended = step.ended_at
@@ -315,6 +326,7 @@ class _Outline:
         entry.state = COMPLETED
         entry.text = ""
         try:
+            # The value is a JSON object with one item: {kind of the winner: name of the winner}.
             ((kind, name),) = json.loads(step.value or b"").items()
         except (ValueError, AttributeError):
             self._knows_winners = False
@@ -431,11 +443,12 @@ def _entry_with(step: StepStatus, name: str, kind: str, state: str, text: str) -
 def _ask_entry(timer: StepStatus) -> Entry:
     """Returns the entry for an ask, which is stored as a timer.
 
-    Once the receiver has ended that timer, `child_id` holds the receiver's id. The receiver need
-    not be a child.
+    If the signal's receiver has ended that timer, the field `child_id` holds the receiver's id,
+    even if the receiver is not a child.
     """
     timer = replace(timer, child_name="", child_has_steps=False, content_type="")
     if timer.child_id is None:
+        # The timer has fired (outcome OK), is still running (no outcome), or was stopped.
         state = {OK: TIMED_OUT, "": WAITING}.get(timer.outcome, timer.outcome)
     else:
         state = _ANSWERED if timer.outcome == OK else _NOT_ANSWERED

@@ -65,6 +65,7 @@ def plan_question(task: TaskSteps) -> ReadSteps | None:
     step = next((step for step in task.steps if step.kind == OUTLINE_KIND and step.size), None)
     if step is None or task.hidden:
         return None
+    # `after` is exclusive, so this reads exactly the step that holds the plan.
     return ReadSteps(task.id.bytes, after=step.number - 1, limit=1, value_size_max=VALUE_SIZE_MAX)
 
 
@@ -127,7 +128,10 @@ def _label(part: Entry) -> str:
 
 
 def _stages_by_order(parts: Sequence[Entry]) -> list[int]:
-    """Returns the stage of each step, which follows all steps that had ended when it began."""
+    """Returns the stage of each step.
+
+    A step's stage is one above the highest stage of the steps that ended before it began.
+    """
     # Each event is (position, whether it is an end, index of the step).
     events = [(part.made, False, index) for index, part in enumerate(parts)]
     events += [(part.number, True, index) for index, part in enumerate(parts) if part.number]
@@ -143,6 +147,7 @@ def _stages_by_order(parts: Sequence[Entry]) -> list[int]:
 
 def _connect_by_order(boxes: Sequence[Box]) -> None:
     """Sets `after` for each box, leaving out dependencies that follow from other dependencies."""
+    # For each box, the position at which the first of its steps ended, or 0 if none has ended.
     first_ends = [
         min((entry.number for entry in box.entries if entry.number), default=0) for box in boxes
     ]
@@ -151,6 +156,7 @@ def _connect_by_order(boxes: Sequence[Box]) -> None:
     for box in boxes:
         last_start = max(entry.made for entry in box.entries)
         earlier = [index for index, other in enumerate(boxes) if other.stage < box.stage]
+        # The box depends on an earlier box if any step there ended before any step here began.
         needed = {index for index in earlier if 0 < first_ends[index] < last_start}
         implied = {indirect for index in needed for indirect in dependencies[index]}
         box.after = sorted(needed - implied)
@@ -162,6 +168,8 @@ def _picture(parts: Sequence[Entry], labels: Sequence[str], stages: Sequence[int
     stage_count = max(stages, default=-1) + 1
     begun = [stage for part, stage in zip(parts, stages, strict=True) if part.made]
     current = max(begun, default=0)
+    # Choose a window of `STAGE_COUNT` stages that reaches `_AHEAD_COUNT` stages beyond the current
+    # stage. `end` is exclusive.
     end = min(current + 1 + _AHEAD_COUNT, stage_count)
     first = max(end - STAGE_COUNT, 0)
     by_stage: dict[int, list[tuple[str, Entry]]] = defaultdict(list)
@@ -178,6 +186,7 @@ def _boxes(stage: int, parts: Sequence[tuple[str, Entry]]) -> list[Box]:
         return [Box(part.name, stage, [part]) for _, part in parts]
     groups: dict[str, list[Entry]] = defaultdict(list)
     for label, part in parts:
+        # The last box is kept free for "others".
         if label in groups or len(groups) < BOX_COUNT - 1:
             groups[label].append(part)
         else:

@@ -66,6 +66,7 @@ def read_event(value: bytes | None) -> Event | None:
         dropped = [int(serial) for serial in event.dropped]
     except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
         return None
+    # JSON may contain lone surrogates, which cannot be printed. Replace them.
     subject = str(event.subject).encode(errors="replace").decode()
     if event.happened not in list(Happened):
         return None
@@ -110,7 +111,8 @@ def undo_rows(task: TaskSteps) -> dict[str, UndoRow]:
 def pending_since(task: TaskSteps, number: int) -> list[str]:
     """Returns the task names of the pending undos that were declared after a given step.
 
-    `number` is that step's `made`, its position among the workflow's events.
+    `number` is the position of that step's creation among the workflow's events
+    (`StepStatus.made`).
     """
     rows = [row for row in undo_rows(task).values() if row.state == _PENDING]
     names = [row.name.removeprefix(f"{UNDO} ") for row in rows if row.first.made > number]
@@ -118,7 +120,10 @@ def pending_since(task: TaskSteps, number: int) -> list[str]:
 
 
 def _state_only(last: StepStatus) -> dict[str, UndoRow]:
-    """Returns one row for a log with hidden values. The kind of its last entry is its state."""
+    """Returns a single row for a log whose values cannot be read.
+
+    The row shows only the log's state, which each entry stores in parentheses as its `kind`.
+    """
     return {last.name: UndoRow("undos", UNDO, last.kind.strip("()"), last, last)}
 
 
@@ -129,6 +134,7 @@ class _LogReader:
         self.rows: dict[str, UndoRow] = {}
         self._state = task.state
         is_dead = task.state == TaskState.DEAD
+        # Steps that are marked as dropped are shown only while the task is dead.
         self._shown_steps = {step.name for step in task.steps if is_dead or not step.dropped}
         # The undos that have neither started nor been dropped, by their serials.
         self._pending: dict[int, UndoRow] = {}
@@ -165,6 +171,7 @@ class _LogReader:
         if self._state == TaskState.COMPLETED:
             self._drop(list(self._pending), "by the return")
         elif self._state != TaskState.DEAD:
+            # The task was ended without running its undos. A dead task keeps them pending.
             self._drop(list(self._pending), "by force")
 
     def _begin(self, step: StepStatus, name: str, kind: str) -> UndoRow:
@@ -174,7 +181,7 @@ class _LogReader:
     def _declare(self, step: StepStatus, event: Event) -> None:
         undo = Undo(serial_of(step.kind, step.name), event.subject, event.always, task=b"")
         if undo.step_name in self._shown_steps:
-            return
+            return  # The undo has started, and is shown as a child task.
         row = UndoRow(f"undo {undo.name}", UNDO, _PENDING, first=step, last=step)
         self.rows[step.name] = row
         self._pending[undo.serial] = row

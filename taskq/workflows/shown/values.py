@@ -19,7 +19,8 @@ async def read_values(
 
     - `ask`: sends a query to the cluster, and returns the reply.
     - `query`: the query for all values of the task. Its reply omits large values.
-    - `omitted_as`: a placeholder for each omitted value. Without it, each is read separately.
+    - `omitted_as`: a placeholder to return for each omitted value. If this is None, the omitted
+      values are fetched with one query each.
 
     The list is empty if the task no longer exists, or if the cluster is too old to have values.
     """
