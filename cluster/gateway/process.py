@@ -71,15 +71,16 @@ CHECK_SECS = 0.5
 CRASH_COUNT = 3
 STEADY_SECS = 10.0
 
-# After this long without a heartbeat, the gateway counts as down. It is killed only later.
+# After this long without a heartbeat, the gateway is reported as down, but is not killed yet.
 SILENT_SECS = 3.0
-# `monitoring.stall_limit_secs` is multiplied by this factor for a process that still uses the CPU.
+# A gateway without heartbeats is killed after `monitoring.stall_limit_secs`. That limit is
+# multiplied by this factor if the process still uses the CPU.
 BUSY_FACTOR = 3
 # A process that is still starting gets this factor instead, and at least `STARTING_SECS_MIN`.
 STARTING_FACTOR = 10
 STARTING_SECS_MIN = 120.0
-# The maximum time that counts between two checks. Without this limit, the gateway would seem frozen
-# after the whole machine was suspended.
+# At most this much of the time between two checks counts as silence. Without this limit, the
+# gateway would seem frozen after the whole machine was suspended.
 CHECK_SECS_MAX = 1.0
 
 
@@ -195,6 +196,7 @@ class Gateway:
         if self._channel is None or self._process is None:
             watching.cancel()  # the supervising task is pausing before a restart
         else:
+            # Closing the node's side of the channel tells the gateway to exit.
             self._channel.shutdown(socket.SHUT_WR)
             await asyncio.wait({watching}, timeout=STOP_SECS)
             if not watching.done():
@@ -221,13 +223,14 @@ class Gateway:
                 status: int | str = await self._run(admit, watchdog)
             except OSError as error:  # there is no memory or no descriptor for a process
                 status = str(error)
-            if self._watching is None:
+            if self._watching is None:  # `stop` was called
                 return
             self.waiting_count = 0
             self._refused_before = self.refused_count
             if self._is_renewing:
                 self._is_renewing = False
                 continue
+            # The time for which the process was frozen does not count as uptime.
             uptime_secs = loop.time() - self._began - watchdog.silent_secs
             if uptime_secs > BACKOFF_RESET_SECS:
                 self._crash_count = 0
@@ -285,9 +288,9 @@ class Gateway:
         descriptors = [
             sock.fileno() for sock in (channel, *self._rest.sockets, *self._grpc.sockets)
         ]
-        numbers = map(str, (channel.fileno(), os.getpid()))
+        arguments = map(str, (channel.fileno(), os.getpid()))
         return subprocess.Popen(
-            [sys.executable, "-P", "-m", "cluster.gateway.server", *numbers],
+            [sys.executable, "-P", "-m", "cluster.gateway.server", *arguments],
             stdin=subprocess.DEVNULL,
             pass_fds=[*descriptors, self._login_secrets],
             # Let the child import the same modules as this process.

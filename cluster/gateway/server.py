@@ -90,7 +90,8 @@ async def _serve(settings: GatewaySettings, node: socket.socket) -> None:
     """Starts the interfaces, sends heartbeats until the node stops, and then shuts down."""
     loop = asyncio.get_running_loop()
     stopping = asyncio.Event()
-    # The node sends nothing after the settings, so a readable channel has been closed.
+    # The node sends nothing after the settings. So the channel becomes readable only when the node
+    # closes it.
     loop.add_reader(node, stopping.set)
     broker = Broker(node, auth_enabled=settings.auth_enabled, bounds=settings.bounds)
     files = WatchedFiles(loop)
@@ -140,6 +141,7 @@ def _http_interface(context: Context) -> HttpInterface:
     keys = KeyCheck(context.broker, auth_enabled=settings.auth_enabled)
     streams = Streams(keys, context.stopping)
     routes = [*rest_routes(context, streams), *page_routes(context, streams)]
+    # The Host header is restricted only if no API keys are required. None allows any host.
     host_names = None if settings.auth_enabled else settings.api.host_names
     origins = OriginCheck(host_names, settings.api.cors_origins)
     return HttpInterface(context, Application(routes, origins, settings.api, keys))

@@ -45,8 +45,10 @@ class Callers:
         for name, value in context.invocation_metadata() or ():
             if name == "authorization" and str(value).lower().startswith(SCHEME):
                 key = str(value)[len(SCHEME) :].strip()
+        # A key that is too long is treated like a missing key.
         caller = Caller(key if 0 < len(key) <= KEY_LENGTH_MAX else None, connection.address)
         rights = await self._keys.check(caller)
+        # The key is valid, so lift the limits for connections that have not authenticated.
         connection.is_trusted = True
         return caller, rights
 

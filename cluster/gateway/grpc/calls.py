@@ -10,7 +10,8 @@ gRPC clients accept at most 4 MiB by default, so larger replies are reduced:
 Payloads, results and values are never truncated. To receive one that exceeds 4 MiB by itself, the
 client must raise its limit.
 
-A `row` is the registry's description of a command. A `reservation` holds the memory for a reply.
+A `row` is the registry's description of a command, and `row.shape` is the command's class. A
+`reservation` is one call's share of the gateway's memory budget for replies.
 """
 
 from __future__ import annotations
@@ -46,7 +47,8 @@ TIMEOUT_SECS_MIN = 0.01
 # whether the call was carried out. The margin is this share of the time, up to a maximum.
 EARLY_SHARE = 0.1
 EARLY_SECS_MAX = 0.25
-# A call with a larger message holds its connection's `reading` semaphore until it is answered.
+# To bound its memory, each connection has a semaphore, `reading`, that a call holds while it reads
+# its request. If the request exceeds this size, the call holds the semaphore until it is answered.
 LARGE_SIZE = 256 * KIB
 # The number of workers for which the gateway remembers how many tasks fit into a reply.
 CLAIM_SIZES_KEPT = 1000
@@ -113,20 +115,20 @@ class Calls:
                 # Keep the semaphore while a large command is in memory, except for a long poll.
                 if is_large and not getattr(command, "wait_ms", 0):
                     data = await answer(command)
-            if data is None:
+            if data is None:  # all other commands are answered without the semaphore
                 data = await answer(command)
         finally:
             # The reply counts twice, because grpcio copies it.
             reservation.count(2 * len(data or b""))
-        if reservation.size:
+        if reservation.size:  # 0 for a small reply, which needs no reservation
             self._hold_until_sent(reservation, connection)
         return data
 
     def _hold_until_sent(self, reservation: Reservation, connection: RelayedConnection) -> None:
         """Keeps a reply's memory reserved until grpcio has sent the reply.
 
-        grpcio sends it in the current task, after the handler returns. If the client does not read
-        the reply in time, the only way to free the memory is to close the connection.
+        grpcio sends the reply in the current asyncio task, after the handler returns. If the client
+        does not read the reply in time, the only way to free the memory is to close the connection.
         """
         task = asyncio.current_task()
         assert task is not None, "a handler runs in a task"
@@ -143,7 +145,7 @@ class Calls:
         data = await first_message(context, self._request_secs)
         request = decode(class_of(name_of(row.shape)), data)
         is_large = len(data) > LARGE_SIZE
-        del data
+        del data  # free the raw bytes before the request is converted
         trace_context = context_of(context.invocation_metadata() or ())
         command = with_ids(command_of(row.shape, request))
         return carrying(command, trace_context), is_large
@@ -167,7 +169,8 @@ class Calls:
                 finally:
                     del self._in_progress[timeout]
         except TimeoutError:
-            # A query has no effect, and the tasks of an interrupted claim are released.
+            # `stop` has interrupted the call. The client can safely repeat a query, which has no
+            # effect, or a claim, whose tasks are released. Any other command may have been applied.
             if row.sort is Sort.READ or row.shape is ClaimTask:
                 raise node_stopping_error() from None
             text = f"{row.name}: the node is stopping; the call may have been carried out"
@@ -184,6 +187,7 @@ class Calls:
         """Sends a command to the node, and returns the encoded reply, reduced if too large."""
         if row.shape is ClaimTask:
             return await self._claim(caller, command, context, reservation)
+        # Repeat with ever shorter queries, until the reply fits or the query cannot be shortened.
         while True:
             reply = await self._broker.call(
                 caller, command, _secs_for(command, context), reservation
@@ -231,6 +235,7 @@ class Calls:
             # Release before replying, so that the worker's next claim can get these tasks.
             await asyncio.shield(self._broker.release(caller, rest))
         except asyncio.CancelledError:
+            # The worker will get no reply, so release the remaining tasks too.
             self._broker.release(caller, kept)
             raise
         return bytes(message_of(kept).SerializeToString())
@@ -250,14 +255,19 @@ def _secs_for(command: object, context: CallContext) -> float:
 
 
 def _shorter_query(row: Message, command: Any, reply: Any, count: int) -> Any:
-    """Returns a query for only the first `count` items of `reply`, or None if there is none."""
+    """Returns a query for only the first `count` items of `reply`.
+
+    Returns None if `command` cannot be shortened.
+    """
     if isinstance(command, GetKeys) and count < len(reply.pairs):
-        # A key may be requested more than once, so search for each key after the previous match.
+        # Cut the requested keys after the key of the last pair that fits. A key may be requested
+        # more than once, so search for each key after the previous match.
         end = 0
         for pair in reply.pairs[:count]:
             end = command.keys.index(pair.key, end) + 1
         return command._replace(keys=command.keys[:end])
     if row.sort is Sort.READ and getattr(command, "limit", 1) > 1:
+        # Lower the limit by at least 1, so that the caller's loop ends.
         return command._replace(limit=min(count, command.limit - 1))
     return None
 
