@@ -92,9 +92,10 @@ class Authority:
 
     def renew(self, name: str, old: Certificate, days: float) -> Pair:
         """Issues a replacement for `old`, with a new key but the same names and purpose."""
+        # A certificate that no server can use belongs to a client.
         if not old.serves:
             return self.issue_client(name, days)
-        # The node id must stay a DNS name, even if it looks like an IP address.
+        # `name` is the node id. It must stay a DNS name, even if it looks like an IP address.
         id_names = [x509.DNSName(name)] if name in old.names else []
         hosts = [_host(host) for host in old.names if host != name]
         unique_names = dict.fromkeys([*id_names, *hosts])

@@ -32,8 +32,9 @@ def _utc_now() -> datetime:
 def _warning_time(lifetime: timedelta) -> timedelta:
     """Returns how long before a certificate's expiry the warnings start.
 
-    Short-lived certificates are renewed automatically. cert-manager renews them when a third of
-    their lifetime is left, so warnings start only when a quarter is left.
+    A short-lived certificate is assumed to be renewed automatically. Kubernetes' cert-manager does
+    that when a third of the lifetime is left. Warnings start later, when a quarter is left, so they
+    appear only if the renewal is overdue.
     """
     return WARN_BEFORE if lifetime > 2 * WARN_BEFORE else lifetime / 4
 

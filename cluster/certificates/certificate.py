@@ -141,7 +141,8 @@ def certificate_at(host: str, port: int, timeout_secs: float) -> Certificate:
     context.verify_mode = ssl.CERT_NONE
     with (
         socket.create_connection((host, port), timeout_secs) as stream,
-        # This works even if the server requires a client certificate, as it sends its own first.
+        # This works even if the server requires a client certificate, because the server sends its
+        # own certificate first.
         context.wrap_socket(stream, server_hostname=host) as tls_stream,
     ):
         der = tls_stream.getpeercert(binary_form=True)

@@ -3,6 +3,9 @@
 The folder holds a certificate authority in `ca.pem` and `ca.key`. Each node or client has the files
 NAME.pem and NAME.key. The authority is created once, and signs all later certificates.
 
+Alternatively, all nodes can share one certificate. That certificate is not stored in the folder.
+The caller puts it into a Kubernetes Secret (see `secret.py`).
+
 Only `renew` replaces existing files. New files are readable only by their owner (mode 0600).
 """
 
@@ -105,6 +108,7 @@ def renew(folder: Path, names: Sequence[str], days: float) -> list[Signed]:
         text = f"has no certificate and key for {', '.join(unknown)}"
         raise NotIssued(f"{folder} {text}; it has {', '.join(existing) or 'none'}")
     if not existing:
+        # The folder may have been used only for a shared certificate in a Kubernetes Secret.
         raise NotIssued(
             f"{folder} has only an authority. To renew a Secret, run the command that made it again"
         )
@@ -119,9 +123,10 @@ def issue_shared(folder: Path, hosts: Sequence[str], days: float) -> SharedCerti
     """
     authority, is_new_authority = _load_or_create_authority(folder)
     nodes = [name for name, certificate in _certificates(folder).items() if certificate.serves]
-    # A node with its own certificate accepts a peer only if the peer's certificate has the peer's
-    # node id. So the ids are included. A single id is left out, because the certificate would then
-    # count as that node's own (see `sharing.py`).
+    # Some nodes may still use their own certificates. They accept a peer only if its certificate
+    # lists the peer's node id, so the shared certificate lists all node ids. But if the folder has
+    # only one node, no id is listed: a certificate with exactly one id does not count as shared
+    # (see `sharing.py`).
     node_ids = nodes if len(nodes) > 1 else []
     try:
         pair = authority.issue_shared([*hosts, *node_ids], days)

@@ -129,9 +129,9 @@ class PortCertificates:
     ) -> None:
         """Reloads the files whenever they change, and then calls `loaded` or `refused`.
 
-        Refused files are retried at every poll, without calling `refused` again. A certificate from
-        cert-manager is valid from the second in which it was signed. If this machine's clock is
-        behind, the certificate is refused at first and becomes valid a little later.
+        Refused files are retried each time `watched` polls them, without calling `refused` again.
+        Even unchanged files can become acceptable: if this machine's clock is behind, a certificate
+        that was just signed becomes valid only a little later.
         """
         needs_retry = False
 
@@ -219,7 +219,8 @@ class PortCertificates:
         context.check_hostname = False
         if files.ca_file is not None:
             context.verify_mode = ssl.CERT_REQUIRED
-            # Also trust an intermediate CA, because cert-manager does not always know the root.
+            # Let `ca_file` hold an intermediate CA without its root. Kubernetes' cert-manager,
+            # which may write that file, does not always know the root.
             context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
             with pem_path(files.ca_file, CERTIFICATE) as ca:
                 context.load_verify_locations(ca)
@@ -259,7 +260,8 @@ def _authorities(setting: str, path: Path) -> list[x509.Certificate]:
 def _key(setting: str, path: Path) -> PrivateKeyTypes:
     with _explaining_read_errors(setting, path, PRIVATE_KEY):
         pem = pem_of(path.read_bytes(), PRIVATE_KEY)
-        # Only the public key is needed. Validating a large RSA key would block for seconds.
+        # The caller only compares the key's public half with the certificate. So skip the
+        # validation, which would block for seconds with a large RSA key.
         return serialization.load_pem_private_key(pem, None, unsafe_skip_rsa_key_validation=True)
 
 
@@ -271,6 +273,7 @@ def _explaining_read_errors(setting: str, path: Path, wanted: str) -> Iterator[N
     except OSError as error:
         raise CertificatesRefused(f"{setting}: {path}: {error.strerror}") from error
     except TypeError as error:
+        # `cryptography` raises TypeError for an encrypted key without a password.
         text = (
             f"{setting}: {path} is encrypted, and a node cannot ask for the passphrase: decrypt it"
         )
@@ -301,6 +304,7 @@ def _check_chain(setting: str, files: PortFiles, chain: list[Certificate]) -> No
 
 def _check_uses(setting: str, files: PortFiles, own: Certificate) -> None:
     has_both_uses = SERVER in own.uses and CLIENT in own.uses
+    # A certificate that lists no uses allows every use.
     if own.uses and not has_both_uses:
         raise CertificatesRefused(
             f"{setting}: {files.cert_file} must have both usages, server auth and client auth,"

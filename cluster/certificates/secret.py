@@ -25,8 +25,9 @@ def secret_of(
 ) -> dict[str, Any]:
     """Returns the Secret's manifest. Raises OSError if a certificate file cannot be read.
 
-    `others` are additional CA certificates to trust, as PEM. If nodes also have their own
-    certificates, their files are included.
+    `others` are additional CA certificates to trust, as PEM. If some nodes have certificates of
+    their own, the Secret also holds those certificates, their keys, and a copy of `ca.crt` under
+    the CA file's original name.
     """
     trusted = b"".join([certificates_pem(shared.ca_file), *others])
     files = {"tls.crt": shared.pair.certificate, "tls.key": shared.pair.key, "ca.crt": trusted}
@@ -37,7 +38,8 @@ def secret_of(
         "apiVersion": "v1",
         "kind": "Secret",
         "metadata": {"name": name, "namespace": namespace},
-        # The type is not kubernetes.io/tls, because an existing Secret cannot change its type.
+        # The usual type would be kubernetes.io/tls. But this manifest may update an existing Opaque
+        # Secret, and Kubernetes does not let a Secret change its type.
         "type": "Opaque",
         "data": {key: b64encode(content).decode() for key, content in files.items()},
     }

@@ -27,11 +27,11 @@ class Sharing(NamedTuple):
         return sorted({f"*.{domain}" for domain in domains if domain and not _is_address(domain)})
 
     def shared_names(self, names: Collection[str]) -> frozenset[str]:
-        """Returns the matching wildcards among a certificate's `names`, if it is shared.
+        """Returns those of `wildcards` that are among a certificate's `names`.
 
-        The result is empty for a certificate with exactly one node id, which belongs to that node.
-        A shared certificate may list several ids, so that nodes with their own certificates accept
-        it.
+        An empty result means that the certificate is not shared. A certificate with exactly one
+        node id belongs to that node, and never counts as shared. A shared certificate lists either
+        no node ids or several.
         """
         if len(self.node_ids.intersection(names)) == 1:
             return frozenset()
