@@ -3,7 +3,8 @@
 Importing the broker is slow, so this module installs signal handlers first.
 """
 
-# Import only modules that Python has already loaded. A Ctrl-C during a real import can be lost.
+# Until `main` has installed a handler, a Ctrl-C can be lost while a module loads. So import only
+# modules that Python has already loaded, such as `_signal`, the C module behind `signal`.
 import _signal  # type: ignore[import-not-found]
 import os
 import sys

@@ -67,6 +67,7 @@ class ConfigReload:
             log.error("the configuration was not reloaded: correct its errors", mistakes=mistakes)
             audit.keys_kept(mistakes)
             return
+        # Turning authentication on or off requires a restart.
         if self._config.auth.enabled and new.auth.enabled:
             self._apply_keys(new.auth.api_keys)
         self._apply_secrets(secrets_of(new.raft))
@@ -88,6 +89,7 @@ class ConfigReload:
 
     def _apply_secrets(self, new: tuple[str, str]) -> None:
         secret, previous_secret = new
+        # A secret can be replaced while the node runs, but adding or removing it needs a restart.
         if self._secrets is None or not secret or new == self._secrets_in_use:
             return
         self._secrets_in_use = new

@@ -60,7 +60,8 @@ def earlier_settings_of(config: Config) -> Settings:
     """Returns the settings for a cluster that has not reached the feature level `LARGE_DEFAULTS`.
 
     The feature level is raised when all members have been upgraded. Until then, a member with an
-    older version may become the leader. So the size limits keep the older default of 1 MiB.
+    older version may become the leader, and would apply its own defaults. So size limits that are
+    not configured explicitly keep that version's default of 1 MiB.
     """
     omitted = {"payload_size_max", "result_size_max"} - config.broker.model_fields_set
     older_defaults = dict.fromkeys(omitted, MIB)
@@ -93,7 +94,8 @@ def group_of(config: Config) -> GroupSettings | None:
     if raft.advertise is not None:
         members[raft.node_id] = raft.advertise
     elif raft.node_id not in members:
-        # A node never connects to itself, so any valid address will do.
+        # A node never connects to itself, so any valid address will do. Port 0 ("any free port") is
+        # not valid for a `Peer`, so it is replaced by 1.
         members[raft.node_id] = _address(Peer(node_id=raft.node_id, host=host, port=raft.port or 1))
     return GroupSettings(
         node_id=raft.node_id,

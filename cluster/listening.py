@@ -18,7 +18,8 @@ from typing import Any
 Place = tuple[int, tuple[Any, ...]]
 EVERY_IPV6 = "::"
 EVERY_IPV4 = "0.0.0.0"
-# The resolver may return these addresses even on a machine without IPv6, where they are skipped.
+# The resolver may return these addresses even on a machine without IPv6. `_listen` skips them if
+# the machine does not have them.
 _OWN_IPV6 = (EVERY_IPV6, "::1")
 # How many ports to try if the caller asks for any free port. A port that is free on the first
 # address may be in use on another address.
@@ -54,6 +55,7 @@ async def open_port(
 def has_ipv6_alone(proc: Path = Path("/proc/net")) -> bool:
     """Returns whether other machines can reach this machine only over IPv6. See proc_net(5)."""
     try:
+        # The first line of the routing table is a header.
         ipv4_routes = (proc / "route").read_text("ascii").splitlines()[1:]
         addresses = [line.split() for line in (proc / "if_inet6").read_text("ascii").splitlines()]
     except OSError:  # no Linux, or no IPv6
@@ -86,6 +88,7 @@ def listen(places: Iterable[Place], port: int, backlog: int) -> list[socket.sock
         except OSError as error:
             if port or error.errno != errno.EADDRINUSE:
                 raise
+    # This is the last try, so any error is raised.
     return _listen(places, port, backlog)
 
 

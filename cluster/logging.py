@@ -6,8 +6,8 @@ Logging never blocks, even if nobody reads the output (see `line_writer.py`).
 `structlog.get_logger(__name__)`. Libraries that use the standard `logging` module, such as asyncio
 and pysyncobj, get the same format.
 
-Each line includes its logger's name, and users' alerts may match that name. Code that moves to
-another module must therefore keep its released logger name.
+Each line includes its logger's name, and users' alerts may match that name. So code that moves to
+another module must keep the logger name that it had in earlier releases.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ def set_up_logging(
         ],
         wrapper_class=structlog.stdlib.BoundLogger,
         logger_factory=structlog.stdlib.LoggerFactory(),
-        # Without the cache, a later call also affects the loggers that are already in use.
+        # Cached loggers would ignore a later call of `set_up_logging`.
         cache_logger_on_first_use=False,
     )
 

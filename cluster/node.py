@@ -87,8 +87,8 @@ host_log = structlog.get_logger("cluster.machine_notes")
 # How often Python switches threads. The interval is short, so that a thread that has finished a
 # disk write soon gets the interpreter lock back from a busy event loop.
 SWITCH_INTERVAL_SECS = 0.0005
-# With its default thresholds, the garbage collector pauses for 80 ms every few thousand requests.
-# It finds almost no garbage, because requests create no reference cycles.
+# With Python's default thresholds, the garbage collector would pause for 80 ms every few thousand
+# requests. It would find almost no garbage, because requests create no reference cycles.
 GC_THRESHOLDS = (20_000, 50, 100)
 # How long a stopping leader waits for another node to become the leader. The wait normally ends
 # earlier. The timeout matters if the disk fails during the transfer.
@@ -215,6 +215,8 @@ def _open_folder(config: Config, group: GroupSettings | None) -> DataDirectory:
         directory = DataDirectory.open(config.persistence.data_dir, config.raft.node_id)
         try:
             if group is not None and not config.raft.others:
+                # Raft is enabled without other peers, so the folder may be a former single
+                # broker's.
                 _make_member(directory)
             claim_folder(directory, member=group is not None)
         except BaseException:
@@ -233,9 +235,10 @@ def _make_member(directory: DataDirectory) -> None:
     More members can then be added. A new folder, or a member's folder, is left unchanged.
     """
     identity = directory.identity
+    # A single broker's folder has a log, but no record of the founding of a cluster.
     if identity.log_created and not identity.founding:
-        # Refuse damaged data now. A member would move the data away and wait for a copy from
-        # another member, but there is no other member yet.
+        # Check for damage before the conversion. A cluster member sets damaged data aside and waits
+        # for a copy from another member, and this node has no other member yet.
         directory.check_stores()
         directory.update_identity(as_only_member(identity))
         host_log.info("this single broker is now the first member of its cluster")
@@ -334,7 +337,8 @@ async def _serve(
         stop_began_at = loop.time()
         log.info("stopping")
         monitoring.health.stopping = True
-        # The server is still running, and forwards new requests to the next leader.
+        # Transfer the leadership before stopping the server, so that the server can forward new
+        # requests to the next leader.
         await _hand_over(replica)
         files.stop()
         certificates.stop()
@@ -357,6 +361,7 @@ async def _serve(
 async def _wait_for_stop(stop: asyncio.Event, replica: Replica) -> None:
     """Waits until `stop` is set or the replica has stopped by itself."""
     waits = [asyncio.create_task(stop.wait()), asyncio.create_task(replica.stopped.wait())]
+    # Meanwhile, pass on to the replica any advance notice of a stop (the signal SIGURG).
     with stop_notice_to(replica.announce_stop):
         await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
     for wait in waits:

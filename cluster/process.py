@@ -23,10 +23,10 @@ from taskq.limits import MIB
 OPEN_FILES_MAX = 65_536
 # Settings for glibc's mallopt(3). The keys are constants from malloc.h.
 #
-# By default, glibc soon allocates even large write batches on the heap. They leave holes that are
-# never returned to the system, and that take a third of a busy node's memory. So large buffers use
-# mmap. Buffers of a few hundred KiB stay on the heap: mapping new pages for each would cost almost
-# a tenth of the throughput with 1 KiB payloads.
+# With its defaults, glibc would put even large buffers on the heap. Freeing them leaves holes that
+# are never returned to the system, and that would take a third of a busy node's memory. So buffers
+# of 2 MiB or more use mmap. A threshold of a few hundred KiB would cost almost a tenth of the
+# throughput with 1 KiB payloads, because each mmap needs new pages.
 _MALLOPT = {
     -8: 2,  # M_ARENA_MAX: arenas for the event loop and for the writer threads
     -3: 2 * MIB,  # M_MMAP_THRESHOLD
@@ -76,6 +76,7 @@ def fill_standard_streams() -> None:
         except OSError:
             # The system assigns the lowest free descriptor, which is `descriptor`.
             os.open(os.devnull, os.O_RDWR)
+    # Python sets a stream to None if its descriptor was closed when the process started.
     for name, descriptor in (("stdout", 1), ("stderr", 2)):
         if getattr(sys, name) is None:
             stream = open(descriptor, "w", encoding="utf-8", closefd=False)  # noqa: SIM115  # open until the process ends
@@ -117,7 +118,7 @@ def stop_notice_to(announce: Callable[[], None]) -> Iterator[None]:
     """Calls `announce` on SIGURG while the block runs. The signal means that a stop will follow.
 
     SIGURG was chosen because processes ignore it by default. It is therefore harmless to a node
-    that is still starting, or that runs version 0.2.0.
+    without this handler, such as one that is still starting or that runs taskq 0.2.0.
     """
     loop = asyncio.get_running_loop()
     loop.add_signal_handler(signal.SIGURG, announce)

@@ -23,7 +23,8 @@ class Vitals(NamedTuple):
     leads: bool = False
     # How many times the replication driver's loop has run.
     rounds: int = 0
-    # One pair for the log and one for the state: (a write is in progress, finished writes).
+    # The disk writes of the log, and then those of the state. Each pair is (whether a write is in
+    # progress, the number of finished writes).
     writes: tuple[tuple[bool, int], tuple[bool, int]] = ((False, 0), (False, 0))
     # The index of the last entry that was applied to the state.
     applied: int = 0

@@ -225,6 +225,7 @@ def warnings_of(config: Config) -> list[str]:
             f" were acknowledged in the last {config.persistence.wal_sync_interval_ms} ms."
         )
     for group, secret in (("raft", config.raft.secret), ("webhooks", config.webhooks.secret)):
+        # The pattern matches the start of $NAME, ${NAME} or $(command).
         if secret is not None and re.search(r"\$[({A-Za-z_]", secret.get_secret_value()):
             warnings.append(
                 f"{group}.secret looks like a variable, but variables are not expanded: this text"

@@ -50,6 +50,7 @@ def as_text(path: str, value: Any, unit_of_key: str = "") -> str:
     if value is None:
         return ""
     if path in SECRET_PATHS:
+        # The only secret setting that is not a `SecretStr` is the list of API keys.
         return "(hidden)" if isinstance(value, SecretStr) else f"({len(value)} keys)"
     if isinstance(value, bool):
         return "true" if value else "false"

@@ -34,7 +34,8 @@ API_KEYS = "auth.api_keys"
 DATA_DIR = "persistence.data_dir"
 # The fields of an API key whose values an error message may show.
 _PARTS_SHOWN = frozenset({"role", "queues", "name"})
-# Longer text is hidden, because it may be a key or a hash that was put in the wrong field.
+# An error message hides any longer name or value of such a field. The text might be a secret key or
+# a hash that was put in the wrong place.
 _PART_LENGTH_SHOWN = 20
 
 
@@ -168,6 +169,7 @@ def _mistakes(error: ValidationError, entries: Mapping[str, Given]) -> list[Mist
     for detail in error.errors(include_url=False, include_context=False, include_input=False):
         group, key, *location = detail["loc"]
         path = f"{group}.{key}"
+        # Keep only the explanations of taskq's own parsers, which have the type `MISSPELT`.
         reason = detail["msg"] if detail["type"] == MISSPELT else ""
         mistake = _mistake(path, location, entries[path], known[path], reason)
         by_path.setdefault(mistake.path, mistake)

@@ -115,8 +115,9 @@ def _as_path(value: object) -> object:
     return parse_path(value) if isinstance(value, str) else value
 
 
-# pydantic matches patterns with Rust's regex crate, where `$` does not match before a final "\n".
-# A host must not contain spaces, or punctuation that suggests a URL, a list or a template.
+# A host must not contain spaces, or punctuation that suggests a URL, a list or a template. A
+# trailing newline is refused too: unlike in Python's `re`, pydantic's `$` matches only at the very
+# end.
 Host = Annotated[
     str,
     BeforeValidator(_as_host),

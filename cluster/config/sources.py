@@ -26,6 +26,7 @@ def read_file(path: Path) -> Layer:
     """Reads a configuration file. Errors are recorded in the layer's `mistakes`, not raised."""
     try:
         with path.open("rb") as file:
+            # Read one extra byte to detect a file that is too large.
             raw = file.read(FILE_SIZE_MAX + 1)
         if len(raw) > FILE_SIZE_MAX:
             return _unreadable(path, "is larger than 1 MiB; is it the right file?")

@@ -45,6 +45,7 @@ def key_of(secret: SecretStr) -> bytes:
     if not written.startswith(KEY_PREFIX):
         return written.encode()
     digits = written.removeprefix(KEY_PREFIX).strip().rstrip("=")
+    # Base64 must be padded to a multiple of four characters.
     padding = "=" * (-len(digits) % 4)
     return base64.b64decode(digits + padding, validate=True)
 

@@ -96,7 +96,8 @@ def _syntax_mistake(error: yaml.YAMLError, content: str, name: str) -> Mistake:
     if line_indexes:
         place += f" line {line_indexes[0] + 1}"
     problem = getattr(error, "problem", None) or str(error).partition("\n")[0]
-    # YAML reads a secret that starts with "!" or "*" as a tag or an alias, so hide such names.
+    # YAML reads a value that starts with "!" or "*" as a tag or an alias, and quotes it in the
+    # error. The value may be a secret, so remove it from the message.
     problem = re.sub(r"(tag|alias|anchor|handle) '.*'", r"\1", problem)
     reason = f"is not valid YAML: {problem}"
     hint = _hint(problem, content.split("\n"), line_indexes)
@@ -154,6 +155,7 @@ class _LayerReader:
             waiting += unseen
 
     def _restore_value(self, node: yaml.ScalarNode) -> None:
+        """Reads a quoted value, or an unquoted value on one line, again from the original text."""
         written = self._content[node.start_mark.index : node.end_mark.index]
         if node.style in ("'", '"'):
             scalar = yaml.compose(written, _Loader)
@@ -174,7 +176,6 @@ class _LayerReader:
                     self._store(f"{group}.{key}", value)
             elif not _is_empty(node):
                 # This is not a valid group. Store it anyway, so that `load.py` reports it.
-                # An unsafe tag such as !!python/object raises a YAML error here instead.
                 self._store(group, node)
 
     def _store(self, path: str, node: yaml.Node) -> None:
