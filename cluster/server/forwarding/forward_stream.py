@@ -4,7 +4,7 @@
 its unanswered requests have an unknown outcome.
 
 The *window* limits the total size of unanswered requests. Requests that wait for a task or a result
-are exempt, because they are small and their sessions already limit them.
+are exempt, because they are small and each *session* (client connection) already limits its own.
 
 In the other direction, this node *confirms* how many bytes of answers it has passed to clients. The
 leader holds back large answers while too many bytes are unconfirmed.
@@ -40,7 +40,8 @@ _pack = make_pack()
 class Forwarded:
     """A client's request that is being forwarded to the leader.
 
-    `WaitClock` uses `deadline`, `expire`, `timed` and `answered` to time out an unsent request.
+    `tag` holds the request itself and its arrival time. `WaitClock` uses `deadline`, `expire`,
+    `timed` and `answered` to time out an unsent request.
     """
 
     __slots__ = (
@@ -71,8 +72,8 @@ class Forwarded:
         self.tag = tag
         self.deadline = deadline
         self.expire = expire
-        self.answered = False
-        self.timed = False
+        self.answered = False  # set by `WaitClock.remove`; the request is then not sent any more
+        self.timed = False  # whether `WaitClock` is tracking the deadline
         # Whether the request waits for a task or a result.
         self.waits = getattr(tag.request.command, "wait_ms", 0) > 0
         # The remaining attributes are set when the request is sent.
@@ -89,6 +90,7 @@ class Forwarded:
 class ForwardStream:
     """Numbers the requests that go to one leader, and matches the answers to them.
 
+    - `number`: identifies this stream in the messages of both nodes.
     - `post(message)`: sends a message, and returns whether it was sent.
     - `clock`: tracks the deadlines of unsent requests.
     - `is_memory_full()`: returns whether this node is at its memory limit. No further answers are
@@ -114,11 +116,11 @@ class ForwardStream:
         self._last_number = 0
         self._dropped: list[int] = []  # abandoned requests to report in the next message
         self._relayed_size = 0  # the total bytes of answers passed to clients
-        self._consumed = 0  # the part of `_relayed_size` that may be confirmed
+        self._consumed = 0  # equals `_relayed_size` as of the last check that found free memory
         self._confirmed = 0  # the part of `_consumed` that has been confirmed
 
     def has_room(self, pending: Forwarded) -> bool:
-        """Returns whether the window allows another request. The last request may exceed it."""
+        """Returns whether `pending` may be sent. Any free space suffices, whatever its size."""
         return pending.waits or self.size < WINDOW_SIZE
 
     def send(self, queue: deque[Forwarded], now: float) -> bool:
@@ -131,7 +133,7 @@ class ForwardStream:
             return self.confirm()
         if not self._post(frames):
             for pending in reversed(batch):
-                if not pending.waits:
+                if not pending.waits:  # `_encode` has counted it against the window
                     self.size -= pending.size
                 queue.appendleft(pending)
             return False
@@ -159,7 +161,9 @@ class ForwardStream:
         batch: list[Forwarded] = []
         frames: list[bytes] = []
         size = 0
-        current_scope = None  # the permitted queues, as last written into this message
+        # A scope is the set of queues that a client's API key permits. A scope in the message
+        # applies to all following requests, so it is written only when it changes.
+        current_scope = None
         while queue and len(batch) < REQUEST_COUNT_MAX:
             pending = queue[0]
             if pending.answered:
@@ -171,15 +175,15 @@ class ForwardStream:
                 break
             queue.popleft()
             number = self._last_number + 1
-            frame = self._frame_of(pending, now, number)
-            if not isinstance(frame, bytes):
+            frame_or_refusal = self._frame_of(pending, now, number)
+            if not isinstance(frame_or_refusal, bytes):
                 self._clock.remove(pending)
                 pending.session.forwarded.discard(pending)
-                pending.session.answer(pending.tag, frame)
+                pending.session.answer(pending.tag, frame_or_refusal)
                 continue
             self._last_number = number
             pending.number = number
-            pending.size = len(frame)
+            pending.size = len(frame_or_refusal)
             if not pending.waits:
                 self.size += pending.size
             size += pending.size
@@ -188,7 +192,7 @@ class ForwardStream:
             if scope is not current_scope:
                 current_scope = scope
                 frames.append(pack_scope("" if scope is None else scope.pattern))
-            frames.append(frame)
+            frames.append(frame_or_refusal)
         return batch, frames
 
     def _post(self, frames: list[bytes]) -> bool:
@@ -245,4 +249,4 @@ def _fields_to_send(pending: Forwarded, now: float, number: int) -> tuple[Any, i
     if spent_ms and pending.waits:
         command = command._replace(wait_ms=max(0, command.wait_ms - spent_ms))
     remaining_ms = int((pending.deadline - now) * 1000)
-    return command, number, max(1, remaining_ms)
+    return command, number, max(1, remaining_ms)  # 0 would select the default deadline

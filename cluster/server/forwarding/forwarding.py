@@ -7,10 +7,11 @@ the receiver turns out not to be the leader, the request is held again.
 If the connection is lost or the leader changes, sent requests have an unknown outcome:
 
 - Reads are sent again, because they change nothing.
-- Claims for tasks are sent again, because the next leader recognizes a retry by its number.
+- *Claims* (workers' requests for tasks) are sent again. Workers number their claims, so the next
+  leader recognizes a retry.
 - Other commands are reported as unknown. Only the client may retry them.
 
-A request counts against the limits of its session until it is answered.
+A request counts against the limits of its *session* (its connection) until it is answered.
 
 A `Tag` holds a request and its arrival time. It is passed back to the session with the answer.
 """
@@ -54,6 +55,7 @@ LAST_ANSWERS_SECS = 0.2
 REVIEW_SECS = 1.0
 # A margin that keeps `HeldRequests.prune` from rebuilding a short queue too often.
 PRUNE_COUNT = 64
+# The delay that refusals recommend to the client before a retry.
 RETRY_AFTER_MS = 100
 
 # Refusals after which the same request may be carried out elsewhere.
@@ -109,7 +111,7 @@ class Forwarding:
     def take(self, session: Requester, tag: Tag) -> None:
         """Accepts a request from a client of this node for forwarding."""
         if not session.wants(tag):
-            session.answer(tag, None)
+            session.answer(tag, None)  # the client has stopped waiting, so there is no reply
             return
         if self._stopped:
             session.answer(tag, _stopping())
@@ -129,7 +131,7 @@ class Forwarding:
     def take_remote(self, session: Requester, tag: Tag) -> None:
         """Briefly holds a request from another node, in case this node is about to be leader."""
         leader = self._replica.leader
-        if self._stopped or leader not in ("", self._replica.node_id):
+        if self._stopped or leader not in ("", self._replica.node_id):  # "" means no leader
             session.answer(tag, self._no_leader())
         elif not session.wants(tag):
             session.answer(tag, None)
@@ -139,7 +141,8 @@ class Forwarding:
     def refused(self, session: Requester, tag: Tag) -> None:
         """Accepts a request that this node failed to execute because it lost leadership."""
         if self._replica.is_leader():
-            # This node is about to step down. Without a pause, it would retry the request itself.
+            # This node has not finished stepping down. Without a pause, `_flush` would execute the
+            # request locally again.
             self._pause()
         self.take(session, tag)
 
@@ -182,19 +185,20 @@ class Forwarding:
             handlers = self._route(pending.session)
             handlers[pending.tag.request.message.code](pending.session, pending.tag)
             if self._paused_until > self._loop.time():
-                break  # this node does not lead any more
+                break  # the handler caused a pause through `refused`: leadership is lost
         self._flush_soon()
 
     def _send(self, stream: ForwardStream, now: float) -> None:
-        before = len(stream.unanswered)
+        unanswered_before = len(stream.unanswered)
         queue = self._held.queue
         if not stream.send(queue, now):
             self._pause()
             self._flush_later(self._paused_until - now)
         elif queue and stream.has_room(queue[0]):
             self._flush_soon()
-        self._counters.forwarded += len(stream.unanswered) - before
+        self._counters.forwarded += len(stream.unanswered) - unanswered_before
         if stream.owes_confirmation:
+            # The leader holds back large answers until this node confirms the earlier ones.
             self._flush_later(CONFIRM_SECS)
         if self._reviewing is None and stream.unanswered:
             self._reviewing = self._loop.call_later(REVIEW_SECS, self._review)
@@ -240,7 +244,7 @@ class Forwarding:
         if isinstance(message, Reset):
             # The leader may have failed to decode a request, so an immediate retry would fail, too.
             self._pause()
-            self._end_stream(peer_id, _is_read)
+            self._end_stream(peer_id, _is_read)  # only reads are retried
             return
         for kind, payload in message.frames:
             number, body = split_reply(payload)
@@ -266,7 +270,7 @@ class Forwarding:
             pending.session.answer(pending.tag, refusal)
             return
         if self._replica.leader == peer_id:
-            self._pause()
+            self._pause()  # the retry would go to the same node
         self._hold_again(pending, may_have_run=refusal.unknown)
 
     def _hold_again(self, pending: Forwarded, *, may_have_run: bool) -> None:
@@ -299,7 +303,8 @@ class Forwarding:
             if leader and peer_id != leader:
                 self._loop.call_later(FORMER_LEADER_SECS, self._give_up_former_leader, peer_id)
         if leader not in ("", self._replica.node_id):
-            # Other nodes send their own requests to the new leader.
+            # Do not forward other nodes' requests a second time. After the refusal, those nodes
+            # send them to the new leader themselves.
             for pending in self._held.take_remote():
                 pending.refuse(self._no_leader())
         if len(self._held):
@@ -335,9 +340,11 @@ class Forwarding:
     def _review(self) -> None:
         """Ends sent requests that are well past their deadline. Their clients have given up."""
         self._reviewing = None
-        overdue = self._loop.time() - REVIEW_SECS
+        cutoff_time = self._loop.time() - REVIEW_SECS
         for peer_id, stream in self._streams.items():
-            late = [pending for pending in stream.unanswered.values() if pending.deadline < overdue]
+            late = [
+                pending for pending in stream.unanswered.values() if pending.deadline < cutoff_time
+            ]
             for pending in late:
                 stream.drop(pending)
                 pending.session.forwarded.discard(pending)
@@ -385,7 +392,7 @@ class Forwarding:
     def _refuse_waiting(self, refusal: Refusal) -> None:
         """Refuses all held requests, and the sent requests that wait for a task or a result.
 
-        A sent claim gets an unknown outcome. All other sent requests still get their answers.
+        A sent claim gets an unknown outcome. Sent requests that do not wait are unaffected.
         """
         while (held := self._held.take_next()) is not None:
             held.refuse(refusal)
@@ -467,7 +474,11 @@ class HeldRequests:
         self.queue.append(pending)
 
     def end(self, pending: Forwarded) -> None:
-        """Marks a request as no longer held. The caller must answer or execute it."""
+        """Marks a request as no longer held. The caller must answer or execute it.
+
+        `clock.remove` sets the request's `answered` flag. The request may stay in `queue` until
+        `prune` frees it, and is skipped in the meantime.
+        """
         self._ended_count += 1
         if pending.tag.size > LARGE_REQUEST_SIZE:
             self._has_ended_large = True

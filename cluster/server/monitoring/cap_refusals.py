@@ -33,7 +33,7 @@ class CapRefusals:
     def __init__(self, replica: ReplicaPort) -> None:
         self._replica = replica
         self._totals: Counter[str] = Counter()  # refused tasks by queue, since the node started
-        self._unlogged: Counter[str] = Counter()  # the same since the last log lines
+        self._unlogged: Counter[str] = Counter()  # the part of `_totals` that is not logged yet
         self._is_log_due_later = False  # whether a call of `_log` is scheduled
         replica.subscribe(self._applied)
 
@@ -50,6 +50,7 @@ class CapRefusals:
         refused.clear()
 
     def _log(self) -> None:
+        """Logs the new refusals, and repeats every `LOG_SECS` until there are none."""
         self._is_log_due_later = bool(self._unlogged)
         if not self._unlogged:
             return
@@ -73,7 +74,7 @@ class CapRefusals:
 
     def _forget_deleted_queues(self) -> None:
         """Drops the counts of deleted queues, so that the number of time series stays bounded."""
-        if self._replica.unavailable() is None:
+        if self._replica.unavailable() is None:  # the state can be read
             for name in self._totals.keys() - self._replica.machine.state.queues.by_name.keys():
                 del self._totals[name]
 

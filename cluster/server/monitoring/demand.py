@@ -1,8 +1,9 @@
 """Estimates how many tasks of a queue could start if there were enough workers, for autoscalers.
 
 A ready task may be held back by a paused queue, by an operator's *block*, by a named rate or
-concurrency *limit*, or by the limits of its *lane* (its tenant). The state machine groups such
-tasks into *bands* by priority, and within a band into *kinds* with the same task name and limits.
+concurrency *limit*, or by the limits of its *lane* (its tenant). The state machine groups the tasks
+that have lanes or limits into *bands* by priority. Within a band, it groups them into *kinds* with
+the same task name and limits.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ def _take_capacity(kind: Kind, taken: dict[str, int]) -> int:
     """
     if not kind.barrier.is_open:  # for example, the task name is blocked
         return 0
-    count = kind.free
+    count = kind.free  # the ready tasks for which their lanes have capacity
     for limit in kind.limits:
         free = kind.room_of(limit) - taken.get(limit.name, 0)
         count = min(count, max(0, free))

@@ -1,7 +1,8 @@
 """Answers health probes, such as the liveness, startup and readiness probes of Kubernetes.
 
 `Health` polls the node's progress (`Vitals`) twice a second, because a single sample cannot show a
-stall. `Readiness` and `StallDetector` evaluate the samples, and are given the time with each.
+stall. `Readiness` and `StallDetector` evaluate the samples. Neither reads a clock: each sample is
+passed in with its time.
 """
 
 from __future__ import annotations
@@ -82,7 +83,9 @@ class Health:
         if not self.started:
             return vitals.recovery or "opening the ports"
         if vitals.obstacle:
-            return ""  # for example, a node that waits to found a cluster has no log to replay
+            # Something keeps the node from serving: for example, it waits to found a cluster and
+            # has no log to replay. The readiness check reports that, so startup counts as complete.
+            return ""
         return vitals.recovery
 
     def live(self) -> str:
@@ -110,21 +113,22 @@ class Health:
     def ready_or_founding(self) -> str:
         """Checks like `ready_but_for_disk`, but also passes a node that waits to found a cluster.
 
-        A new cluster forms only when its first nodes can reach each other. Some of them may be
-        failing, for example because of a wrong container image. A Kubernetes StatefulSet replaces a
-        pod only when all later pods are ready, so the waiting nodes must pass. There are two
-        exceptions:
+        A new cluster forms only when its initial nodes can reach each other. Suppose that one pod
+        fails because of a wrong container image, while the others wait for it. A Kubernetes
+        StatefulSet replaces that pod only when all pods with higher numbers are ready, so the
+        waiting nodes must pass. There are two exceptions:
 
-        - The first node does not pass, so that the StatefulSet as a whole stays unready.
-        - A node that others refuse does not pass, because they may be a cluster that it cannot
-          join.
+        - The first node in the list of members does not pass, so that the StatefulSet as a whole
+          stays unready.
+        - A node does not pass if other nodes refuse it. They may already form a cluster that it
+          cannot join.
         """
         reason = self.ready_but_for_disk()
         if not reason or self.stopping or self._loop.time() < self._created_at + FOUNDING_SECS:
             return reason
         status = self._replica.cluster_status()
         if any(member.condition for member in status.members):
-            return reason
+            return reason  # some member has a problem, such as refusing this node
         later_members = [(member.node_id, member.role) for member in status.members[1:]]
         if (status.node_id, MemberRole.FOUNDING) in later_members:
             return ""
@@ -186,7 +190,8 @@ HELD_SECS = 1.0
 GRACE_SECS = 5.0
 # A node lags if it is more than this many entries behind the leader's commit index.
 LAG_MAX = 1_000
-# The time between two samples is capped at this, because the process may have been suspended.
+# The time between two samples is capped at this, so that time during which the process was
+# suspended hardly counts towards `HELD_SECS` or `GRACE_SECS`.
 READY_INTERVAL_SECS_MAX = 0.75
 
 LOST_LOG = "has no vote until it has caught up: it lost its log, or is not a member yet"
@@ -247,7 +252,7 @@ def _temporary_problem(vitals: Vitals) -> str:
     """Returns a problem that is usually temporary (no leader, or lag), or "" if there is none."""
     if not vitals.leader:
         return NO_LEADER
-    behind = vitals.target - vitals.applied
+    behind = vitals.target - vitals.applied  # `target` is the commit index of the leader
     if behind > LAG_MAX:
         return f"{behind} entries behind the leader"
     return ""
@@ -312,9 +317,9 @@ class StallDetector:
 def _pending_work(vitals: Vitals) -> dict[str, tuple[int, ...]]:
     """Returns the progress counters of all pending work, keyed by the description of its stall."""
     pending: dict[str, tuple[int, ...]] = {DRIVER: (vitals.rounds,)}
-    for description, (writing, ended) in zip((LOG, STATE), vitals.writes, strict=True):
-        if writing:
-            pending[description] = (ended,)
+    for description, (is_writing, finished_count) in zip((LOG, STATE), vitals.writes, strict=True):
+        if is_writing:
+            pending[description] = (finished_count,)
     if vitals.owed:  # entries are waiting to be committed or applied
         pending[ENTRIES] = vitals.moved
     return pending

@@ -24,7 +24,7 @@ log = structlog.get_logger(__name__)
 
 # A scraper's request is a few hundred bytes.
 REQUEST_SIZE_MAX = 8 * KIB
-# Enough for Prometheus, probes and some people.
+# Enough for Prometheus, probes and a few manual requests.
 CONNECTION_COUNT_MAX = 32
 # The time limit for a whole connection, up to the last byte of the response.
 CONNECTION_SECS = 10.0
@@ -35,8 +35,9 @@ BACKLOG = 100
 Page = tuple[int, str, bytes]
 PageMaker = Callable[[], Awaitable[Page]]
 
-# Matches the header `Taskq-Exclude`, whose value is appended to the query `?exclude=...`. A probe
-# puts newer exclusions into this header, so that an older node still recognizes the query.
+# A probe can skip checks with a query such as `?exclude=disk`. The header `Taskq-Exclude: founding`
+# extends that to `?exclude=disk,founding`. An older node would not recognize the longer query, but
+# it ignores the header and still honours the shorter one.
 _EXCLUDE = re.compile(rb"\ntaskq-exclude: *([a-z]+)", re.IGNORECASE)
 TEXT = "text/plain; charset=utf-8"
 _REASONS = {
@@ -71,12 +72,12 @@ class HttpPort:
         the port cannot be opened.
         """
         if context is not None:
-            answer = _packed((400, TEXT, b"this port requires TLS: use https://\n"))
+            answer_to_plain_http = _packed((400, TEXT, b"this port requires TLS: use https://\n"))
             rules = PortRules(
                 setting="monitoring.prometheus_port",
                 count_max=lambda: CONNECTION_COUNT_MAX,
                 secs=CONNECTION_SECS,
-                plain_answer=lambda _: answer,
+                plain_answer=lambda _: answer_to_plain_http,
             )
             self._listener = TlsPort(context, lambda: _Connection(self), rules)
             return await self._listener.open(host, port)
@@ -117,7 +118,7 @@ class _Connection(asyncio.Protocol):
         self._task: asyncio.Task[None] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # uvloop's transports are not asyncio's, but have all of their methods.
+        # uvloop's transports do not inherit from `asyncio.Transport`, but have all of its methods.
         self._transport = cast(asyncio.Transport, transport)
         if not self._port.has_room():
             self._transport.abort()

@@ -51,11 +51,11 @@ class Metrics:
         self.registry.register(CapRefusals(replica))
         ProcessCollector(registry=self.registry)
         GCCollector(registry=self.registry)
-        self._turn = asyncio.Lock()
+        self._scrape_lock = asyncio.Lock()
 
     async def page(self) -> Page:
         """Returns the page in Prometheus's text format. Concurrent scrapes run one at a time."""
-        async with self._turn:
+        async with self._scrape_lock:
             parts = [generate_latest(self.registry)]
             for part in self._tasks.queue_depths():
                 parts.append(part)
@@ -136,10 +136,10 @@ class NodeMetrics:
         for name, help_text, value in rows:
             yield GaugeMetricFamily(name, help_text, value=value)
 
-        own = [member for member in status.members if member.node_id == status.node_id]
+        own_entries = [member for member in status.members if member.node_id == status.node_id]
         help_text = "Always 1; the labels describe the build that this node runs."
         build = GaugeMetricFamily("tq_build_info", help_text, labels=["version", "build"])
-        for member in own:
+        for member in own_entries:
             build.add_metric([member.version, member.build], 1)
         yield build
 
@@ -263,7 +263,7 @@ class _WatchedGateway(Protocol):
     """The status of the gateway, which serves REST and gRPC (see `cluster/gateway/process.py`)."""
 
     waiting_count: int  # the calls that are waiting now
-    refused_count: int  # the waiting calls that were refused at a limit
+    refused_count: int  # the calls that were refused because too many were waiting already
 
     @property
     def is_wanted(self) -> bool:

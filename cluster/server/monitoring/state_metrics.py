@@ -37,7 +37,7 @@ from taskq.results import QueueView, Stats, TaskState, WaitCode
 
 log = structlog.get_logger("cluster.server.monitoring.webhook_backlog")
 
-# These totals are labels of the metric `tq_tasks`. Every other total is a separate metric.
+# These keys of `Stats.totals` become labels of `tq_tasks`. Each other key gets its own metric.
 _OUTCOMES = (
     "submitted",
     "completed",
@@ -126,8 +126,11 @@ class TaskMetrics:
     def queue_depths(self) -> Iterator[bytes]:
         """Yields the per-queue metrics as pieces of text.
 
-        They are formatted here because there may be 10,000 queues, and `prometheus_client` takes 5
-        µs per line. Queue names never contain characters that need escaping.
+        This method formats the text itself, because `prometheus_client` would take 5 µs per line,
+        and there may be 10,000 queues. Queue names never contain characters that need escaping.
+
+        The lines of one metric must stay together. So the depths are yielded page by page, while
+        the ages and demands are collected and yielded at the end.
         """
         replica = self._replica
         if not replica.is_leader() or replica.unavailable() is not None:
@@ -142,6 +145,7 @@ class TaskMetrics:
             page = replica.machine.ask(ListQueues(after, PAGE_COUNT))
             demands += [_demand(replica.machine, queue) for queue in page.queues]
             yield (head + "".join(map(_depth, page.queues))).encode()
+            # The machine's clock stops at its last log entry, so add the time since to each age.
             since_last_entry_ms = replica.wall_ms() - replica.machine.wall_ms
             ages += map(_oldest, aged(page, since_last_entry_ms).queues)
             head = ""
@@ -158,6 +162,7 @@ def _tasks(stats: Stats) -> Iterator[Metric]:
     for outcome in _OUTCOMES:
         total.add_metric([outcome], stats.totals[outcome])
     yield total
+    # A suspended workflow (one that waits for a result) has the state "scheduled".
     pending = states["ready"] + states["scheduled"] + states["retrying"] - stats.suspended
     help_text = "Tasks that are ready, scheduled or retrying, without suspended workflows."
     yield GaugeMetricFamily("tq_tasks_pending", help_text, value=pending)
@@ -192,7 +197,7 @@ def _depth(queue: QueueView) -> str:
     )
 
 
-# This many limits, those with the most tasks, get individual series.
+# The number of limits that get individual series. The limits with the most tasks are chosen.
 LIMIT_COUNT_SHOWN = 200
 
 # The metrics of each limit, as (name suffix, help text, function that returns the value).
@@ -258,7 +263,8 @@ def _limits(limits: list[LimitView]) -> Iterator[Metric]:
         yield family
 
 
-# This many (queue, task name) pairs, those with the most tasks, get individual series (8 each).
+# The number of (queue, task name) pairs that get individual series, 8 per pair. The pairs with the
+# most tasks are chosen.
 NAME_COUNT_SHOWN = 100
 
 _STATES = (
@@ -292,7 +298,8 @@ def _name_metrics(machine: Machine) -> Iterator[Metric]:
         labels = [row.queue, row.name or ""]
         for state in _STATES:
             tasks.add_metric([*labels, state.name.lower()], row.states[state])
-        runs.add_metric([*labels, "completed"], sum(row.durations))
+        completed_count = sum(row.durations)  # a histogram of the completed runs
+        runs.add_metric([*labels, "completed"], completed_count)
         runs.add_metric([*labels, "failed"], row.failed)
         seconds.add_metric(labels, row.sum_ms / 1000)
     yield from (tasks, runs, seconds)
@@ -362,8 +369,9 @@ class WebhookBacklog:
         replica.subscribe(self._applied)
 
     def _applied(self, applied: Applied) -> None:
+        """Takes over the overflows that the state machine counted while applying a log entry."""
         if not applied.ended:
-            return
+            return  # no task has ended, so no webhook was created
         flow = self._replica.machine.state.memory(Flow)
         count = flow.overflow_count
         flow.overflow_count = 0
@@ -374,8 +382,10 @@ class WebhookBacklog:
                 self._log()
 
     def _log(self) -> None:
-        self._is_quiet = self._count > self._logged
-        if not self._is_quiet:
+        """Logs the new overflows, and repeats every `LOG_SECS` until there are none."""
+        has_unlogged = self._count > self._logged
+        self._is_quiet = has_unlogged
+        if not has_unlogged:
             return
         log.warning(
             "webhooks became dead letters without an attempt: too many are waiting for their"
@@ -406,7 +416,10 @@ class WebhookBacklog:
 
 
 def cumulative(bounds: tuple[float, ...], counts: list[int]) -> list[tuple[str, float]]:
-    """Converts histogram counts to Prometheus's cumulative (upper bound, count) buckets."""
+    """Converts histogram counts to Prometheus's cumulative (upper bound, count) buckets.
+
+    `counts` has one more item than `bounds`, for the values above the last bound.
+    """
     buckets: list[tuple[str, float]] = []
     total = 0
     for bound, count in zip(bounds, counts, strict=False):

@@ -23,7 +23,7 @@ class Total:
 
     def __init__(self) -> None:
         self.size = 0  # bytes in memory now, excluding reservations
-        self.reserved = 0  # bytes reserved for the answers to claims in progress
+        self.reserved = 0  # bytes reserved for future answers that hand tasks to workers
         self.large_size = 0  # bytes of the large requests in progress
 
 
@@ -137,7 +137,10 @@ class Backlog:
         self.size += sum(map(_cost, requests))
 
     def take(self, now: float) -> tuple[list[Request], list[Request | Rejected]]:
-        """Empties the backlog. Returns the requests that are past their deadline, and the rest."""
+        """Empties the backlog. Returns the requests that are past their deadline, and the rest.
+
+        All requests count as having arrived together with the oldest.
+        """
         waited_ms = (now - self.arrival) * 1000
         late: list[Request] = []
         fresh: list[Request | Rejected] = []

@@ -3,9 +3,10 @@
 The log is first in, first out, so a single submit waits for everything that entered before it. Each
 node therefore allows only a few batches to be in progress. Further batches wait here, where small
 commands of other connections can overtake them. The commands of one connection keep their order,
-except that claims and reads never wait here.
+except that reads and *claims* (workers' requests for tasks) never wait here.
 
-The *weight* of a command estimates its work. One unit is the work of applying one task.
+The *weight* of a command estimates its work. One unit is the work of applying one task. A small
+command on a single task is given weight 0. `ENTRY_WEIGHT` is the weight of a full log entry.
 
 A `Tag` holds a request and its arrival time. It is passed back to the session with the answer.
 """
@@ -25,8 +26,8 @@ from taskq.protocol.codec import Request
 
 # The weight that each connection may have in progress without waiting for a turn.
 OWN_WEIGHT: Final = 64
-# The additional weight that all connections share. The last command may exceed it. It allows two
-# full batches, so that one is written while the other is applied.
+# The additional weight that all connections share. A command of any weight may start while some of
+# this is free. It suffices for two full batches, so that one is written while the other is applied.
 SHARED_WEIGHT: Final = 2 * ENTRY_WEIGHT
 # To send and write this many bytes takes about as long as to apply one task.
 _SIZE_PER_WEIGHT: Final = 8 * KIB
@@ -96,10 +97,10 @@ class Admission:
         try:
             while commands and capacity > 0:
                 tag, weight, handler = commands.popleft()
-                capacity -= weight or 1
+                capacity -= weight or 1  # commands of weight 0 also use up the turn
                 waited_secs = self._loop.time() - tag.arrival
                 if not session.wants(tag):
-                    session.answer(tag, None)
+                    session.answer(tag, None)  # the client has stopped waiting
                 elif waited_secs * 1000 > (tag.request.deadline_ms or DEADLINE_MS_DEFAULT):
                     text = f"{tag.request.message.name} waited {waited_secs:.1f} s for its turn"
                     session.answer(tag, refuse(ErrorCode.DEADLINE_EXCEEDED, text))

@@ -4,7 +4,9 @@ Requests that cannot start yet wait in the session's *backlog*. Reads that have 
 *deferred* while there is no memory for their answers. A session also gets only a limited share of
 each *round* (iteration) of the event loop.
 
-Both `ClientSession` and `RemoteSession` use these functions.
+Both `ClientSession` and `RemoteSession` use these functions. `session.mark_dirty()` makes a session
+continue with its backlog in the next round. `session.apply_reading_state()` pauses or resumes
+reading from the connection, as needed.
 
 A `Tag` holds a request and its arrival time. It is passed back to the session with the answer.
 """
@@ -34,12 +36,14 @@ def take(session: Requester, requests: Sequence[Request | Rejected], arrival: fl
     sessions = session.sessions
     count_max = account.request_count_max
     size_max = account.size_max
-    if sessions.must_wait(session):
+    if sessions.must_wait(session):  # the node as a whole is short of memory
         size_max = 0  # sends all requests to the backlog
         sessions.pause_reading(session)
+    # `held - reserved` is the memory that the session really uses. It may grow by `ROUND_SIZE_MAX`.
     round_size_limit = account.held - account.reserved + ROUND_SIZE_MAX
     handlers = session.handlers
     for position, request in enumerate(requests):
+        # `stuck_at` is nonzero while the peer is not reading its answers.
         if account.in_flight >= count_max or account.held >= size_max or session.stuck_at:
             _put_back(session, requests[position:], arrival)
             return
@@ -54,11 +58,11 @@ def take(session: Requester, requests: Sequence[Request | Rejected], arrival: fl
         handler = handlers.get(request.message.code)
         tag = tuple.__new__(Tag, (arrival, request))  # twice as fast as `Tag(arrival, request)`
         if handler is None:
-            session.answer(
-                tag, permission_refusal(request.message)
-            )  # the client lacks the permission
+            # A session has handlers only for the messages that its client may send.
+            session.answer(tag, permission_refusal(request.message))
         elif request.message.weight and not session.remote:
-            # A command may have to wait for its turn. Forwarded ones did so on the client's node.
+            # A message with a weight goes into the Raft log, and may have to wait for its turn. A
+            # remote session's requests have already waited on the node that forwarded them.
             sessions.admit(session, tag, handler)
         else:
             handler(session, tag)
@@ -69,7 +73,7 @@ def take(session: Requester, requests: Sequence[Request | Rejected], arrival: fl
 def _put_back(session: Requester, requests: Sequence[Request | Rejected], arrival: float) -> None:
     """Puts requests at the front of the backlog, and stops reading from the connection."""
     session.account.backlog.put_back(requests, arrival)
-    if session.refresh_unread():
+    if session.refresh_unread():  # the peer has read answers, which has freed memory
         session.mark_dirty()
     session.apply_reading_state()
 
@@ -80,7 +84,7 @@ def take_backlog(session: Requester, now: float) -> None:
     arrival = account.backlog.arrival
     late, fresh = account.backlog.take(now)
     for request in late:
-        account.begin(request)
+        account.begin(request)  # `session.answer` releases this charge again
         text = f"{request.message.name} waited {now - arrival:.1f} s on its connection"
         session.answer(Tag(arrival, request), refuse(ErrorCode.DEADLINE_EXCEEDED, text))
     take(session, fresh, arrival)
@@ -104,6 +108,7 @@ def answer_deferred(session: Requester) -> None:
     round_size_limit = account.unread + ROUND_SIZE_MAX
     deferred = session.deferred
     sessions = session.sessions
+    # The number of iterations is fixed, because `sessions.answer` may defer a read again.
     for _ in range(len(deferred)):
         if session.is_full() or account.unread >= round_size_limit:
             return

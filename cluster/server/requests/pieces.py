@@ -6,7 +6,7 @@ module also splits batches in which some members are refused. In every case the 
 single answer, in the order of its request.
 
 To *propose* a command is to add it to the Raft log. The result arrives later at a *sink*, through
-the call `sink.deliver(tag, result)`.
+the call `sink.deliver(tag, result)`. The *tag* tells the sink which request the result is for.
 """
 
 from __future__ import annotations
@@ -55,9 +55,10 @@ def propose_allowed(
     An atomic batch is refused entirely if any member is refused.
     """
     if getattr(command, "atomic", False) and any(refusals):
-        session.deliver(tag, next(filter(None, refusals)))
+        first_refusal = next(filter(None, refusals))
+        session.deliver(tag, first_refusal)
         return
-    members = command[0]
+    members = command[0]  # the first field of every batch is its list of members
     allowed = [member for member, refusal in zip(members, refusals, strict=True) if refusal is None]
     sink = _PartialBatch(session, tag, refusals)
     if allowed:
@@ -80,9 +81,10 @@ class PagedRead:
         """Adds the answer to `question`. Returns the page, or None if more pieces are needed."""
         if isinstance(piece, Refusal):
             return piece
-        rows, after = piece
+        rows, after = piece  # `after` is the cursor for the next piece, or None at the end
         self._size += len(pack_array(rows))
         if self._rows and self._size > _PAGE_SIZE_MAX:
+            # Leave this piece out. The old cursor makes the client's next page begin with it.
             return type(piece)(self._rows, self.question.after)
         self._rows += rows
         remaining = self._wanted - len(self._rows)
@@ -149,7 +151,7 @@ class _PartialBatch:
 class BulkAction:
     """Executes a bulk action (`ActOnTasks`) on the leader, one log entry at a time.
 
-    - `ask(query, scope)`: reads the state.
+    - `ask(query, scope)`: reads the state, limited to the queues that `scope` permits.
     - `cannot_read(command, error)`: reports a failed read, and returns the refusal for it.
     """
 
@@ -182,6 +184,7 @@ class BulkAction:
             return
         refusal = None
         if command.action == Action.REDRIVE:
+            # Resubmitting dead letters needs space, so it is refused if the disk is nearly full.
             refusal = replica.growth_refused()
         if refusal is not None:
             self._answer(refusal)

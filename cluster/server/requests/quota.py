@@ -19,14 +19,16 @@ REQUEST_COST = KIB
 PROGRESS_SIZE = 64 * KIB
 # The maximum number of requests that one connection may start in a round.
 TAKE_COUNT_MAX = 1024
-# The bytes of requests and answers that one connection may add in a round. The last one may exceed
-# it. This is needed because one packet can ask for a thousand results, at a millisecond per MiB.
+# A connection's share of a round ends once it has added this many bytes of requests and answers.
+# Otherwise one packet that asks for a thousand large results would block the event loop, because
+# each MiB takes a millisecond.
 ROUND_SIZE_MAX = 2 * MIB
 # A request above this size must wait for its turn before it is read (see `uploads.py`).
 LARGE_REQUEST_SIZE: Final = MIB + FRAME_MARGIN
-# Connections whose Hello request has not been accepted have a separate limit, so that they cannot
-# crowd out real clients. At the limit the oldest is closed, because a real client sends Hello at
-# once. The limit lies between these values, and is also the size of the kernel's listen backlog.
+# A connection is *unauthenticated* until its first request, Hello, is accepted. Such connections
+# have a separate limit, so that they cannot crowd out real clients. At the limit the oldest is
+# closed, because a real client sends Hello at once. The limit lies between the following two
+# values, and is also the size of the kernel's listen backlog.
 UNAUTHENTICATED_COUNT_MAX = 1024
 UNAUTHENTICATED_COUNT_MIN = 64
 # The file descriptors that the node keeps for itself. They cover the databases (opened twice during
@@ -40,7 +42,8 @@ _UNAUTHENTICATED_SHARES = 3
 CONNECTION_COUNT_MIN = 16
 # The delay before a wrong API key is refused. Each connection may try only one key.
 REFUSAL_SECS = 0.25
-# The maximum number of waiting claims, and separately of waiting queries. Each uses about 1 KiB.
+# The maximum number of requests that wait for a task, and separately of requests that wait for a
+# result. Each uses about 1 KiB.
 WAITING_COUNT_MAX = 50_000
 
 
@@ -76,8 +79,8 @@ class Quota:
     def write_high(self) -> int:
         """The size of unread answers at which the node stops reading from a connection.
 
-        It is at most half of `connection_size_max`, so that unread answers alone can never block
-        the connection permanently.
+        It is at most half of `connection_size_max`, so that unread answers below this size cannot
+        use up the connection's whole memory limit.
         """
         return min(256 * KIB, self.connection_size_max // 2)
 
@@ -97,6 +100,7 @@ def quota_of(config: Config, open_files_max: int) -> Quota:
     """
     broker = config.broker
     available_files = open_files_max - OWN_FILE_COUNT
+    # Unauthenticated connections get the files that the configured clients leave, within bounds.
     spare = (available_files - broker.max_connections) // _UNAUTHENTICATED_SHARES
     unauthenticated = min(max(spare, UNAUTHENTICATED_COUNT_MIN), UNAUTHENTICATED_COUNT_MAX)
     client_files = available_files - _UNAUTHENTICATED_SHARES * unauthenticated

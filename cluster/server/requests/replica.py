@@ -152,7 +152,10 @@ class ReplicaPort(Protocol):
         """Returns whether this node accepts forwarded requests from the given node."""
 
     def on_forward(self, listener: Callable[[str, bytes], None]) -> None:
-        """Registers a listener for other nodes' `send`. It receives the node id and payload."""
+        """Registers a listener for the payloads that other nodes pass to `send`.
+
+        The listener receives the sender's node id and the payload.
+        """
 
     def on_peer_lost(self, listener: Callable[[str], None]) -> None:
         """Registers a listener that receives a node's id when a connection to it is lost.

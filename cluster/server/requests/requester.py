@@ -40,7 +40,8 @@ class SessionPool(Protocol):
 
     admit: Callable[[Requester, Tag, Handler], None]  # starts a command now, or in its turn
     answer: Handler  # answers a read from the applied state
-    forward_again: Handler  # sends a claim that may be in the log to the next leader
+    # Sends a worker's request for tasks to the next leader, if its outcome here is unknown.
+    forward_again: Handler
 
     def must_wait(self, session: Requester) -> bool:
         """Returns whether the session must wait until the node uses less memory."""
@@ -87,7 +88,8 @@ class Requester(Protocol):
     def deliver(self, tag: Tag, value: object) -> None:
         """Answers a request with a reply or a `Refusal`, or forwards it to the leader.
 
-        The request is forwarded after a NO_LEADER refusal, unless it may have been executed.
+        The request is forwarded if `value` is a NO_LEADER refusal, and the request has certainly
+        not been executed.
         """
 
     def answer(self, tag: Tag, value: object) -> None:

@@ -37,7 +37,7 @@ class Turns:
 
         `cost` ranges from 1 for a read of one task to `ROUND_COST` for a listing.
         """
-        self._schedule()
+        self._schedule()  # the next round restores the capacity
         if self._queues or self._capacity <= 0:
             self._queues.setdefault(session, deque()).append((tag, cost, self._answer))
         else:
@@ -76,8 +76,9 @@ class Turns:
 
     def _take(self, session: Requester, tag: Tag, cost: int, answer: Handler) -> None:
         """Answers a read, and subtracts its cost from this round's capacity."""
-        if session.wants(tag):
+        if session.wants(tag):  # a read that its client has abandoned costs nothing
             self._capacity -= cost
+        # The growth of the session's memory use approximates the size of the answer.
         held_before = session.account.held
         answer(session, tag)
         added_size = max(session.account.held - held_before, 0)

@@ -3,7 +3,8 @@
 Each request arrives as one frame. If a node read from all clients at once, it could fill its memory
 with partial frames and complete none of them. So a large frame must wait for a *turn*, which
 reserves memory for the whole frame. Turns are given in order of arrival, and TCP holds back the
-senders that wait. Once a frame is complete, `Total.large_size` counts it instead.
+senders that wait. Once a frame is complete, its turn ends. Its bytes then count towards
+`Total.large_size` until the request is answered.
 
 Each round (iteration) of the event loop reads and decodes only a few MiB of large frames, so that
 heartbeats stay on time.
@@ -28,7 +29,7 @@ class Uploader(Protocol):
     peer: str  # its address, for logs
 
     def set_awaits_turn(self, awaits_turn: bool) -> None:
-        """Stops or resumes reading."""
+        """Stops reading if `awaits_turn` is true, and otherwise resumes it."""
 
     def abort(self, reason: str) -> None:
         """Closes the connection."""
@@ -64,7 +65,7 @@ class Uploads:
 
     def count_work(self, size: int) -> None:
         """Counts bytes that were read or decoded. Pauses all frames at this round's limit."""
-        if not self._round_size:
+        if not self._round_size:  # this is the first work of the round
             self._loop.call_soon(self._next_round)
         self._round_size += size
         if self._round_size >= ROUND_SIZE_MAX:
@@ -82,7 +83,7 @@ class Uploads:
         self.end(session)
         session.set_awaits_turn(False)
         if turn is not None:
-            self.count_work(turn.size)
+            self.count_work(turn.size)  # for decoding the frame
 
     def end(self, session: Uploader) -> None:
         """Forgets the session's frame, if it has one."""

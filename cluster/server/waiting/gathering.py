@@ -1,11 +1,12 @@
 """Briefly delays workers' claims while a client submits in a tight loop.
 
-One claim can then take several tasks. Otherwise every submit would cause its own claim and outcome
-in the log, and these cost more than the submit.
+A *claim* is a worker's request for tasks. A delayed claim can take several tasks at once. Otherwise
+every submit would add its own claim and task result to the Raft log, and these two cost more than
+the submit.
 
 A *row* is a series of submits from one connection to one queue, each sent as soon as the previous
-one was answered. A pause, any other submit, or a waiting query ends the row. So a task is not
-delayed if it is submitted alone, or if a client awaits its result.
+one was answered. A pause, any other submit, or a query that waits for a result ends the row. So a
+task is not delayed if it is submitted alone, or if a client awaits its result.
 """
 
 from __future__ import annotations
@@ -17,14 +18,15 @@ from cluster.server.requests.requester import Requester
 
 # Claims are delayed once a row has this many submits.
 ROW_MIN = 16
-# A row ends if no submit arrives within this time after a log entry was applied.
+# A submit is answered when its log entry is applied. The row ends unless the next submit arrives
+# within this time.
 PAUSE_SECS = 0.0025
 # The number of tasks to gather. A claim for fewer tasks is never delayed, because its worker does
 # not prefetch.
 TASK_COUNT = 8
-# After this time, the next submit releases the gathered tasks.
+# Once claims have been delayed for this long, the next submit ends the delay.
 GATHER_SECS = 0.010
-# After this time, a timer releases the gathered tasks.
+# If no further submit arrives, a timer ends the delay after this long.
 GATHER_SECS_MAX = 0.015
 
 
@@ -51,6 +53,7 @@ class Gathering:
         """
         is_prompt = self._loop.time() - self._applied_at <= PAUSE_SECS
         is_same = session.peer == self._peer and queue == self._queue
+        # If this submit is the only request in flight, the previous one has been answered.
         continues_row = is_prompt and is_same and session.account.in_flight == 1
         if not continues_row:
             self.end()

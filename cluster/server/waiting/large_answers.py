@@ -87,8 +87,9 @@ class LargeAnswers:
                 return machine.reply(Granted(leases, granted.max_tasks))
             except Exception as error:  # noqa: BLE001  # reported to the node
                 refusal = self.cannot_read(waiter.tag.request.command, error)
-        return refusal._replace(unknown=True)
+        return refusal._replace(unknown=True)  # despite the refusal, the claim is in the log
 
     def _finish(self, waiter: Waiter, value: object) -> None:
+        """Releases the memory that `add` reserved, and answers the claim."""
         waiter.session.account.reserve(-waiter.reserve)
         self._answer(waiter, value)

@@ -1,8 +1,9 @@
 """Shares the capacity of a rate or concurrency limit fairly among the queues that wait for it.
 
-While a limit holds tasks back, workers' claims for those tasks are *parked*: they wait on the
-leader. When the limit has capacity again, the queues are served in round-robin order. Serving all
-of them at once would cost a log entry for each, and the same queue would win every time.
+While a limit holds tasks back, workers' requests for those tasks (*claims*) are *parked*: they wait
+on the leader. When the limit has capacity again, the queues are served in round-robin order.
+Serving all queues at once would cost a Raft log entry for each, and the same queue would always
+come first and take the capacity.
 """
 
 from __future__ import annotations
@@ -47,7 +48,8 @@ class LimitTurns:
     def _serve(self, limit: str) -> None:
         """Serves a limit's queues until its capacity is used up.
 
-        Each served claim causes a log entry, after which `applied` checks the limit again.
+        Each served claim is assumed to start one task. The claim causes a log entry, after which
+        `applied` checks the real capacity again.
         """
         queues = self._queues[limit]
         capacity = self._room_of(limit)

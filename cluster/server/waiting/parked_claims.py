@@ -39,6 +39,7 @@ from taskq.results import Claimed
 
 # Size of an answer without the payloads.
 ANSWER_SIZE = 64 * KIB
+# The delay that refusals recommend to the worker before a retry.
 RETRY_AFTER_MS = 1_000
 
 
@@ -62,7 +63,9 @@ class ParkedClaims:
         self._recheck: set[str] = set()
         # The claims that found no task in the current log entry, and will be parked again.
         self._unsuccessful: list[Waiter] = []
+        # Decides which queue is served next when a rate or concurrency limit has capacity.
         self._turns = LimitTurns(self._room_of, self._wake, self._queues)
+        # Briefly delays claims during a burst of submits, so that each claim takes several tasks.
         self.gathering = Gathering(clock.loop, self._wake)
         self.large_answers = LargeAnswers(clock.loop, replica, self._answer)
         self.count = 0  # the number of parked claims
@@ -91,6 +94,7 @@ class ParkedClaims:
             self._answer(waiter, refuse(ErrorCode.TOO_MANY_REQUESTS, text, RETRY_AFTER_MS))
             return
         if is_retry or wait_ms == 0 or machine.refuses_claims_of(command.worker_id):
+            # The state machine can answer now, whether or not a task is ready.
             self._propose(waiter, queue="")
             return
         for queue in command.queues:
@@ -120,7 +124,8 @@ class ParkedClaims:
             self.gathering.claimed(queue)
         machine = self._replica.machine
         command = waiter.tag.request.command
-        # The answer to a retry may fill a frame. A new claim can only get tasks that are waiting.
+        # Estimate the largest possible answer. For a retry, assume the largest frame. For a new
+        # claim, the size of the waiting and the coming tasks gives a tighter bound.
         size = FRAME_SIZE_MAX
         if not machine.has_claim(command.worker_id, command.claim_number):
             size = min(size, machine.claim_size_max(waiter.want) + coming_size + ANSWER_SIZE)
@@ -143,7 +148,8 @@ class ParkedClaims:
             self._refused(waiter, value)
             return
         command = waiter.tag.request.command
-        # Note the claim again, because the machine may not have known the worker before.
+        # Record the worker's queues again. The first `note_claim` may have come before the state
+        # machine knew the worker.
         self._replica.machine.note_claim(command.worker_id, command.queues)
         if type(value) is Granted:  # the payloads are large, and have not been read yet
             self.large_answers.add(waiter, value)
@@ -178,7 +184,8 @@ class ParkedClaims:
             return False
         if waiter.deadline <= self._clock.loop.time():
             return False
-        # Once the worker has used a higher claim number, this claim can never get tasks.
+        # `has_claim` is true if this claim number has already got tasks, or is outdated. The claim
+        # can then never get new tasks.
         return not self._replica.machine.has_claim(command.worker_id, command.claim_number)
 
     def _is_refused(self, waiter: Waiter) -> bool:
@@ -191,10 +198,10 @@ class ParkedClaims:
         """
         if not self._numbers:
             return
-        repeat = self._numbers.get(_number(granted))
-        if repeat is not None:
-            self._unpark(repeat)
-            self._propose(repeat, queue="")
+        retry = self._numbers.get(_number(granted))
+        if retry is not None:
+            self._unpark(retry)
+            self._propose(retry, queue="")
 
     # --- waking -----------------------------------------------------------------------------------
 
@@ -227,7 +234,7 @@ class ParkedClaims:
         if self._unsuccessful:
             unsuccessful = self._unsuccessful
             self._unsuccessful = []
-            for waiter in reversed(unsuccessful):
+            for waiter in reversed(unsuccessful):  # keeps their order, as each goes to the front
                 if not waiter.session.wants(waiter.tag):
                     self._answer(waiter, None)
                 else:
@@ -236,8 +243,8 @@ class ParkedClaims:
             self._recheck.clear()
             self._turns.clear()
             return
-        # Queues that wait for a limit come first. Otherwise the queue whose task has just freed
-        # the limit's capacity would take it again.
+        # First serve the queues that wait for a rate or concurrency limit. Otherwise a queue whose
+        # finished task has freed capacity would take that capacity again, ahead of the others.
         self._turns.applied(applied.opened)
         recheck = self._recheck
         self._recheck = set()
@@ -308,13 +315,14 @@ class ParkedClaims:
     def register_again(self, worker_id: bytes) -> None:
         """Restores a worker that was removed as dead, before its claim or heartbeat is proposed.
 
-        Otherwise the worker would lose its name and get the default heartbeat interval. A second
-        failure would then be detected later than the worker had asked for. Every node keeps the
+        Otherwise the worker would lose its name and get the default heartbeat interval. If it died
+        again, that would be detected later than with its own interval. Every node keeps the
         registrations of dead workers, so this also works after a change of leader. A worker that an
         operator had stopped is stopped again.
         """
         for command in self._replica.machine.recall_worker(worker_id):
-            # The result is ignored. If there are too many workers, the claim is refused, too.
+            # The result can be ignored. If the registration is refused because there are too many
+            # workers, the claim that follows is refused, too.
             self._replica.propose(command, CallbackSink(lambda _: None), None)
 
     def deregister(self, session: Requester, tag: Tag) -> None:
@@ -366,7 +374,7 @@ class ParkedClaims:
         return Claimed([], waiter.want)
 
     def _expire(self, waiter: Waiter) -> None:
-        """Answers a parked claim whose wait has expired. A proposed claim awaits its result."""
+        """Answers a parked claim whose wait has expired. `deliver` handles a proposed claim."""
         if waiter.parked:
             self._unpark(waiter)
             self._answer(waiter, self._empty_reply(waiter))
@@ -394,7 +402,7 @@ class ParkedClaims:
 def _queue_filled_by(command: Any) -> str:
     """Returns the queue in which a command will probably make a task ready, or "" if none."""
     if type(command) is SubmitTasks and command.tasks:
-        command = SubmitTask(*command.tasks[0])
+        command = SubmitTask(*command.tasks[0])  # a batch is judged by its first task
     if type(command) is SubmitTask and not command.delay_ms and command.run_at_wall_ms is None:
         return command.queue
     return ""

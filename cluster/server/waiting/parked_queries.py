@@ -1,4 +1,4 @@
-"""Holds queries that wait for a change, such as the end of a task, new output or a map's key.
+"""Holds queries that wait for a change, such as the end of a task, or a write to a key in a map.
 
 A waiting query is called *parked*. If its wait expires first, it is answered from the current
 state.
@@ -31,8 +31,9 @@ class ParkedQueries:
     def __init__(self, replica: ReplicaPort, clock: WaitClock) -> None:
         self._replica = replica
         self._clock = clock
-        # The parked queries by subject. A subject is a task id, a key in the state, or a queue's
-        # name. If subjects of different kinds are equal, a query is merely checked once too often.
+        # The parked queries by subject. A subject is what a query waits for: a task id, a key in
+        # the state, or a queue's name. If, say, a name has the same bytes as an id, a query may be
+        # woken needlessly. That is harmless, because the query is then parked again.
         self._waiters: dict[bytes, dict[Waiter, None]] = {}
         self._awaited: dict[Waiter, list[bytes]] = {}  # the subjects of each parked query
         self._due: deque[Waiter] = deque()  # the parked queries that can now be answered
@@ -43,7 +44,7 @@ class ParkedQueries:
     def bind(self, answer: Answer, read: Answer) -> None:
         """Sets the functions that answer queries.
 
-        `answer` reads the local state directly. `read` first confirms that it is up to date.
+        `answer` reads the local state directly. `read` first confirms that the state is up to date.
         """
         self._answer = answer
         self._read = read
@@ -87,8 +88,8 @@ class ParkedQueries:
             return
         was_idle = not self._due
         # Sets are sorted to keep simulations deterministic. Their order differs between processes.
-        readied = map(str.encode, sorted(applied.readied))
-        for subject in (*applied.ended, *sorted(applied.written), *readied):
+        queues_with_new_tasks = map(str.encode, sorted(applied.readied))
+        for subject in (*applied.ended, *sorted(applied.written), *queues_with_new_tasks):
             # Remove the subject, so that later entries do not schedule the same queries again.
             self._due.extend(self._waiters.pop(subject, ()))
         if was_idle and self._due:

@@ -1,8 +1,8 @@
 """Tracks the deadlines of waiting requests with one heap and one timer.
 
 Removal is lazy. An answered request stays in the heap until its deadline, or until most requests in
-the heap are answered. A large request is removed immediately, because its memory no longer counts
-against any limit.
+the heap are answered. A large request is removed as soon as it is answered. Otherwise the heap
+would keep it in memory, although the node's memory limits no longer count it.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any, Protocol
 from cluster.server.requests.quota import LARGE_REQUEST_SIZE
 from cluster.server.requests.requester import Requester, Tag
 
-# Answered requests are removed from the heap only if there are more than this.
+# The heap is rebuilt when its answered requests outnumber the unanswered ones by more than this.
 _SLACK = 64
 # The most requests to expire in one iteration of the event loop. This takes a few milliseconds.
 RING_COUNT_MAX = 200
@@ -61,7 +61,7 @@ class Waiter:
         self.timed = False
         self.parked = False  # whether it is waiting in `ParkedClaims` or `ParkedQueries`
         # The remaining attributes are used only for claims.
-        self.queue = ""  # the queue from which the proposed claim is expected to take tasks
+        self.queue = ""  # the queue from which the claim is expected to take tasks
         self.want = 0  # the maximum number of tasks to take
         self.reserve = 0  # bytes that are reserved for its answer
 

@@ -18,7 +18,7 @@ from taskq.errors import Refusal
 from taskq.machine.machine import Applied
 from taskq.messages.flow import Enqueue
 
-# A batch with more outcomes than this is written to the log without delay.
+# A worker's batch of task outcomes is never delayed if it has more than this many (see `Outcomes`).
 OUTCOME_COUNT_MAX = 16
 
 
@@ -38,6 +38,7 @@ class Waiting:
 
     def query(self, session: Requester, tag: Tag) -> bool:
         """Parks a query if it has to wait. Returns False if the caller should answer it now."""
+        # Claims may be delayed to gather several tasks. Stop that, as a client now awaits a result.
         self.claims.gathering.end()
         return self.queries.query(session, tag)
 
@@ -59,7 +60,10 @@ class Waiting:
             self.queries.drop(waiter)
 
     def refuse_all(self, refusal: Refusal, *, stale: bool = False) -> None:
-        """Refuses the parked requests that need the leader, or all of them if `stale` is true."""
+        """Refuses the parked requests that need the leader.
+
+        If `stale` is true, also refuses the queries that accept a follower's stale answer.
+        """
         self.claims.refuse_all(refusal)
         self.queries.refuse_all(refusal, stale=stale)
 
@@ -93,5 +97,5 @@ class Outcomes:
         """
         if not self._expects_submit or len(batch.outcomes) > OUTCOME_COUNT_MAX:
             return False
-        # The members of a batch are plain lists, which begin with the id.
+        # Each outcome is a plain list of fields, the first of which is the task's id.
         return not any(self._queries.awaits(fields[0]) for fields in batch.outcomes)
