@@ -72,8 +72,8 @@ class DataDirectory:
         self._held = HeldFolder(path)  # detects that the folder was deleted or replaced
         self._mount_point = mount_point_of(path)
         self._last_log: LogStore | None = None  # the most recently opened log, maybe closed now
-        # Set if the folder was replaced while the node ran. The log in the new folder must
-        # include this batch, or it is an outdated copy.
+        # If the folder was replaced while the node ran, this is the last batch that was synced in
+        # the old folder. A log in the new folder that lacks this batch is an outdated copy.
         self._required_batch: Attestation | None = None
         self.log = path / "log"
         self.state = path / "state"
@@ -104,6 +104,7 @@ class DataDirectory:
         try:
             is_new = not (path / IDENTITY_NAME).exists()
             directory = cls(path, _load_or_create_identity(path, node_id), lock, is_new=is_new)
+            # Finish or undo any replacement of a database that a crash has interrupted.
             finish_swap(directory.log)
             finish_swap(directory.state)
             return directory
@@ -161,6 +162,7 @@ class DataDirectory:
 
         A log is created only if the folder never had one. Raises the errors of `open_stores`.
         """
+        # With `note=self`, the log calls `note_members` before it stores a membership change.
         log = LogStore.open_checked(checked or self._create_and_check_log(), note=self)
         if not self.identity.log_created:
             try:
@@ -310,7 +312,7 @@ class DataDirectory:
         try:
             return None if last is None else put_gone_mark(self.path, last)
         except OSError:
-            return None  # then the next start cannot make a folder there either
+            return None  # the path is not writable, so the next start cannot create a folder either
 
     def _last_synced(self) -> Attestation | None:
         """Returns the log's id and last synced batch, or None if no log has been opened."""
@@ -333,6 +335,7 @@ class DataDirectory:
             if not (self.path / IDENTITY_NAME).exists():
                 self.update_identity(self.identity)
             last = self._last_synced()
+            # After a switch of folders, `last` describes the old folder's log, so it is not used.
             if last is not None and self._required_batch is None and not self.witness.exists():
                 create_witness(self.witness, last.log_id, last.number)
         except (OSError, FolderRefused) as error:
@@ -349,7 +352,7 @@ class DataDirectory:
         may switch, because the other members can send it the missing data. Raises `gone` for a
         single broker, or if there is no folder.
         """
-        is_member = bool(self.identity.founding)
+        is_member = bool(self.identity.founding)  # a single broker has no founding record
         if not is_member or not self.path.is_dir():
             raise gone
         if mount_point_of(self.path) != self._mount_point:
@@ -438,6 +441,7 @@ def _refuse_without_identity(path: Path) -> None:
     """Raises NoIdentity if a folder without an identity file has data."""
     for name in ("log", "state", SET_ASIDE, "witness"):
         base = path / name
+        # Also check the temporary names that a database has while it is being replaced.
         for candidate in (base, ready_name(base), received_name(base), replaced_name(base)):
             if candidate.is_file() or not is_missing_or_empty(candidate):
                 raise NoIdentity(

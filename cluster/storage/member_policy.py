@@ -2,7 +2,7 @@
 
 The state is the database that results from applying the log. A member never refuses to start
 because of damage, since the other members can send it the missing data. This module only makes the
-plan. `member_stores.py` carries it out, and so does the simulated disk in tests.
+plan. `member_stores.py` carries the plan out on a real disk, and tests do so on a simulated disk.
 
 To "renew" a database is to move it to `set-aside/` and create an empty one. A node with a renewed
 log may not vote until it has caught up (rule A8 in `cluster/DESIGN.md`).
@@ -72,13 +72,13 @@ class Found:
     def lost_end(self) -> bool:
         """Whether the log has lost its last entries, although it looks intact.
 
-        A state that includes entries beyond the log's end proves the loss. Entry 1 proves nothing,
-        because it is the same in every log.
+        A state that includes entries beyond the log's end proves the loss. A state that includes
+        only entry 1 proves nothing, because that entry is the same in every log.
         """
         if self.log is not LogFound.WHOLE or self.state is not StateFound.WHOLE:
             return False
         if self.as_received or self.non_voting:
-            return False
+            return False  # after a snapshot or an earlier loss, the state may be ahead of the log
         return self.index > max(self.last, 1)
 
     @property

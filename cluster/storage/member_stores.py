@@ -4,7 +4,8 @@ Both databases are checked before anything changes. `member_policy.py` then deci
 create or renew each of them. Renewing moves the old database to `set-aside/`.
 
 The steps are ordered so that the next start can continue after a crash. In particular, a lost log
-is replaced first, and its replacement is marked as non-voting from its first write.
+is replaced first. The new log is flagged as non-voting from its first write, so that the node does
+not vote in elections until it has caught up.
 
 Call this module through `DataDirectory.open_member_stores`.
 """
@@ -61,7 +62,10 @@ class _CheckResults:
 
 
 def open_members(directory: DataDirectory, *, listed: bool) -> MemberStores:
-    """Checks the log and the state, replaces them if necessary, and opens them."""
+    """Checks the log and the state, replaces them if necessary, and opens them.
+
+    `listed` tells whether this disk is one of those with which the cluster was founded.
+    """
     checks = _check_stores(directory)
     found = checks.found()
     plan = plan_member(found, listed=listed)
@@ -104,8 +108,8 @@ def _check_stores(directory: DataDirectory) -> _CheckResults:
     try:
         if not is_missing_or_empty(directory.state):
             state = _check_state(directory)
-        created = directory.identity.log_created
-        if created or not never_written(directory.log, directory.witness):
+        has_had_log = directory.identity.log_created
+        if has_had_log or not never_written(directory.log, directory.witness):
             log = _check_log(directory)
     except OSError as error:
         raise StorageFailed(f"accessing {directory.path} failed: {error}") from error
@@ -127,7 +131,7 @@ def _check_log(directory: DataDirectory) -> CheckedLog | DataDamaged:
 
 
 def _describe_losses(directory: DataDirectory, checks: _CheckResults, found: Found) -> list[str]:
-    """Returns a short description of each loss.
+    """Returns a short description of each loss. The caller joins them into one message.
 
     A missing state is not reported if the log is empty. In that case the state never existed, or
     its loss was already reported together with the loss of the log.
@@ -139,18 +143,20 @@ def _describe_losses(directory: DataDirectory, checks: _CheckResults, found: Fou
         losses.append(f"the log {directory.log} is missing, but there is a state")
     if isinstance(checks.state, DataDamaged):
         losses.append(str(checks.state))
-    elif checks.state is None and found.last:
+    elif checks.state is None and found.last:  # `last` is 0 if the log is empty
         losses.append(f"the state {directory.state} is missing")
     if found.lost_end:
         losses.append(
             f"the log {directory.log} ends at entry {found.last}, but the state includes entries"
             f" up to {found.index}"
         )
+    # `gap` means that entries are missing between the state's end and the log's start.
     if found.gap and not isinstance(checks.state, DataDamaged):
         losses.append(
             f"the state {directory.state} ends at entry {found.index}, and the log starts at "
             f"{found.first}"
         )
     elif found.gap:
+        # This text follows the description of the damaged state, to which "it" refers.
         losses.append(f"the log starts at {found.first} and cannot rebuild it")
     return losses

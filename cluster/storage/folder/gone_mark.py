@@ -4,8 +4,8 @@ If the folder disappears and no other node has the data, the node writes a marke
 Later starts are refused until the original folder is back, a backup is restored, or an operator
 deletes the marker. Otherwise an automatic restart would hide the loss.
 
-The marker names the last batch that was synced to the log. It is normally written next to the
-missing folder. If an empty folder remains, such as a mount point, the marker is written inside it.
+The marker names the last write batch that was synced to the Raft log. The marker is normally placed
+next to the missing folder. If an empty folder remains, such as a mount point, it goes in there.
 """
 
 from __future__ import annotations

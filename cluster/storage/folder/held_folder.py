@@ -18,12 +18,13 @@ from pathlib import Path
 
 from cluster.storage.errors import FolderGone, StorageFailed
 
-# The kernel's clock for modification times ticks only every 1 to 10 ms, so a second change may go
-# unnoticed. After a change, every check therefore lists the folder for this long.
+# The kernel's clock for modification times ticks only every 1 to 10 ms, so a second change within
+# one tick leaves the time unchanged. For this many seconds after a change, every check therefore
+# lists the folder.
 SETTLE_SECS = 0.05
 # O_PATH opens a folder without reading or locking it. macOS does not have this flag.
 _NAME_ONLY = getattr(os, "O_PATH", os.O_RDONLY)
-# The minimum time between checks of LevelDB's table files. A large database has thousands.
+# The minimum time between checks for missing table files. A large database has thousands of tables.
 TABLES_SECS = 10.0
 _WRITE_AHEAD = re.compile(r"^(\d+)\.log$")
 _TABLE = re.compile(r"^(\d+)\.(?:ldb|sst)$")
@@ -93,6 +94,7 @@ class HeldDatabase(HeldFolder):
         if now < self._settled_at:
             self._check_names()
         elif self._table_check_mtime_ns != self._mtime_ns and now >= self._next_table_check_at:
+            # The folder has changed since the tables were last checked, and a check is due.
             self._table_check_mtime_ns = self._mtime_ns
             self._next_table_check_at = now + TABLES_SECS
             self._check_tables()

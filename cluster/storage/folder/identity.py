@@ -26,7 +26,7 @@ class Identity:
     """The content of the identity file."""
 
     node_id: str
-    # Empty until the member's cluster is founded.
+    # The id of the cluster. It is empty while the node waits to found a cluster with other nodes.
     cluster_id: str
     # A random id that distinguishes this folder from other folders that the node has had.
     disk_id: str
@@ -59,7 +59,7 @@ def encode_identity(identity: Identity) -> bytes:
         "log_created": identity.log_created,
         "founding": identity.founding,
     }
-    if identity.members != (0, 0):  # version 0.1.0 does not write this field
+    if identity.members != (0, 0):  # the field is optional: files from version 0.1.0 lack it
         body["members"] = list(identity.members)
     body["checksum"] = _checksum(body)
     return json.dumps(body, indent=2).encode() + b"\n"

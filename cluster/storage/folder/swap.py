@@ -8,8 +8,8 @@ A repair builds its replacement locally:
     X.ready        is complete, checked and synced.
     set-aside/     receives the old X, and keeps it permanently.
 
-Moving X away commits this swap. If the next start finds X.ready but no X, it finishes the swap. If
-X still exists, the start deletes X.ready.
+This swap is committed when the old X moves to set-aside/. If the next start finds X.ready but no X,
+it finishes the swap. If X still exists, the start deletes X.ready.
 
 A snapshot from another node arrives while X is still in use, so X cannot be moved yet. Instead,
 renaming the snapshot to X.received commits the swap:
@@ -17,7 +17,9 @@ renaming the snapshot to X.received commits the swap:
     X.incoming     is being received. The next start deletes it.
     X.received     is complete and synced. It replaces X when the database is next opened.
     X.replaced     is the old X. It is deleted once the new X is in place.
-    X.dropped      is a former X.received that is being deleted.
+    X.dropped      is a cancelled or superseded X.received that is being deleted.
+
+X.checking is a temporary copy of X that is being checked for damage. The next start deletes it.
 """
 
 from __future__ import annotations

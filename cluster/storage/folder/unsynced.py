@@ -4,8 +4,8 @@ With `persistence.durability: interval`, a node acknowledges entries before it s
 node writes a marker file when it opens its log, and deletes the marker after its final sync.
 
 A marker that exists at the start therefore means that the node crashed. The node must then tell the
-leader that its log is uncertain (rule A8 in `cluster/DESIGN.md`). Otherwise the leader would never
-resend the missing entries.
+leader that it may have lost entries (rule A8 in `cluster/DESIGN.md`). Otherwise the leader would
+rely on the earlier acknowledgements, and never resend those entries.
 """
 
 from __future__ import annotations

@@ -5,8 +5,8 @@ reveals a lost batch. The newest batch record also holds the database's metadata
 "floor": the number of the oldest batch record that is still kept.
 
 LevelDB can lose data unnoticed only from its write-ahead file. Once several memtables (LevelDB's
-write buffers) have been filled after a batch, the batch is in a checksummed table. Its record is
-then deleted.
+write buffers) have been filled after a batch, the batch has moved to a checksummed table. Its batch
+record is then no longer needed, and is deleted.
 """
 
 from __future__ import annotations
@@ -26,9 +26,12 @@ STOP = b"c"
 # seeks the next existing key and steps back. Without the fence, that seek would have to skip many
 # deleted keys, which took 4 s in a log of 700 MiB.
 FENCE = (STOP, b"")
-MARK_SIZE = 4 * 1024 * 1024  # bytes; LevelDB's default size of a memtable
+# A "mark" is the batch number that is noted each time this many bytes have been written. The value
+# is LevelDB's default size of a memtable.
+MARK_SIZE = 4 * 1024 * 1024
 MARKS_KEPT = 4  # a batch record is kept until this many memtables were filled after it
-# Each batch adds one record, so deleting two is enough to catch up. That costs 3 microseconds.
+# The most old records that one batch deletes. Each batch adds only one record, so the deletions
+# catch up. Two deletions cost 3 microseconds.
 DROPS_PER_BATCH = 2
 _KEY = struct.Struct(">cQ")
 

@@ -2,8 +2,8 @@
 
 A pass reads all live records, and divides the keys into slices that hold about 1 MiB each. A slice
 is compacted if its share of LevelDB's table files is over 25 % larger than its live records (rule
-L7 in `cluster/DESIGN.md`). Deletions are not tracked, so this also works for data that an earlier
-process deleted.
+L7 in `cluster/DESIGN.md`). The pass needs no list of deletions, so it also reclaims the space of
+data that an earlier process deleted.
 
 LevelDB cannot interrupt a compaction, or close a database during one. A pass is therefore a
 generator of short steps, and the caller can pause or stop between them.
@@ -31,14 +31,17 @@ STEP_COUNT_MAX = 1_000
 STEP_SIZE_MAX = 64 * MIB
 # If write-ahead files and obsolete tables take more bytes than this, the write buffer is flushed.
 LOOSE_SIZE_MAX = MIB // 2
-# A merge writes its tables before it deletes the old ones. Most merges write fewer bytes than this.
+# The free space that is required for compacting. LevelDB merges tables by writing new ones before
+# it deletes the old ones, and most merges write fewer bytes than this.
 MERGE_SIZE = 8 * MIB
 # With fewer free bytes, a disk counts as completely full.
 FREE_SIZE_MIN = MIB // 4
 # Bounds that enclose all keys.
 _FIRST = b"\x00"
 _LAST = b"\xff"
-_FENCE_KEY, _ = FENCE  # a key that always exists, right after the records that number the batches
+# The key of an empty record that always exists. Every write also adds a record just before this
+# key (see `batches.py`).
+_FENCE_KEY, _ = FENCE
 _SEARCH_KEY_SIZE_MIN = 32  # bytes; the precision with which `_end_of_step` splits a range
 
 
@@ -83,7 +86,7 @@ class Compactor:
         write_count = self._db.write_count
         self._flush(free)
         if write_count == self._write_count_at_last_pass:
-            return
+            return  # nothing was written since the last pass
         wasteful_ranges = yield from self._measure()
         for key_range in wasteful_ranges:
             if not self._is_wasteful(key_range):
@@ -93,10 +96,12 @@ class Compactor:
                 if self._is_pinned():
                     return
                 end = _end_of_step(self._db, start, key_range.stop)
-                # LevelDB does not rewrite the deepest table of a range. That table may be a
-                # flushed write buffer, full of outdated records. Every flushed buffer spans the
-                # fence key, so compacting that key first gets such tables rewritten.
+                # When LevelDB compacts a range, it does not rewrite the table in the deepest level.
+                # That table may be a flushed write buffer, full of outdated records. The key range
+                # of every flushed buffer includes `_FENCE_KEY`, so compacting that key first gets
+                # such tables rewritten.
                 for first, last in [(_FENCE_KEY, _FENCE_KEY), (start, end)]:
+                    # A merge cannot write more than the database's live records.
                     self._compact(first, last, min(self.live_size, MERGE_SIZE), free)
                     yield
                 start = end
@@ -136,7 +141,10 @@ class Compactor:
         return wasteful
 
     def _read(self, start: bytes, size: int) -> tuple[bytes, int]:
-        """Adds some records to a slice of `size` bytes. Returns the next key and the new size."""
+        """Measures up to `STEP_COUNT_MAX` records from `start` on, and stops if the slice is full.
+
+        `size` is the slice's size so far. Returns the next key to read and the new size.
+        """
         with closing(self._db.iterate(start, _LAST, fill_cache=False)) as pairs:
             for count, (key, value) in enumerate(pairs):
                 if count == STEP_COUNT_MAX or size >= SLICE_SIZE:
@@ -145,6 +153,7 @@ class Compactor:
         return _LAST, size
 
     def _is_wasteful(self, key_range: _Range) -> bool:
+        """Returns whether the waste exceeds a quarter of both the live size and `SLICE_SIZE`."""
         waste = self._db.approximate_size(key_range.start, key_range.stop) - key_range.live_size
         return waste > max(key_range.live_size, SLICE_SIZE) // 4
 
@@ -154,6 +163,7 @@ class Compactor:
         `size` estimates how many bytes this writes, in addition to flushing the write buffer.
         """
         database = self._db
+        # The ".log" files hold the write buffer's data. The last term is a safety margin.
         needed = database.file_size(".log") + size + 2 * FREE_SIZE_MIN
         if free() < needed:
             raise StorageFailed(f"compacting {database.directory} needs {needed} free bytes")

@@ -32,13 +32,14 @@ from taskq.limits import MIB
 
 # LevelDB keeps 256 tables and ten other files open. Each open table costs about 30 KiB for its
 # index and filter, and maps 2 MiB that count as resident memory but are reclaimable. With LevelDB's
-# minimum of 64 tables, claiming tasks from a thousand queues takes 50 % longer.
+# minimum of 64 tables, claiming tasks from a thousand queues would take 50 % longer.
 MAX_OPEN_FILES = 266
 WRITE_BUFFER_SIZE = 4 * 1024 * 1024  # bytes; LevelDB's default
 # Captures a table's number from a line of the property `leveldb.sstables`.
 _TABLE_LINE = re.compile(rb"^ (\d+):\d+\[", re.MULTILINE)
 # Captures a level's number and its size in MiB from a line of the property `leveldb.stats`.
 _LEVEL_LINE = re.compile(rb"^ +(\d) +\d+ +(\d+) ", re.MULTILINE)
+# LevelDB arranges tables in levels, and merges a table with those that it overlaps one level down.
 OVERLAP_MIB = 20  # roughly how much of the next level one table overlaps
 WIDENED_MIB = 50  # LevelDB may add tables to a merge until it has this size
 BLOCK_CACHE_SIZE = 2 * 1024 * 1024  # bytes; small, because the system also caches the files
@@ -86,8 +87,8 @@ def _text(error: BaseException) -> str:
 def _translate(error: Exception, directory: Path, action: str) -> Exception:
     """Converts a plyvel error into a `StorageError`. `action` names the failed operation.
 
-    A damaged table can look like an input/output error, if it points past the end of its file. So
-    the tables are checked for damage whatever the error is.
+    If a damaged table contains an offset past the end of its file, LevelDB reports an input/output
+    error rather than corruption. So the tables are checked for damage whatever the error is.
     """
     text = _text(error)
     if not directory.exists():
@@ -281,6 +282,7 @@ class Database:
     def iterate_back(self, start: bytes, stop: bytes) -> Generator[tuple[bytes, bytes]]:
         """Works like `iterate`, but in descending order."""
         with self.reading() as iterator:
+            # Move to the last key before `stop`.
             iterator.seek(stop)
             if iterator.valid():
                 iterator.prev()
@@ -355,7 +357,7 @@ class Database:
         meantime are skipped.
         """
         if self._folder is not None:
-            self._folder.check()  # a missing folder is not damage
+            self._folder.check()  # reports a missing folder as FolderGone rather than DataDamaged
         for number in sorted(read_manifest(self.directory).tables):
             path = table_path(self.directory, number)
             try:

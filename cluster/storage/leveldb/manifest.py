@@ -147,7 +147,7 @@ def _has_later_record(data: bytes, bad: int) -> bool:
     """Returns whether a readable record starts after the offset `bad`."""
     reader = WalReader(data)
     reader.bad = bad
-    return reader.later_survives(sequence=None)
+    return reader.later_survives(sequence=None)  # a manifest's records have no sequence numbers
 
 
 def table_path(directory: Path, number: int) -> Path:

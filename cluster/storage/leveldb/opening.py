@@ -79,13 +79,14 @@ def examine_folder(directory: Path) -> Condition:
     torn_log: Scan | None = None
     for path in live_logs(directory, manifest):
         log = scan(path, next_sequence)
-        if torn_log is not None and log.count:
+        if torn_log is not None and log.count:  # valid records follow an earlier file's torn end
             raise _damage_in_the_middle(torn_log)
-        if log.bad is not None:
-            if log.later_survives:
+        if log.bad is not None:  # the offset of an unreadable record
+            if log.later_survives:  # a later record in this file is readable
                 raise _damage_in_the_middle(log)
             cuts[path] = log.end
             torn_log = torn_log or log
+        # The batches' sequence numbers continue across files. An empty file changes nothing.
         next_sequence = log.next_sequence or next_sequence
         logs.append(log)
     return Condition(directory, manifest, logs, cuts)
@@ -102,8 +103,8 @@ def _damage_in_the_middle(torn_log: Scan) -> DataDamaged:
 def copy_folder(condition: Condition, target: Path) -> None:
     """Copies an examined database to the new folder `target`, leaving out torn ends.
 
-    LevelDB never modifies tables, or taskq's own files in its folder ("side files"). Those files
-    are hard-linked if the file system allows it. Raises OSError.
+    Tables are hard-linked if the file system allows it, and so are the "side files" that taskq
+    keeps in the database's folder. This is safe because LevelDB modifies neither. Raises OSError.
     """
     target.mkdir()
     source = condition.directory
@@ -148,6 +149,7 @@ def check_copy(condition: Condition, verify: Verify) -> None:
     except DataDamaged as damage:
         raise relocated(damage, directory) from damage
     except (NewerFormat, OlderFormat) as error:
+        # Name the original folder in the error, instead of the copy.
         raise type(error)(directory, error.found, error.known) from error
     finally:
         discard_unfinished(copy)

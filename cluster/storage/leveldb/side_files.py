@@ -1,7 +1,7 @@
 """Numbered, append-only files in the folder of a database.
 
-LevelDB ignores these files. They are in its folder so that one rename moves a database together
-with them. This module knows nothing about their contents; see `cluster/storage/log/entry_files.py`.
+LevelDB ignores these *side files*. They are in the database's folder, so that renaming the folder
+moves them, too. `cluster/storage/log/entry_files.py` defines their contents.
 """
 
 from __future__ import annotations

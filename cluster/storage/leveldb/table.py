@@ -40,6 +40,7 @@ def _verified_block(path: Path, data: bytes, offset: int, size: int) -> bytes:
     stop = offset + size
     if stop + TRAILER_SIZE > len(data):
         raise DataDamaged(path, "a block points past the end of the file", offset=offset)
+    # `data[stop]` is the compression byte. The checksum follows it, and covers that byte, too.
     (checksum,) = struct.unpack_from("<I", data, stop + 1)
     if masked_crc(data[offset : stop + 1]) != checksum:
         raise DataDamaged(path, "a block does not match its checksum", offset=offset)
@@ -56,6 +57,8 @@ def _handles(block: bytes) -> list[tuple[int, int]]:
     handles = []
     offset = 0
     while offset < entries_end:
+        # An entry has three sizes, the part of its key that differs from the previous key, and a
+        # handle as its value.
         _shared_key_size, offset = _varint(block, offset)
         unshared_key_size, offset = _varint(block, offset)
         _value_size, offset = _varint(block, offset)
@@ -71,20 +74,20 @@ def data_blocks(path: Path, data: bytes) -> list[tuple[int, int]]:
 
     Raises DataDamaged if the footer, the metaindex block or the index block is damaged.
     """
-    footer = len(data) - FOOTER_SIZE
-    if footer < 0:
+    footer_offset = len(data) - FOOTER_SIZE
+    if footer_offset < 0:
         raise DataDamaged(path, "the file is too short for a table", offset=len(data))
     if struct.unpack_from("<Q", data, len(data) - 8)[0] != _MAGIC:
         raise DataDamaged(path, "the file has no valid table footer", offset=len(data) - 8)
     try:
-        metaindex_start, offset = _varint(data, footer)
+        metaindex_start, offset = _varint(data, footer_offset)
         metaindex_size, offset = _varint(data, offset)
         index_start, offset = _varint(data, offset)
         index_size, _ = _varint(data, offset)
         _verified_block(path, data, metaindex_start, metaindex_size)
         return _handles(_verified_block(path, data, index_start, index_size))
     except (ValueError, IndexError, struct.error) as error:
-        raise DataDamaged(path, "the index is unreadable", offset=footer) from error
+        raise DataDamaged(path, "the index is unreadable", offset=footer_offset) from error
 
 
 def check_table(path: Path) -> int:

@@ -87,7 +87,8 @@ class WalReader:
         if not FULL <= kind <= LAST or start + length > len(self._data):
             return None
         if offset % BLOCK_SIZE + HEAD_SIZE + length > BLOCK_SIZE:
-            return None
+            return None  # a fragment never crosses the end of a block
+        # The checksum covers the type byte and the data.
         if masked_crc(self._data[offset + _TYPE_OFFSET : start + length]) != checksum:
             return None
         return kind, self._data[start : start + length]
@@ -144,6 +145,7 @@ class WalReader:
         LAST fragments prove nothing, because they may belong to the interrupted write.
         """
         assert self.bad is not None
+        # Try every byte that could be the type in the header of a record's first fragment.
         for match in _START.finditer(self._data, self.bad + _TYPE_OFFSET):
             offset = match.start() - _TYPE_OFFSET
             if offset == self.bad:
@@ -244,7 +246,8 @@ def scan_data(path: Path, data: bytes, expected_sequence: int | None = None) -> 
     later_survives = False
     if unexpected is not None:
         reader.bad = unexpected.offset
-        # A number that is too high means that batches are missing. A lower number is an old batch.
+        # If its sequence number is too high, this record is itself a later batch, and the batches
+        # before it are missing. If the number is too low, the record is only an old batch.
         later_survives = _sequence(unexpected.data) >= (next_sequence or 0)
     if reader.bad is not None and not later_survives:
         last_sequence = next_sequence - 1 if next_sequence else 0

@@ -1,7 +1,7 @@
 """Stores the commands of large log entries in append-only files.
 
 LevelDB writes every value several times: to its write-ahead file, to a table, and again whenever it
-merges tables. For a large entry, it therefore stores only the command's location and checksum.
+merges tables. So a large command goes into a file, and LevelDB gets only its location and checksum.
 
 LevelDB alone decides what belongs to the log. A command is synced before the batch that refers to
 it, and a file is deleted after the batch that drops it. So a crash can leave only bytes to which no
@@ -63,7 +63,7 @@ def read_command(database: OrderedStore, record: bytes) -> bytes:
 
     Raises DataDamaged, NewerFormat, OlderFormat and StorageFailed.
     """
-    if not record or record[0] != _FORMAT:
+    if not record or record[0] != _FORMAT:  # an ordinary record, which contains its command
         check_format(database, record)
         return entry_command(record)
     if len(record) != _LOCATION.size:
@@ -89,7 +89,7 @@ def read_command(database: OrderedStore, record: bytes) -> bytes:
 class EntryFiles:
     """Writes and deletes the entry files of an open log.
 
-    Creating it deletes the files that a crash has left behind. Raises OSError.
+    The constructor deletes any files that a crash has left without a record. It raises OSError.
     """
 
     def __init__(self, database: OrderedStore) -> None:
@@ -133,7 +133,10 @@ class EntryFiles:
         self._check_none_deleted()
 
     def _check_none_deleted(self) -> None:
-        """Raises StorageFailed if a file is missing. Writes to a deleted file would succeed."""
+        """Raises StorageFailed if a file is missing.
+
+        This needs its own check, because writing to an open file succeeds even after its deletion.
+        """
         missing = self._files.keys() - self._disk.numbers()
         if missing:
             path = side_file_path(self._database.directory, min(missing))
@@ -146,7 +149,7 @@ class EntryFiles:
         """
         unused = []
         for number, file in self._files.items():
-            if file.last_index >= plan.head.lowest:
+            if file.last_index >= plan.head.lowest:  # `lowest` is the oldest entry still stored
                 break
             unused.append(number)
         for number in unused:
@@ -159,7 +162,7 @@ class EntryFiles:
     def remove(self, numbers: list[int]) -> None:
         """Deletes files that no longer belong to the log. Raises OSError."""
         if self._current_number is None:
-            self._disk.close()  # an open file would keep its disk space
+            self._disk.close()  # a deleted file would keep its disk space as long as it is open
         for number in numbers:
             self._disk.remove(number)
 
@@ -169,6 +172,7 @@ class EntryFiles:
         for number, file in list(self._files.items()):
             stop = file.last_index + 1
             self._verify(start, stop)
+            # After a truncation of the log, a newer file can end at a lower index.
             start = max(start, stop)
             yield side_file_path(self._database.directory, number)
 

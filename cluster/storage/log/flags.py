@@ -22,10 +22,10 @@ UNCERTAIN_FLAG = "uncertain"
 MEMBER_FLAG = "member"
 ID_MAX = 2**63 - 1  # messages carry ids as signed 64-bit numbers
 
-# The low 32 bits of every new id spell "kept" in ASCII. They show that the id comes from a version
-# that stores `MEMBER_FLAG`. Older versions forgot the id after joining.
+# The low 32 bits of every new id spell "kept" in ASCII. This shows that the node runs a version of
+# taskq that keeps the id in `MEMBER_FLAG` after joining. Older versions forgot the id.
 _KEPT = 0x6B657074
-_KEPT_SIZE = 1 << 32
+_KEPT_SIZE = 1 << 32  # the modulus that separates those low bits from the random high bits
 
 
 def new_flag_id(randbelow: Callable[[int], int] = secrets.randbelow) -> int:
@@ -35,7 +35,7 @@ def new_flag_id(randbelow: Callable[[int], int] = secrets.randbelow) -> int:
 
 
 def is_kept(flag_id: int) -> bool:
-    """Returns whether a node that joined with this id stores it in `MEMBER_FLAG`."""
+    """Returns whether the id was made by a version that keeps it in `MEMBER_FLAG`."""
     return flag_id % _KEPT_SIZE == _KEPT
 
 

@@ -3,8 +3,8 @@
 The log is written in numbered batches. Each batch stores a `Head` with the log's metadata, such as
 its first and last index. The checks compare the stored entries with the newest head.
 
-They read a copy of the whole log before it is opened. That is affordable because checkpoints keep
-the log small.
+The checks read a copy of the whole log before the original is opened. That is affordable, because
+a node regularly drops the entries that it has applied and saved.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def check_log(database: OrderedStore, recovery: Recovery | None = None) -> tuple
     record. May also raise NewerFormat or StorageFailed.
     """
     number, head = read_head(database)
-    check_batches(database, head.floor, number)
+    check_batches(database, head.floor, number)  # `floor` is the oldest batch still on record
     last_term = check_entries(database, head, recovery or Recovery())
     if last_term > head.term:
         raise DataDamaged(
@@ -62,7 +62,7 @@ def check_entries(database: OrderedStore, head: Head, recovery: Recovery) -> int
     """
     expected = head.first
     last_term = 0
-    entry_count = head.last - head.first + 1 if head.last else 0
+    entry_count = head.last - head.first + 1 if head.last else 0  # `last` is 0 in an empty log
     recovery.begin("examining the log", entry_count)
     for key, record in database.iterate(entry_key(head.first), ENTRY_STOP, fill_cache=False):
         read_command(database, record)  # raises if the command is damaged

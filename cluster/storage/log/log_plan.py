@@ -13,11 +13,11 @@ from collections.abc import Callable
 
 from cluster.storage.log.log_records import Entry, Head, LogBatch, encode_entry, entry_key
 
-# A checkpoint may drop hundreds of thousands of entries. Each batch deletes only a few of them, so
-# that no write takes long. That is still more than the one or two entries that each batch adds.
+# Hundreds of thousands of entries may be dropped at once. Each batch deletes only this many, so
+# that no write takes long. The deletions still catch up, because a batch adds one or two entries.
 DELETIONS_PER_BATCH = 16
-# A batch that drops entries deletes more, because an idle node writes no other batches. This many
-# deletions take about a millisecond.
+# The limit for a batch that itself drops entries. It is higher, because such batches are the only
+# ones that an idle node writes. This many deletions take about a millisecond.
 DELETIONS_PER_DROP = 1_024
 
 
@@ -50,7 +50,8 @@ def plan_batch(
     - `term_at`: reads the term of the entry with a given index.
     - `large_size`: commands of at least this size go into `Plan.large_entries`. None disables that.
 
-    Indexes start at 1. In an empty log, `first`, `last` and `lowest` are all 0.
+    Indexes start at 1. In an empty log, `first`, `last` and `lowest` are all 0. The deletions below
+    skip index 0, because no such entry exists.
     """
     plan = Plan(head, last_term)
     first = head.first
@@ -99,9 +100,10 @@ def plan_batch(
         if batch.drop_below > last:
             raise ValueError(f"dropping below {batch.drop_below} would empty the log")
         first = max(first, batch.drop_below)
-    # Delete only entries that an earlier batch dropped. A reader may still be using the others.
-    count = DELETIONS_PER_BATCH if batch.drop_below is None else DELETIONS_PER_DROP
-    stop = min(lowest + count, head.first, first)
+    # Delete only entries that an earlier batch dropped, which are those below the old `head.first`.
+    # Another thread may still be reading the entries that this batch drops.
+    deletion_limit = DELETIONS_PER_BATCH if batch.drop_below is None else DELETIONS_PER_DROP
+    stop = min(lowest + deletion_limit, head.first, first)
     if stop > lowest:
         plan.deletes.extend(entry_key(index) for index in range(lowest, stop))
         lowest = stop

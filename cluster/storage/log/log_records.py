@@ -59,7 +59,7 @@ def entry_command(record: bytes) -> bytes:
 class Head:
     """The log's metadata after a batch.
 
-    Treat it as immutable. A frozen dataclass would be much slower to create.
+    Treat it as immutable. It is not frozen only because that would make it much slower to create.
     """
 
     # A random id, chosen when the log is created.

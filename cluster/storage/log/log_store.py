@@ -103,7 +103,8 @@ class LogStore:
         self._db = database
         self._witness = witness
         self._batches = Batches(number, head.floor)
-        self._tail = encode_tail(head.vote, head.flags)  # cached, because it rarely changes
+        # The encoded vote and flags, with which each head's record ends. They rarely change.
+        self._tail = encode_tail(head.vote, head.flags)
         self._last_term = self._term_on_disk(head.last)
         try:
             self._files = EntryFiles(database)
@@ -127,13 +128,15 @@ class LogStore:
         """
         if _witness_shows_data(witness):
             raise _missing_log_error(directory, _read_attestation(witness))
-        head = Head(log_id=secrets.randbits(63) + 1, flags=dict(flags or {}))
+        log_id = secrets.randbits(63) + 1  # never 0
+        head = Head(log_id=log_id, flags=dict(flags or {}))
         record = encode_head(head, encode_tail(head.vote, head.flags))
         try:
             # Create the witness first, because a log without a witness counts as uncertain.
             create_witness(witness, head.log_id, number=1)
         except OSError as error:
             raise StorageFailed(f"creating {witness} failed: {error}") from error
+        # `FENCE` is an empty record that every database has. It speeds up finding the last batch.
         create_whole(directory, lambda database: database.write([(batch_key(1), record), FENCE]))
 
     @classmethod
@@ -162,6 +165,7 @@ class LogStore:
             try:
                 check_witness(database, number, head, attestation)
             except DataDamaged as damage:
+                # Add the file and the offset at which the readable data ends.
                 path, offset = condition.end()
                 raise DataDamaged(path, damage.problem, offset=offset) from damage
 
@@ -182,7 +186,7 @@ class LogStore:
                 if is_there(witness):
                     set_aside(witness)
                 create_witness(witness, head.log_id, number)
-            elif lacks_slot(witness):
+            elif lacks_slot(witness):  # one of the two copies in the witness file is damaged
                 create_witness(witness, head.log_id, checked.attestation.number)
             if UNCERTAIN_FLAG in head.flags:
                 opened = Opened.UNCERTAIN
@@ -230,6 +234,7 @@ class LogStore:
         StorageFailed if the write fails. The batch must then not be acknowledged, and the store
         refuses further writes.
         """
+        # Each write also deletes the heads of a few old batches. `floor` is the oldest that stays.
         old_batch_keys = self._batches.next_drops()
         floor = self._head.floor + len(old_batch_keys)
         large_size = self.large_command_size if self.may_use_files() else None
@@ -243,9 +248,9 @@ class LogStore:
             self.note.note_members(batch.members)
         if batch.rebase is not None or batch.truncate_from is not None:
             # Readers in other threads must not read entries that are about to be deleted.
-            first_deleted = batch.truncate_from or 1
+            first_deleted = batch.truncate_from or 1  # a rebase replaces all entries
             self.last_index = min(self.last_index, first_deleted - 1)
-        if plan.large_entries and not self.failed:
+        if plan.large_entries and not self.failed:  # if it has failed, `_db.write` raises below
             self._write_large_entries(plan, number)
         unused_files = self._files.drop_unused(plan)
         self._db.write(plan.puts, old_batch_keys + plan.deletes)
@@ -302,6 +307,8 @@ class LogStore:
                 return entries
             entries.append((index, entry_term(record), command))
             expected += 1
+        # Check whether the loop ended early. `last_index` is read again, because another thread may
+        # have truncated the log meanwhile.
         if expected < min(stop, self.last_index + 1):
             if expected < self.first_index:
                 raise LookupError(f"entry {expected} was dropped while it was read")
@@ -365,7 +372,8 @@ def _missing_log_error(directory: Path, attestation: Attestation | None) -> Data
 def _mark_uncertain(database: OrderedStore, number: int, head: Head) -> tuple[int, Head]:
     """Durably flags a log that has no readable witness. Returns the new batch number and head.
 
-    Call this before creating a new witness.
+    Call this before creating a new witness. Otherwise a crash in between would leave a log that
+    looks intact.
     """
     marked = replace(head, flags=with_uncertain_end(head.flags))
     record = encode_head(marked, encode_tail(marked.vote, marked.flags))

@@ -153,6 +153,7 @@ def examine_log(directory: Path, witness: Path) -> LogReport:
         return report
     if is_missing_or_empty(directory):
         return report
+    # The log is damaged. Find out what is still readable.
     with salvaged_copy(directory) as database:
         newest = newest_readable_head(database)
         if newest is not None:
@@ -197,10 +198,11 @@ def examine_state(directory: Path) -> StateReport:
     except DataDamaged as damage:
         report.damage = damage
         report.index = _NO_STATE
-        # Truncating at the damage may give an older, consistent state. `verify` sets its index.
+        # Truncating at the damage may give an older, consistent state. If so, the call of `verify`
+        # sets `report.index` again.
         try:
             check_copy(cut_condition(directory), verify)
-            if find_damage(directory) is not None:
+            if find_damage(directory) is not None:  # truncating cannot fix a damaged table file
                 report.index = _NO_STATE
         except (DataDamaged, FileNotFoundError):
             report.index = _NO_STATE
@@ -212,6 +214,8 @@ def cut_condition(directory: Path) -> Condition:
 
     Raises DataDamaged if LevelDB's manifest is unreadable. May also raise OSError.
     """
+    # `condition.cuts` maps files to their truncated sizes. `bad` is the offset of a file's first
+    # unreadable record, and `end` is where its valid records end.
     manifest = read_manifest(directory)
     condition = Condition(directory, manifest, logs=[], cuts={})
     if manifest.bad is not None:
@@ -242,6 +246,7 @@ def examine_data(path: Path) -> Examination:
     examination = Examination(path, log, state)
     starts_at_one = bool(log.runs) and log.runs[0][0] == 1  # the first run's first index
     if state.damage is None and not log.last:
+        # The log shows no entries, but it must once have reached the state's last entry.
         log.last = state.index
     if state.index != _NO_STATE and not _continues_after(log, state.index):
         if state.damage is None:
@@ -278,12 +283,13 @@ def _choose_run(examination: Examination) -> None:
     if index == _NO_STATE:
         candidates = log.runs  # there is no state to continue, so the newest run is kept
     else:
+        # A run continues the state if it includes the state's last entry, or starts right after it.
         candidates = [(first, last) for first, last in log.runs if first - 1 <= index <= last]
     log.keep = candidates[-1] if candidates else (0, 0)
     _, last_kept = log.keep
-    end = max(last_kept, index)
-    if end < log.last:
-        examination.lost.append((end + 1, log.last))
+    last_surviving = max(last_kept, index)
+    if last_surviving < log.last:
+        examination.lost.append((last_surviving + 1, log.last))
     if log.attestation is None or log.head is None or log.attestation.number > log.number:
         # Synced batches may be missing, and their content is unknown.
         examination.unknown_loss = True

@@ -1,9 +1,9 @@
 """Appends entries to the Raft log of a stopped node, for a manual recovery of its cluster.
 
 The caller builds the entries, and this module decides where they go. Normally they follow the log's
-last entry. But the log may not match the state, which is the database of applied entries. The log
-is then replaced, and the new entries follow the state's last entry. A starting node makes the same
-decision (rule A12 in `cluster/DESIGN.md`).
+last entry. But the state, which is the database of applied entries, may be ahead of the log or
+disagree with it. The log is then replaced, and the new entries follow the state's last entry. A
+starting node replaces its log in the same cases (rule A12 in `cluster/DESIGN.md`).
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ from cluster.storage.log.log_records import Entry, LogBatch
 from cluster.storage.log.log_store import LogStore
 from cluster.storage.state.state_store import StateStore
 
-# Takes the last index and the highest term, and returns the entries to append, with higher terms.
+# Takes the pair (last index, highest term so far), and returns the entries to append. Their terms
+# must be higher than that term.
 MakeEntries = Callable[[tuple[int, int]], list[Entry]]
 # Takes a state's index and the terms of its last two entries, and returns placeholders for those
 # two entries. A replaced log starts with the placeholders.
@@ -25,8 +26,8 @@ MakeStandIns = Callable[[int, tuple[int, int]], list[Entry]]
 def end_log(path: Path, make_entries: MakeEntries, make_stand_ins: MakeStandIns) -> None:
     """Appends entries to the log in the data folder at `path`, in one batch.
 
-    The batch also sets the log's term to that of the last new entry, and clears the vote and the
-    flags. Raises DataDamaged, NewerFormat or StorageFailed.
+    The batch also sets the log's term to that of the last new entry. It clears the node's vote, and
+    the log's flags, such as "non-voting". Raises DataDamaged, NewerFormat or StorageFailed.
     """
     state = StateStore.open(path / "state", create=False)
     index = state.index
@@ -51,6 +52,8 @@ def end_log(path: Path, make_entries: MakeEntries, make_stand_ins: MakeStandIns)
 
 def _continues(log: LogStore, index: int, term: int) -> bool:
     """Returns whether the log continues a state whose last entry has this index and term."""
+    # Entry 1 is the same in every log. And a log that starts right after the state has no entry in
+    # common with it. In both cases there are no terms to compare.
     if index <= 1 or index == log.first_index - 1:
         return True
     if not log.first_index <= index <= log.last_index:

@@ -82,6 +82,7 @@ def _look_at_state(
 
     def verify(database: Database, condition: Condition) -> None:
         verify_state(database, condition)
+        # In the database, each key of the state has the prefix `DATA`.
         for key, value in database.iterate(DATA, after_prefix(DATA), fill_cache=False):
             on_pair(key.removeprefix(DATA), value)
         _number, _floor, summary.index, summary.terms, _digest = read_state_head(database)
@@ -96,10 +97,11 @@ def _look_at_state(
 def _look_at_log(path: Path, on_entry: Callable[[Entry], None], summary: Look) -> None:
     def verify(database: Database, condition: Condition) -> None:
         number, head = check_log(database)
+        # The witness file records the last synced batch, and so reveals a log that lost its end.
         check_witness(database, number, head, read_witness(path / "witness"))
         summary.head = head
         if not head.last:
-            return
+            return  # the log is empty
         record = database.get(entry_key(head.last))
         assert record is not None  # `check_log` found it
         summary.last_term = entry_term(record)

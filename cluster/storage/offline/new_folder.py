@@ -36,7 +36,7 @@ from cluster.storage.state.incoming_state import IncomingState
 # Names that exist in the root of a newly formatted file system.
 _SYSTEM_NAMES = {"lost+found"}
 # The prefixes of the files that this module creates, in the order in which they are deleted. The
-# marker comes after the data, so that it protects a half-deleted folder.
+# marker is deleted after the data, so that no node can open a half-deleted folder.
 _CREATED_PREFIXES = ("state", "log", "witness", IDENTITY_NAME, MARK_NAME, LOCK_NAME)
 # The marker's temporary name while it is being written.
 _TEMPORARY_MARK_NAME = f"{MARK_NAME}.new"
@@ -93,9 +93,9 @@ class NewFolder:
         assert self._state is not None, "a folder without a state"
         self._state.finish()
         log = self._path / "log"
-        witness = self._path / "witness"
+        witness = self._path / "witness"  # the file that records the log's last synced write
         try:
-            put_received(self._path / "state")
+            put_received(self._path / "state")  # moves the finished state to its final name
             LogStore.create(log, witness)
             store = LogStore.open(log, witness, create=False)
             try:
@@ -103,8 +103,9 @@ class NewFolder:
             finally:
                 store.close()
             write_identity(self._path / IDENTITY_NAME, identity.with_log())
+            # An earlier node may have left markers here to record that its data had disappeared.
             remove_gone_marks(self._path)
-            remove_mark(self._path)
+            remove_mark(self._path)  # the marker of an unfinished folder
         except OSError as error:
             raise StorageFailed(f"creating {self._path} failed: {error}") from error
         ignore_in_git(self._path)

@@ -83,10 +83,11 @@ def repair(path: Path, *, accept_loss: bool = False) -> Repaired:
     Raises FolderRefused if acknowledged data would be lost and `accept_loss` is false. Also raises
     the errors of `examine`.
     """
-    is_member = bool(require_identity(path).founding)
+    is_member = bool(require_identity(path).founding)  # a single broker has no founding record
     lock = FolderLock(path)
     try:
         refuse_unfinished(path)
+        # As a starting node would, settle interrupted replacements and install a received snapshot.
         finish_swap(path / "log")
         finish_swap(path / "state")
         put_received(path / "state")
@@ -94,6 +95,8 @@ def repair(path: Path, *, accept_loss: bool = False) -> Repaired:
         if not examination.lossless and not accept_loss:
             raise FolderRefused("; ".join(examination.lines()))
         originals: list[Path | None] = []
+        # Build both replacements before either is swapped in. `KEEP_RUN` means that the log is
+        # damaged, and is rebuilt from one range of readable entries.
         if examination.log.plan is LogPlan.KEEP_RUN:
             restricts_vote = is_member and not examination.lossless
             _build_log(path / "log", examination.log, restricts_vote=restricts_vote)
@@ -112,14 +115,14 @@ def repair(path: Path, *, accept_loss: bool = False) -> Repaired:
 def _build_log(directory: Path, log: LogReport, *, restricts_vote: bool) -> None:
     """Builds the replacement log next to `directory`, from the entries in `log.keep`.
 
-    The witness file records the log's id and its last batch number (`log.attestation`). The new log
-    gets the same id and a higher batch number. The witness therefore stays valid without being
-    changed, even if the swap is interrupted.
+    A separate file, the witness, records the log's id and its last batch number
+    (`log.attestation`). A log is refused if it has another id or a lower number. The new log gets
+    the same id and a higher number, so the witness need not be replaced along with the log.
 
-    With `restricts_vote`, the log is flagged as uncertain. Otherwise a member that has lost entries
-    could help to elect a leader that lacks them, too.
+    With `restricts_vote`, the log is flagged as possibly incomplete, which limits the node's vote.
+    Otherwise a member that has lost entries could help to elect a leader that lacks them, too.
     """
-    # Start from the old log's metadata, if it is readable.
+    # Start from the old log's metadata. If that is unreadable, choose a new, nonzero id.
     old_head = log.head or Head(log_id=secrets.randbits(63) + 1)
     number = log.number + 1
     if log.attestation is not None:
@@ -134,7 +137,7 @@ def _build_log(directory: Path, log: LogReport, *, restricts_vote: bool) -> None
 
     def fill(database: Database) -> None:
         term = old_head.term
-        if last:
+        if last:  # 0 means that no entries are kept
             with salvaged_copy(directory) as source:
                 last_term = _copy_entries(source, database, first, last)
             term = max(term, last_term)
@@ -146,6 +149,7 @@ def _build_log(directory: Path, log: LogReport, *, restricts_vote: bool) -> None
             lowest=first,
             term=term,
             commit_index=min(old_head.commit_index, last),
+            # A vote is valid only for the term in which it was cast.
             vote=old_head.vote if term == old_head.term else None,
             flags=flags,
         )
@@ -184,9 +188,9 @@ def _build_state(directory: Path, state: StateReport) -> None:
     ready = ready_name(directory)
     discard_unfinished(ready)
     if state.plan is StatePlan.REBUILD:
-        StateStore.create(ready)
+        StateStore.create(ready)  # an empty state, to which the node will apply the whole log
         return
-    if state.plan is StatePlan.CUT:
+    if state.plan is StatePlan.CUT:  # keep the writes that precede the damage
         copy_folder(cut_condition(directory), ready)
         sync_tree(ready)
         return
@@ -200,7 +204,7 @@ def _build_state(directory: Path, state: StateReport) -> None:
             with salvaged_copy(directory) as source:
                 _copy_pairs(source, database)
                 _number, _floor, index, terms, digest = read_state_head(source)
-        floor = 1  # the oldest batch record, which is the only one
+        floor = 1  # the number of the oldest batch on record; the new database has only batch 1
         database.write([(batch_key(1), encode_state_head(floor, index, terms, digest)), FENCE])
 
     create_whole(ready, fill, bloom_filter_bits=BLOOM_FILTER_BITS)

@@ -94,8 +94,9 @@ def newest_readable_head(database: Database) -> tuple[int, Head] | None:
 def readable_runs(database: Database, first: int) -> list[tuple[int, int]]:
     """Returns the ranges of consecutive readable log entries, starting at the index `first`.
 
-    Each range is (first index, last index). The search ends where the term decreases, because such
-    an entry had been deleted and has only reappeared. Raises NewerFormat or StorageFailed.
+    Each range is (first index, last index). Terms never decrease in a valid log. An entry with a
+    lower term than its predecessor is therefore a deleted entry that has reappeared, and the search
+    ends there. Raises NewerFormat or StorageFailed.
     """
     runs: list[tuple[int, int]] = []
     previous_index: int | None = None

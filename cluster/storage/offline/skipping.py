@@ -1,8 +1,8 @@
 """Tells a stopped node to skip a log entry, for `taskq repair --skip-entry`.
 
 This is the last resort if applying the entry crashes every node (rule A14 in `cluster/DESIGN.md`).
-The operator must do it on all nodes. A node that applies the entry gets a different state, which
-the cluster detects by comparing checksums.
+The operator must skip the entry on all nodes. A node that applied it would get a different state,
+and the cluster would detect that difference by comparing checksums.
 
 The request is recorded in the folder's audit file. The node also logs when it skips the entry.
 """
@@ -20,7 +20,8 @@ from cluster.storage.folder.identity import require_identity
 from cluster.storage.folder.skips import read_skips, write_skips
 from cluster.storage.offline.repair import examine
 
-# The first byte of an entry with commands. No-op and membership entries cannot crash a node.
+# The first byte of an entry with commands. Only such entries can be skipped, because the other
+# kinds (no-op and membership entries) cannot crash a node.
 REGULAR = b"\0"
 
 
@@ -48,6 +49,7 @@ def find_entry(path: Path, index: int) -> Skippable:
         raise FolderRefused(f"{path} is damaged: repair it first, without --skip-entry")
     with DataDirectory.open(path, identity.node_id) as directory:
         if identity.founding:  # the node is a member of a cluster
+            # `listed` matters only if a log must be created, and this folder has an intact log.
             stores = directory.open_member_stores(listed=True)
             log = stores.log
             state = stores.state

@@ -61,7 +61,7 @@ class IncomingState:
         """
         if not self.open:
             raise ValueError("a chunk for a state that is finished or discarded")
-        pairs = unpack_pairs(chunk, self._last_key)
+        pairs = unpack_pairs(chunk, self._last_key)  # also checks that the keys are ascending
         self._db.write((DATA + key, value) for key, value in pairs)
         self._last_key = pairs[-1][0]
         self.size += len(chunk)
@@ -76,6 +76,8 @@ class IncomingState:
         """
         if not self.open:
             raise ValueError("this state is finished or discarded")
+        # The snapshot counts as the database's batch 1, which is also its oldest batch (`floor`).
+        # `FENCE` is an empty record that every database has, right after the heads.
         head = encode_state_head(floor=1, index=self.index, terms=self.terms, digest=self.digest)
         self._db.write([(batch_key(1), head), FENCE])
         self._db.close()

@@ -28,13 +28,15 @@ class StateExport:
 
         Raises `DataDamaged` or `StorageFailed` on a disk error.
         """
-        # LevelDB crashes the process if it is closed in the middle of an iterator's step.
+        # Keeps `close` from running during a `read`. LevelDB crashes the process if the database is
+        # closed in the middle of an iterator's step.
         self._lock = threading.Lock()
         self.closed = False
         self._failure: StorageError | None = None
         self._pairs = database.iterate(PREFIX, after_prefix(DATA), fill_cache=False)
         self._next: tuple[bytes, bytes] | None = None  # the next key and value to export
-        # Each write left a metadata record (a head). These sort before the data, the newest last.
+        # Each write left a metadata record (a head), whose key starts with `PREFIX`. The heads sort
+        # from oldest to newest, before the keys that start with `DATA`. Find the newest head.
         head = b""
         for key, value in self._pairs:
             if key.startswith(DATA):

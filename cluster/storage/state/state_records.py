@@ -2,7 +2,8 @@
 
     d + key                a value of the state machine
     b + number (8 bytes)   the head of the write batch with this number
-    g, h + key             hints on where deleted keys are (see `gaps/records.py`)
+    g                      the header of the hints on where deleted keys are (`gaps/records.py`)
+    h + key                one such hint
 
 A *head* describes the state after its batch. It consists of these big-endian numbers:
 
@@ -28,6 +29,7 @@ _HEAD = struct.Struct(">BQQQQI")
 
 def after_prefix(prefix: bytes) -> bytes | None:
     """Returns the smallest key above all keys with `prefix`, or None if there is no such key."""
+    # Increment the last byte that is not 0xff, and drop the rest: b"ab\xff" becomes b"ac".
     stripped = prefix.rstrip(b"\xff")
     if not stripped:
         return None

@@ -4,8 +4,9 @@ The stored state always includes exactly the Raft log's entries up to one index.
 all entries after that index.
 
 Each write is one synced, numbered batch. A batch includes a *head*, a record with the new index
-(see `state_records.py`). The heads from the number `floor` onwards are kept, so that a lost batch
-can be detected.
+(see `state_records.py`). The heads of recent batches are kept, so that a missing number reveals a
+lost batch. The number of the oldest kept head is called the *floor*. In the database, the key of
+each pair has the one-byte prefix `DATA`.
 
 One thread writes, and other threads may read. Reads raise `DataDamaged` if data is corrupt, and
 `StorageFailed` on other disk errors.
@@ -36,10 +37,12 @@ from cluster.storage.state.state_records import (
     encode_state_head,
 )
 
-# Draining a backlog changes keys throughout the map. With a buffer of 4 MiB, LevelDB's compactions
-# took three times as much CPU time.
+# Working through a backlog of tasks changes keys throughout the map. With LevelDB's default buffer
+# of 4 MiB, its compactions would then take three times as much CPU time.
 WRITE_BUFFER_SIZE = 16 * 1024 * 1024
-BLOOM_FILTER_BITS = 10  # most lookups are for absent ids; with 10 bits 1 % of them read a block
+# Most lookups are for ids that do not exist. With 10 bits per key, the Bloom filter answers 99 % of
+# those without reading a block.
+BLOOM_FILTER_BITS = 10
 
 
 class StateHead(NamedTuple):
@@ -70,6 +73,7 @@ def verify_state(database: OrderedStore, condition: Condition) -> None:
     try:
         check_batches(database, head.floor, head.number)
     except DataDamaged as damage:
+        # Add the file and the offset at which the readable data ends.
         path, offset = condition.end()
         raise DataDamaged(path, damage.problem, offset=offset) from damage
 
@@ -91,7 +95,7 @@ class CheckedState:
 def _stop_of(prefix: bytes) -> bytes:
     """Returns the exclusive upper bound of the database keys for `prefix`."""
     stop = after_prefix(DATA + prefix)
-    assert stop is not None  # DATA is not 0xff
+    assert stop is not None  # only a prefix that consists of 0xff bytes has no upper bound
     return stop
 
 
@@ -108,7 +112,7 @@ class StateStore:
         self._db = database
         self._closed = False
         self._exports: list[StateExport] = []
-        # Exports begin in another thread. LevelDB must not be closed meanwhile.
+        # Keeps `close` from closing LevelDB while another thread is opening a snapshot in `export`.
         self._exporting = threading.Lock()
         head = read_state_head(database)
         self.index = head.log_index
@@ -216,7 +220,7 @@ class StateStore:
         """
         first = DATA + max(prefix, start or b"")
         for key, value in self._gaps.iterate(first, _stop_of(prefix)):
-            yield key[1:], value
+            yield key[1:], value  # without the prefix `DATA`
 
     def iterate_back(self, prefix: bytes, before: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         """Yields the pairs with `prefix` in descending order, beginning below the key `before`.
@@ -239,15 +243,17 @@ class StateStore:
         """Writes `changes` and the new `index` in one synced batch. A None value deletes its key.
 
         Raises `ValueError` if the index would decrease. Raises `StorageFailed` if the write fails,
-        after which no further write is accepted. It also reads, so it can raise read errors.
+        after which no further write is accepted. The method also reads from the database, so it may
+        raise `DataDamaged`.
         """
         if index < self.index:
             raise ValueError(f"state index {index} after {self.index}")
         number = self._batches.number + 1
-        old_heads = self._batches.next_drops()
+        old_heads = self._batches.next_drops()  # the keys of heads that are no longer needed
         floor = self._batches.floor + len(old_heads)
         deletes = [DATA + key for key, value in changes.items() if value is None]
-        size = sum(map(len, deletes)) - len(deletes)  # without each key's one-byte prefix
+        # The size of the changes, not counting each key's one-byte prefix. `puts` adds to it.
+        size = sum(map(len, deletes)) - len(deletes)
 
         def puts() -> Iterator[tuple[bytes, bytes]]:
             """Yields the pairs lazily, because a list would need 50 % more memory."""
@@ -259,6 +265,7 @@ class StateStore:
             yield batch_key(number), encode_state_head(floor, index, terms, digest)
 
         written = (DATA + key for key, value in changes.items() if value is not None)
+        # The same batch updates the records that say where the runs of deleted keys (gaps) are.
         with self._gaps.writing(number, written, deletes) as gap_records:
             gap_puts = [(key, record) for key, record in gap_records.items() if record is not None]
             gap_deletes = [key for key, record in gap_records.items() if record is None]

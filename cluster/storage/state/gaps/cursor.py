@@ -2,6 +2,7 @@
 
 A *gap* is a long run of deleted keys between two existing keys, `low` and `high`. LevelDB would
 step over each deleted key. The cursor instead seeks from one end of the gap to the other.
+`Gaps.before(key)` finds the known gap with `low < key <= high`, if there is one.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from cluster.storage.state.gaps.known import END, START, Gaps
 
 # The approximate time that LevelDB needs to step over one deleted key.
 DELETED_KEY_SECS = 0.3e-6
-# A move that takes longer may have passed a gap that is not known.
+# A move of the cursor that takes longer than this may have crossed an unknown gap.
 SLOW_SECS = 256 * DELETED_KEY_SECS
 
 
@@ -43,7 +44,8 @@ class Cursor:
     def seek(self, key: bytes, stop: bytes = END) -> bytes:
         """Moves to the first key at or after `key`.
 
-        If the result is at or after `stop`, the iterator may not have moved, so `value` is invalid.
+        `stop` is the end of the caller's range. If a gap reaches that far, this returns the gap's
+        `high` key without moving the iterator. So use `value` only if the result is below `stop`.
         """
         gap = self.gaps.before(key)
         if gap is not None:
@@ -66,7 +68,7 @@ class Cursor:
     def _arrived(self, began: float) -> bytes:
         """Returns the key that a forward move has reached, and reports the move if it was slow."""
         key: bytes = self._pairs.key() if self._pairs.valid() else END
-        if key > END:
+        if key > END:  # the database also has records that are not part of the state
             key = END
         if self._clock() - began > SLOW_SECS:
             self.on_slow(key)
@@ -74,6 +76,7 @@ class Cursor:
 
     def seek_before(self, key: bytes) -> bytes:
         """Moves to the last key before `key`."""
+        # Within a known gap, `previous` jumps to the gap's `low` key from any position.
         if self.gaps.before(key) is None:
             key = self.seek(key)
         return self.previous(key)
@@ -89,11 +92,11 @@ class Cursor:
         began = self._clock()
         if pairs.valid():
             pairs.prev()
-        else:
+        else:  # the iterator is past the database's last key
             pairs.seek_to_last()
         if self._clock() - began > SLOW_SECS:
             self.on_slow(key)
         if not pairs.valid():
             return START
         previous_key: bytes = pairs.key()
-        return max(previous_key, START)
+        return max(previous_key, START)  # records below `START` are not part of the state

@@ -2,8 +2,8 @@
 
 LevelDB steps over deleted keys one by one, so scans skip the known gaps instead. Most gaps are
 recorded by the write that creates them. `search` finds the rest, by examining the places where a
-scan was slow. If an older version of taskq wrote the state, `search` also does a *survey*, which is
-one scan of all keys.
+scan was slow. Older versions of taskq recorded no gaps. If such a version wrote the state, `search`
+also does a *survey*: it scans all keys once, to find the slow places.
 
 Any thread may read, one thread writes, and one thread searches. They need no lock, because a shared
 set of gaps is never modified, only replaced.
@@ -68,7 +68,7 @@ class GapKeeper:
             versions = self._versions
             with self._db.reading() as pairs:
                 if versions is not self._versions:
-                    continue  # a write began or ended meanwhile
+                    continue  # a write began or ended while the snapshot was opened, so try again
                 version = versions[-1]
                 if len(versions) > 1:
                     # A write is in progress. Use the old gaps if the snapshot lacks its batch.
@@ -92,6 +92,7 @@ class GapKeeper:
     def iterate_back(self, start: bytes, stop: bytes) -> Generator[tuple[bytes, bytes]]:
         """Yields the same items as `iterate`, in descending order."""
         with self._reading() as (cursor, _):
+            # `START` sorts before all keys, so an empty range yields nothing.
             key = cursor.seek_before(stop) if start < stop else START
             while key >= start:
                 yield key, cursor.value()
@@ -124,16 +125,18 @@ class GapKeeper:
         add to the batch, where a None value means a deletion. If the block raises an error, nothing
         more may be written.
         """
+        # Take the items one by one, because the searching thread may be appending more.
         found = [self._found.popleft() for _ in range(len(self._found))]
         with self._reading() as (cursor, version):
             revision = Revision(cursor, deleted)
+            # To save time, new gaps are looked for only around a sample of the deleted keys.
             revision.delete(samples_of(deleted, number), found)
         revision.put(written)
         revision.trim()
-        following = _GapVersion(number, revision.gaps)
-        self._versions = (version, following)
+        next_version = _GapVersion(number, revision.gaps)
+        self._versions = (version, next_version)
         yield dict(self._records.changes(number, revision.changed))
-        self._versions = (following,)
+        self._versions = (next_version,)
 
     @property
     def wants_search(self) -> bool:
@@ -143,6 +146,7 @@ class GapKeeper:
     def search(self) -> None:
         """Does one step of the search for unknown gaps. It may block for a long time."""
         if not self._slow and not self._records.is_surveyed:
+            # Continue the survey. As in any scan, the cursor adds slow places to `self._slow`.
             pairs = self.iterate(self._surveyed_to, END)
             walked = [key for key, _ in islice(pairs, SURVEY_COUNT)]
             pairs.close()
@@ -157,17 +161,19 @@ class GapKeeper:
         """Times a step across the range before `key`, and records a gap if the step is slow."""
         with self._reading() as (cursor, version):
             if cursor.gaps.before(key) is not None:
-                return
-            cursor.on_slow = lambda _: None
+                return  # this gap is already known
+            cursor.on_slow = lambda _: None  # do not queue the same place again
             high = cursor.seek(key)
             # Measure CPU time, so that waiting for the interpreter lock does not count.
             began = self._db.work_clock()
             low = cursor.previous(high)
             secs = self._db.work_clock() - began
         if secs > SLOW_SECS:
-            # Estimate the number of deleted keys from the time, and assign half to each end.
+            # Estimate the number of deleted keys from the time. Their positions are unknown, so
+            # record half of them just after `low`, and half at `high`.
             half = int(secs / DELETED_KEY_SECS) // 2
             gap = Gap(low, high, ((low + b"\0", half), (high, half)))
+            # Replace the set instead of changing it, because other threads may be reading it.
             gaps = version.gaps.copy()
             gaps.put(gap)
             version.gaps = gaps

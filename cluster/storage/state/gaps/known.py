@@ -12,7 +12,8 @@ from typing import NamedTuple
 
 from cluster.storage.state.state_records import DATA
 
-# Sentinels that sort before and after all keys of the state. They bound the gaps at its edges.
+# Every key of the state starts with the byte `DATA`, so these sentinels sort before and after all
+# of them. They stand in for the missing neighbour of a gap at the very start or end of the state.
 START = bytes((DATA[0] - 1,))
 END = bytes((DATA[0] + 1,))
 

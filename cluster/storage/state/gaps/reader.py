@@ -1,8 +1,9 @@
 """Reads single keys of the state through LevelDB iterators that stay open.
 
 This avoids needless compactions. When a plain `get` has to search two table files, LevelDB counts a
-miss for the newer file. It compacts a file after one miss per 16 KiB. Under a backlog, each new
-file would therefore be compacted immediately, and not in a group of four.
+miss for the newer file. A file is compacted once it has one miss per 16 KiB of its size. With a
+large backlog of tasks, each new file would reach that limit at once. It would then be compacted
+alone, whereas LevelDB normally compacts four new files together.
 
 An iterator's seeks are not counted as misses. An iterator also caches its last block in each level,
 so reading a nearby key verifies fewer checksums.
@@ -18,8 +19,8 @@ from cluster.storage.state.gaps.cursor import Cursor
 from cluster.storage.state.gaps.known import START
 from cluster.storage.state.state_records import DATA
 
-# Keys with a common prefix of this length are often neighbours. For tasks, it means that their ids
-# were created in the same quarter of a second.
+# Keys with a common prefix of this length are often neighbours. For example, two tasks share such a
+# prefix if their time-based ids were created in the same quarter of a second.
 _NEAR_SIZE: Final = 7
 
 
@@ -39,6 +40,7 @@ class Lookup:
         if found == self._asked and found < key and key.startswith(found[:_NEAR_SIZE]):
             # The last lookup found a key shortly before this one. A step is cheaper than a seek.
             found = self._cursor.next(found)
+        # No key exists between `_asked` and `found`, so only a key outside that range needs a seek.
         if found < key or key < self._asked:
             found = self._cursor.seek(key)
         self._asked = key
@@ -70,7 +72,9 @@ class StateReader:
             return lookup.get(DATA + key)
         except Exception:
             self._lookups.clear()
-            with self._opened:  # closes the iterators, and translates LevelDB's error
+            # Re-raise inside the `ExitStack`. Its context managers then close the iterators, and
+            # convert LevelDB's error into DataDamaged or StorageFailed.
+            with self._opened:
                 raise
 
     def close(self) -> None:

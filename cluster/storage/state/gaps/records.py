@@ -1,14 +1,16 @@
 """Stores the known *gaps* (long runs of deleted keys), so that they survive a restart.
 
 The records are written in the same numbered batch as the state's changes, but are not replicated.
-There is one header, and one record for each gap:
+A gap lies between the existing keys `low` and `high`. Its `marks` estimate where the deleted keys
+are. There is one header, and one record for each gap:
 
     g             last batch number (8 bytes), series (8 bytes), `is_surveyed` (1 byte)
     h + gap.low   series (8 bytes), then msgpack [gap.high, gap.marks]
 
-An older version of taskq writes batches without updating these records, which makes them invalid.
-This shows as an outdated batch number in the header. A new *series* then begins, identified by the
-current batch number. Only the records of the current series are valid.
+The *series* tells valid records from outdated ones. After a downgrade, an older version of taskq
+writes batches without updating the records. The header's batch number then falls behind the
+database's. When this module finds that, it starts a new series, named after the current batch
+number, and ignores the records of earlier series.
 """
 
 from __future__ import annotations
@@ -47,7 +49,8 @@ class GapRecords:
             head = database.get(HEAD)
             records = list(database.iterate(GAP, STOP, fill_cache=False))
         except DataDamaged:
-            # The state itself may be intact. The periodic check of all files reports the damage.
+            # Gaps only speed up scans, and the state itself may be intact, so continue without
+            # them. The periodic check of all files reports the damage.
             return Gaps()
         gaps = Gaps()
         is_valid = head is not None and int.from_bytes(head[:_NUMBER_SIZE]) == self._number

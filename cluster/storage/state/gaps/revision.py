@@ -23,13 +23,15 @@ SAMPLE_COUNT = 64
 # When a gap is split, a part without marks is kept only if it probably has this many deleted keys.
 DELETED_COUNT_MIN = SAMPLE_COUNT
 # If a batch writes into more gaps than this, small gaps are discarded instead of split. Otherwise
-# random ids would keep splitting thousands of gaps whose deleted keys LevelDB has already dropped.
+# tasks with random ids, whose keys land everywhere, would keep splitting thousands of gaps that are
+# useless because LevelDB has already compacted their deleted keys away.
 SPLIT_COUNT_MAX = 64
 # A gap with fewer deleted keys than this is small, because a scan crosses it quickly anyway.
 _QUICK_COUNT = round(SLOW_SECS / DELETED_KEY_SECS)
 # The maximum number of marks in one gap. Above it, neighbouring marks are merged.
 GAP_MARK_COUNT_MAX = 128
-# These limits allow about 12 MiB. If either is exceeded, the smaller half of the gaps is discarded.
+# These limits keep the memory for all gaps to about 12 MiB. If either is exceeded, half of the gaps
+# are discarded, starting with the smallest.
 GAP_COUNT_MAX = 16_384
 MARK_COUNT_MAX = 65_536
 # The number of keys to sort at a time. That holds the interpreter lock for about a millisecond.
@@ -40,7 +42,7 @@ def samples_of(deleted: Sequence[bytes], number: int) -> Iterator[bytes]:
     """Yields one in every `SAMPLE_COUNT` of the keys that batch `number` deletes.
 
     Different kinds of keys are deleted in a repeating pattern, so a fixed stride could always miss
-    one kind. The keys are therefore sorted in chunks, and each chunk starts at a pseudo-random key.
+    one kind. Each chunk of keys is therefore sorted, and sampled from a pseudo-random offset.
     """
     for offset in range(0, len(deleted), _SORTED_COUNT):
         start = crc32(b"%d %d" % (number, offset)) % SAMPLE_COUNT
@@ -67,16 +69,19 @@ class Revision:
         deleted = self._deleted
         if deleted:
             known = list(self.gaps.by_low.values())
+            # `_gap_at` replaces a gap that loses one of its ends with a wider gap.
             for key in sorted(deleted.intersection(map(attrgetter("low"), known))):
                 self._gap_at(key)
             for key in sorted(deleted.intersection(map(attrgetter("high"), known))):
                 self._gap_at(key)
         for key in samples:
+            # Each sample stands for `SAMPLE_COUNT` deleted keys.
             self._mark(self._gap_at(key), [(key, SAMPLE_COUNT)])
-        for old in found:
-            gap = self._gap_at(old.low + b"\0")
-            if not gap.marks or gap.deleted_count < old.deleted_count:
-                marks = [(min(key, gap.high), count) for key, count in old.marks]
+        for found_gap in found:
+            gap = self._gap_at(found_gap.low + b"\0")  # the smallest possible key after `low`
+            if not gap.marks or gap.deleted_count < found_gap.deleted_count:
+                # Add the search's estimate. The gap may have shrunk, so keep the marks within it.
+                marks = [(min(key, gap.high), count) for key, count in found_gap.marks]
                 self._mark(gap, marks)
             else:
                 self._put(gap)  # lists the gap in `changed`, because it is not stored yet
@@ -96,7 +101,7 @@ class Revision:
         if gap is not None and gap.low not in deleted and gap.high not in deleted:
             return gap
         # Find the nearest surviving key on each side. The ends of known gaps save disk reads.
-        following = self.gaps.by_low.get(key) if key in deleted else None
+        gap_after_key = self.gaps.by_low.get(key) if key in deleted else None
         if gap is None:
             low = cursor.seek_before(key)
         elif gap.low in deleted:
@@ -105,9 +110,9 @@ class Revision:
             low = gap.low
         while low in deleted:
             low = cursor.previous(low)
-        known = following or gap
-        high = key if known is None else known.high
-        if known is None or high in deleted:
+        upper_gap = gap_after_key or gap  # the known gap that reaches furthest beyond `key`
+        high = key if upper_gap is None else upper_gap.high
+        if upper_gap is None or high in deleted:
             high = cursor.seek(high)
         while high in deleted:
             high = cursor.next(high)
@@ -123,10 +128,10 @@ class Revision:
         if not self.gaps.by_low:
             return
         keys_by_gap: dict[bytes, list[bytes]] = {}
-        before = self.gaps.before
+        find_gap = self.gaps.before
         for key in keys:
-            gap = before(key)
-            if gap is not None and key != gap.high:
+            gap = find_gap(key)
+            if gap is not None and key != gap.high:  # overwriting a gap's end does not split it
                 keys_by_gap.setdefault(gap.low, []).append(key)
         for low, new_keys in keys_by_gap.items():
             gap = self.gaps.by_low[low]
@@ -158,6 +163,7 @@ def _limit_marks(marks: list[Mark]) -> tuple[Mark, ...]:
     """Merges neighbours in a sorted list of marks if there are too many, keeping the total."""
     if len(marks) <= GAP_MARK_COUNT_MAX:
         return tuple(marks)
+    # Aim for half the maximum number of marks. The first and the last mark keep their keys.
     count_per_mark = 2 * sum(count for _, count in marks) // GAP_MARK_COUNT_MAX
     merged = [marks[0]]
     pending_count = 0
@@ -174,7 +180,7 @@ def split(gap: Gap, keys: list[bytes]) -> list[Gap]:
     """Splits a gap at newly written keys, and returns the parts that are worth keeping.
 
     Parts with marks are always kept. Unmarked parts between them may also contain deleted keys.
-    They are kept if an even distribution would give each part at least `DELETED_COUNT_MIN`.
+    Those are kept if the gap has at least `DELETED_COUNT_MIN` deleted keys per part on average.
     """
     first, _ = gap.marks[0]  # the key of the first mark
     last, _ = gap.marks[-1]
@@ -185,6 +191,7 @@ def split(gap: Gap, keys: list[bytes]) -> list[Gap]:
     part_count = len(ends) - 1
     parts: dict[int, list[Mark]] = {}  # each part's marks, by the index of its upper end in `ends`
     for mark in gap.marks:
+        # The bounds of the search assign a mark at either edge to the first or the last part.
         index = bisect_left(ends, mark[0], 1, part_count)
         parts.setdefault(index, []).append(mark)
     share = gap.deleted_count // part_count
@@ -195,5 +202,6 @@ def split(gap: Gap, keys: list[bytes]) -> list[Gap]:
             marks[:] = [(key, count * len(parts) // part_count) for key, count in marks]
         for index in range(1, len(ends)):
             if index not in parts:
+                # Give the unmarked part its share: half at its start, and half at its end.
                 parts[index] = [(ends[index - 1] + b"\0", share // 2), (ends[index], share // 2)]
     return [Gap(ends[index - 1], ends[index], tuple(marks)) for index, marks in parts.items()]
