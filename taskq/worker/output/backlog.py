@@ -32,8 +32,9 @@ from taskq.messages.output import (
 
 # The minimum interval between two writes for one task.
 INTERVAL_SECS = 0.05
-# Above these weights, the oldest pieces or lines are dropped. The cluster would drop them anyway.
-# Only writers that cannot block, such as coroutines and loggers, reach these limits.
+# Above these weights, the oldest pieces or lines are dropped. The cluster keeps only a task's
+# latest output, so it would drop them anyway. Only writers that cannot wait for the backlog to
+# shrink, such as coroutines and loggers, reach these limits.
 PIECES_WEIGHT_MAX = 16 * MIB
 LINES_WEIGHT_MAX = 4 * LOG_SIZE_MAX
 
@@ -121,7 +122,7 @@ class Backlog:
         self._waiters: deque[tuple[int, int, Done]] = deque()
         # The callbacks that are waiting only for the answer to `write`.
         self._after_write: list[Done] = []
-        # The latest urgent callback in `_waiters`.
+        # The latest callback in `_waiters` that was registered with `is_urgent`.
         self._urgent: Done | None = None
 
     @property
@@ -139,8 +140,8 @@ class Backlog:
     def due_at(self) -> float:
         """The earliest time for the next write.
 
-        An urgent write skips the interval. A backlog that needs several writes keeps to the
-        interval anyway, so that readers of the output can keep up.
+        A write is due at once if the task is waiting for it. But after a full write, the next one
+        always waits for `INTERVAL_SECS`, so that readers of the output can keep up.
         """
         if self._urgent and not self._was_full:
             return 0.0
@@ -178,6 +179,7 @@ class Backlog:
 
     def take(self, now: float) -> ValueWrite:
         """Removes as much data as fits in one write, and returns that write."""
+        # The write itself has a fixed overhead of `PART_WEIGHT`.
         capacity = WRITE_WEIGHT_MAX - PART_WEIGHT
         values, capacity = self._take_values(capacity)
         lines, capacity = self._take_lines(capacity)
@@ -188,7 +190,8 @@ class Backlog:
         self.write = ValueWrite(
             self.task_id, self.token, self._sequence, parts, lines, completed, total, values
         )
-        # Count the interval from the due time if possible, so that small delays do not add up.
+        # If this write is only slightly late, count the next interval from the time when the write
+        # was due. Small delays then do not add up.
         is_on_time = now - INTERVAL_SECS / 2 < self._next_write_at <= now
         interval_start = self._next_write_at if is_on_time else now
         self._next_write_at = interval_start + INTERVAL_SECS
@@ -251,6 +254,7 @@ class Backlog:
 
     def _advance_waiters(self) -> None:
         """Moves each callback to `_after_write` once all its data has been taken."""
+        # Callbacks do not track individual values, so every callback waits for all queued values.
         while self._waiters and not self._values:
             piece_count, line_count, done = self._waiters[0]
             if not (self.pieces.has_passed(piece_count) and self.lines.has_passed(line_count)):

@@ -7,8 +7,8 @@ A run is one execution of a task, and is identified by its lease token. Its back
 that is not yet stored.
 
 Only one request is in progress at a time. It contains one write for each run whose data is due, so
-requests grow with the load. A request is retried unchanged until it is answered. This keeps each
-run's output in order, and stores it exactly once.
+requests grow with the load. A request is retried unchanged until it is answered. Each run's writes
+have consecutive sequence numbers, so the cluster stores them in order, and exactly once.
 
 An older node closes the connection if an unsupported request contains a long list. So each request
 type is first tested with a short probe that changes nothing.
@@ -48,9 +48,9 @@ _log = logging.getLogger("taskq.worker")
 # A writing thread pauses if the inbox exceeds this length. Under gevent, the event loop could
 # otherwise never run.
 INBOX_COUNT_MAX = 2_000
-_PAUSE_SECS = 0.001
+_FULL_INBOX_PAUSE_SECS = 0.001
 # The `kind` of an inbox item that holds a `when_stored` callback.
-_MARK = -1
+_CALLBACK_KIND = -1
 
 _LATE = "A run wrote after it had ended or lost its lease. Such output is discarded."
 _REFUSED = (
@@ -112,14 +112,14 @@ class OutputSender:
         if not self._is_read_scheduled:
             self._wake()
         elif len(self._inbox) > INBOX_COUNT_MAX:
-            real_sleep(_PAUSE_SECS)
+            real_sleep(_FULL_INBOX_PAUSE_SECS)
 
     def when_stored(self, token: int, done: Done) -> None:
         """Calls `done` once the run's output so far has been stored or dropped."""
         if self._is_closed:
             done()
         else:
-            self.put(token, _MARK, "", done)
+            self.put(token, _CALLBACK_KIND, "", done)
 
     def _wake(self) -> None:
         try:
@@ -144,7 +144,7 @@ class OutputSender:
         self._is_read_scheduled = False
         for _ in range(len(self._inbox)):
             token, kind, step, value = self._inbox[0]
-            if kind == _MARK:
+            if kind == _CALLBACK_KIND:
                 self.mark(token, value)
             else:
                 self.add(token, kind, step, value)
@@ -256,9 +256,11 @@ class OutputSender:
         for token, backlog in list(self._waiting.items()):
             if backlog.due_at > now and not self._is_hurried:
                 next_at = min(next_at, backlog.due_at)
+            # Stop if another write of the maximum size would not fit into the request.
             elif capacity < WRITE_WEIGHT_MAX or len(taken) == BATCH_COUNT_MAX:
                 break
-            elif backlog.task_id not in taken:  # after a lost lease, a task can have two runs
+            # After a lost lease, a task can have two runs. Take only one of them per request.
+            elif backlog.task_id not in taken:
                 taken[backlog.task_id] = backlog
                 capacity -= weight_of(backlog.take(now))
                 del self._waiting[token]
@@ -277,7 +279,8 @@ class OutputSender:
         has_values = any(write.values for write in writes)
         request_type = WriteValues if has_values else WriteOutput
         if request_type not in self._supported:
-            # Send a probe instead. It skips a sequence number, so the cluster stores nothing.
+            # Send a probe instead: an empty write whose sequence number is too high by one. The
+            # cluster stores nothing for such a write.
             first = writes[0]
             writes = [ValueWrite(first.task_id, first.token, first.sequence + 1)]
         try:
@@ -338,6 +341,7 @@ class OutputSender:
         self._send(backlogs)
 
     def _refused(self, backlog: Backlog, error: BaseException) -> None:
+        # No warning is needed if the sender is closed, or the run's lease or task is gone.
         if not (self._is_closed or isinstance(error, StaleToken | NotFound)):
             self._warn_once(_REFUSED, UUID(bytes=backlog.task_id), error)
         self._waiting.pop(backlog.token, None)

@@ -1,8 +1,8 @@
 """Prevents forked pool processes from sharing connections that the app opened during its import.
 
-If several processes send requests over one connection, a reply can reach the wrong one. So the
-pools of Django and SQLAlchemy are emptied before the fork, and connect again at their next use.
-Every other connection looks to a forked process as if the server had closed it.
+If several processes send requests over one connection, a reply can reach the wrong process. So the
+connection pools of Django and SQLAlchemy are emptied before the fork, and connect again at their
+next use. All remaining connections are cut in the forked process, as if the server had closed them.
 
 Libraries are looked up in `sys.modules`, because only imported libraries can have connections.
 """
@@ -29,7 +29,8 @@ _Address = tuple[object, ...] | str | bytes
 def close_known() -> None:
     """Closes the connections of Django and SQLAlchemy in the worker. Raises WorkerError.
 
-    Call it before the fork. Closing a connection later would end a session that others share.
+    Call it before the fork. Afterwards, closing a connection would end its session on the server
+    for all processes that have inherited it.
     """
     django_settings = getattr(sys.modules.get("django.conf"), "settings", None)
     if django_settings is not None and django_settings.configured:
@@ -45,7 +46,8 @@ def open_connections() -> dict[int, str]:
     for descriptor in _socket_descriptors():
         with contextlib.suppress(OSError):  # the socket is listening, or has just been closed
             peer = _peer_of_stream(descriptor)
-            # The ends of a socket pair have no address. They are pipes between the app's processes.
+            # Skip the sockets made by `socketpair()`, which have no address. They connect the app's
+            # own processes, and not a server.
             if peer:
                 servers[descriptor] = _address_text(peer)
     return servers
@@ -82,7 +84,8 @@ def _peer_of_stream(descriptor: int) -> _Address | None:
     """Returns a stream socket's remote address, or None for other sockets. Raises OSError."""
     was_blocking = os.get_blocking(descriptor)
     with socket.socket(fileno=os.dup(descriptor)) as copy:
-        # If the app has set a default timeout, making the copy has changed the original's mode.
+        # After `socket.setdefaulttimeout()`, creating a socket object makes it non-blocking. The
+        # copy shares that mode with the original, so restore the mode.
         os.set_blocking(copy.fileno(), was_blocking)
         return copy.getpeername() if copy.type == socket.SOCK_STREAM else None
 
@@ -97,7 +100,8 @@ def _address_text(peer: _Address) -> str:
 def _close_sqlalchemy_pools() -> None:
     engine_class = sys.modules["sqlalchemy.engine"].Engine
     queue_pool_class = sys.modules["sqlalchemy.pool"].QueuePool
-    # SQLAlchemy has no list of its engines. `isinstance` would evaluate the app's lazy proxies.
+    # SQLAlchemy has no list of its engines, so search all objects. Avoid `isinstance`, which would
+    # force lazy objects, such as Django's `SimpleLazyObject`, to load.
     engines = [value for value in gc.get_objects() if issubclass(type(value), engine_class)]
     for engine in engines:
         # Other pool classes may hold an in-memory SQLite database, which closing would destroy.

@@ -76,7 +76,11 @@ class Forker:
             )
 
     async def launch(self, protocol: asyncio.SubprocessProtocol, mark: str) -> None:
-        """Forks a pool process. `mark` is unused, as the process gets it in its first message."""
+        """Forks a pool process, and connects it to `protocol`.
+
+        `mark` is part of the `Launcher` interface, but is unused here. A forked process receives
+        that value in the worker's first message.
+        """
         transport = ForkedTransport(protocol)
         async with self._request_lock:
             with contextlib.ExitStack() as child_ends:
@@ -165,8 +169,8 @@ def _app_threads() -> list[str]:
 def _fork_outside_loop(workload: Workload) -> tuple[int, socket.socket]:
     """Forks the template while the caller's event loop, if any, is hidden from asyncio.
 
-    Otherwise, pool processes would appear to run inside that loop. Django would also hide this
-    thread's connections, which must be closed before the fork.
+    Otherwise, pool processes would appear to run inside that loop. Also, Django keeps separate
+    connections for async code, so `prepare_fork` would not find this thread's connections.
     """
     callers_loop = OtherLoop()
     callers_loop.suspend()

@@ -33,7 +33,8 @@ def prepare_fork() -> None:
     """Closes the connections that can be opened again, and freezes the heap. Raises WorkerError."""
     connections.close_known()
     _flush_files()  # otherwise, every forked process would write the buffered data again
-    # The garbage collector writes to each object that it examines, which would copy shared pages.
+    # Exclude all existing objects from garbage collection. The collector writes to each object that
+    # it examines, so each forked process would end up with its own copy of the shared memory.
     gc.freeze()
 
 
@@ -46,7 +47,8 @@ def leave_worker() -> None:
     connections.disconnect_inherited()
     atexit._clear()
     if "multiprocessing.util" in sys.modules:
-        # The same steps as in a child process of multiprocessing.
+        # Do what multiprocessing does in its own child processes: forget the parent's children, and
+        # clean up this process's children at exit.
         sys.modules["multiprocessing.process"]._children.clear()
         atexit.register(sys.modules["multiprocessing.util"]._exit_function)
 
@@ -72,7 +74,8 @@ def prepare_exit() -> None:
 def _flush_files() -> None:
     """Flushes all files that are open for writing."""
     writers = (io.BufferedWriter, io.BufferedRandom)
-    # Python has no list of open files. `isinstance` would evaluate the app's lazy proxies.
+    # Python has no list of open files, so search all objects. Avoid `isinstance`, which would force
+    # lazy objects, such as Django's `SimpleLazyObject`, to load.
     file_types = (io.TextIOWrapper, *writers)
     files = [value for value in gc.get_objects() if type(value) in file_types]
     for file in files:

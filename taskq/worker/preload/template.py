@@ -93,12 +93,13 @@ class Template:
         self._children: set[int] = set()
         # Python writes to this pipe at each signal, so that SIGCHLD ends the wait for a request.
         self._wakeup_reader, self._wakeup_writer = os.pipe()
-        # Pool processes get the app's handler back.
+        # The app's handler for SIGCHLD. The template replaces it, and pool processes restore it.
         self._app_child_handler = signal.getsignal(signal.SIGCHLD) or signal.SIG_DFL
 
     def serve(self) -> None:
         """Answers requests until the worker exits, and then kills the pool processes."""
-        os.setsid()  # Ctrl-C at the terminal is for the worker
+        # Start a new session, so that Ctrl-C at the terminal reaches only the worker.
+        os.setsid()
         self._handle_signals()
         try:
             with contextlib.suppress(ConnectionError):

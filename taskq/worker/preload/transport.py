@@ -46,7 +46,10 @@ class ForkedTransport(asyncio.SubprocessTransport):
         self._process_protocol.process_exited()
 
     def orphaned(self) -> None:
-        """Records that the template has died. A closed output pipe then counts as the exit."""
+        """Records that the template has died, and so can no longer report the process's exit.
+
+        From now on, the process counts as exited once its output pipe has closed.
+        """
         self._is_orphan = True
         if self._has_closed_output:
             self._process_protocol.process_exited()
