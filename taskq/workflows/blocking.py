@@ -3,7 +3,7 @@
 A *run* is one call of the workflow's function. A plain function does one thing at a time, so each
 request to the cluster blocks until its reply arrives. If the function waits for a result that does
 not exist yet, the run *halts*: `Suspended` unwinds the function, which is called again later. A
-busy workflow first waits briefly in its worker (`runs/linger.py`).
+busy workflow first *lingers*: it waits briefly in its worker for the result (`runs/linger.py`).
 """
 
 from __future__ import annotations
@@ -54,6 +54,7 @@ def drive(run: Run, function: Callable[[], Any]) -> Any:
     token = current_workflow.set(run)
     run.thread_id = get_ident()
     try:
+        # Read the steps of earlier runs, if necessary.
         exchange(run)
         value = function()
     except BaseException as raised:  # noqa: BLE001 - raised again, unless the run has halted
@@ -94,7 +95,7 @@ def wait(run: Run, waitable: Waitable) -> Any:
         if run.exchange.is_behind:  # The cluster has results that the run has not read.
             run.exchange.wants_read = True
         elif waitable.is_cancelled(run):
-            break
+            break  # `end` raises CancelRequested.
         elif not try_to_linger(run, [waitable]):
             run.suspend([waitable])
         exchange(run)

@@ -3,6 +3,10 @@
 A *run* is one call of the workflow's function. It can return or fail like any task. It can also end
 with a *report*: a command that suspends, restarts or releases the task. An *undo* is a task that
 the workflow has declared as compensation.
+
+A *step* is a named piece of work whose result is stored. A *generated default* is a field of an
+argument that gets a new value each time the argument is decoded, such as a random id. The first run
+stores these values, so that all runs see the same arguments.
 """
 
 from __future__ import annotations
@@ -61,6 +65,8 @@ class WorkflowCall(FunctionCall):
         run: TaskContext | None = None,
     ) -> None:
         driver: Callable[..., Any]
+        # The base class calls `driver` in place of the workflow's function. `raw` sets an
+        # attribute, which is possible on a `partial`, but not on a bound method.
         driver = partial(self._drive_async if is_coroutine(function) else self._drive)
         if is_raw(function):
             driver = raw(driver)
@@ -73,6 +79,8 @@ class WorkflowCall(FunctionCall):
         # The task's key in the worker's cache of steps. None if no earlier run has stored any
         # steps.
         self._history_key = None
+        # The worker adds this header to a task that has stored steps. Its value is the cluster's
+        # id. The header is hidden from the workflow's code.
         if RESUMED_HEADER in headers:
             self._history_key = state_of(self.run).task_id, headers[RESUMED_HEADER]
             self.run.headers = {
@@ -87,20 +95,21 @@ class WorkflowCall(FunctionCall):
     def arguments(self) -> tuple[list[Any], dict[str, Any]]:
         """Decodes the arguments, and records generated defaults in them, such as random ids."""
         args, kwargs = self._reading(super().arguments)
+        # `unstable` is set if a default was generated, but could not be recorded.
         if self._reading.defaults or self._reading.unstable:
             self._decoded = args.copy(), kwargs.copy()
         return args, kwargs
 
     def _call(self, run: Run, args: Sequence[object], kwargs: Mapping[str, object]) -> Any:
-        """Calls the function, or runs its undos if it has ended in an earlier run.
+        """Calls the workflow's function. If an earlier run has finished it, runs the undos.
 
         The run has already read its stored steps.
         """
         if run.undos.log.ending:
             return settle(run) if run.conductor is None else _settle_async(run)
         if self._reading.is_timed:
-            # The arguments have checks that depend on the time. Mark the task as begun, so that all
-            # later runs skip those checks, even if the first step fails.
+            # The arguments have checks that depend on the time. Make sure that later runs count as
+            # resumed, and so skip those checks, even if this run stores no step.
             run.exchange.ensure_begun()
         if self._reading.defaults or self._reading.unstable:
             args, kwargs = self._with_first_defaults(run, args, kwargs)
@@ -114,7 +123,8 @@ class WorkflowCall(FunctionCall):
         """Returns the arguments with the generated defaults that they had in the first run."""
         name, defaults = stored_defaults(run, ARGUMENTS, self._codec)
         if defaults:
-            # Decode the arguments again, and swap in those that no hook has replaced.
+            # Decode the arguments again, this time with the stored defaults. Then replace each old
+            # value with its new version. Values that a hook has substituted stay as they are.
             old_values = _values(*self._decoded)
             self._reading = Reading(checks_time=False, defaults=dict(defaults))
             self.arguments()
@@ -140,7 +150,7 @@ class WorkflowCall(FunctionCall):
             raise NoRetry("This worker cannot run workflows.")
         history: History | None = None
         if self._last_run is not None:  # a hook calls the function once more
-            if self._last_run.report is not None:
+            if self._last_run.report is not None:  # The previous call has decided the outcome.
                 raise Suspended
             history = self._last_run.history
             self._retried_errors += self._last_run.steps.failures
@@ -167,8 +177,9 @@ class WorkflowCall(FunctionCall):
             return reported
         run = self._last_run
         if run is not None and run.state.output is not None and run.is_repeating:
-            # Output is held back during a replay. No earlier run has returned here, so the held
-            # output is new, and must be sent.
+            # While a run repeats code that earlier runs have executed, its output is buffered, to
+            # avoid duplicates. But no earlier run has reached this `return`, so the buffered output
+            # is new, and must be sent.
             run.state.output.release(run.step_count)
         return super().returned(value)
 
@@ -177,6 +188,7 @@ class WorkflowCall(FunctionCall):
         if reported := self._outcome_of_report():
             return reported
         ended = super().raised(error)
+        # Send the buffered output, as in `returned`.
         if self._last_run is not None and self._last_run.state.output is not None:
             self._last_run.state.output.release(len(self._last_run.steps.used))
         if isinstance(error, RolledBack):
@@ -184,9 +196,11 @@ class WorkflowCall(FunctionCall):
         if self._is_last_try(error):
             self.run.retries_left = 0
             ended = ended._replace(retry=False, retry_ms=None)
-        pending = [] if self._last_run is None else self._last_run.undos.log.pending_names
-        if pending and not ended.retry:
-            return ended._replace(error=cut_middle(f"{ended.error} {not_undone_text(pending)}"))
+        pending_undos = [] if self._last_run is None else self._last_run.undos.log.pending_names
+        if pending_undos and not ended.retry:
+            return ended._replace(
+                error=cut_middle(f"{ended.error} {not_undone_text(pending_undos)}")
+            )
         return ended
 
     def _is_last_try(self, error: BaseException) -> bool:
@@ -203,7 +217,7 @@ class WorkflowCall(FunctionCall):
             return True
         if self.run.retries_left != 0 or self.run.stop_reason or not isinstance(error, Exception):
             return False
-        if isinstance(error, Retry) and not error.counts:
+        if isinstance(error, Retry) and not error.counts:  # This uses up none of the retries.
             return False
         if run is None:
             return self._history_key is not None  # A resumed task may have pending undos.
@@ -218,6 +232,7 @@ class WorkflowCall(FunctionCall):
         if run is None:
             return None
         retried = [*self._retried_errors, *run.steps.failures]
+        # These go to the `on_failure` hooks, with a context which shows that a retry will follow.
         self.failures = [(with_retry_left(self.run), error) for error in retried]
         if run.report is None:
             return None

@@ -4,10 +4,10 @@
 nothing is stored, and the run halts before it would call the function of a step.
 
 The code has *departed* from its history if it makes a new step where an earlier run made a
-different step. A second replay then uses the stored step as a *stand-in*: the new step gets its
-result. If the code still asks for the stored step, the new step was inserted. Otherwise the step
-was renamed, and its work would be repeated. The workflow's *undos*, the tasks that it declares as
-compensation, are compared with the stored undos, too.
+different step. A second replay then uses the stored step as a *stand-in*: the new step gets the
+stored step's result. If the code later asks for the stored step too, the new step was inserted.
+Otherwise the step was renamed, and its work would be repeated. The workflow's *undos*, the tasks
+that it declares as compensation, are also compared with the stored undos.
 
 The cluster numbers the events of a workflow in order. `Step.made` is the number of a step's
 creation, and `Step.number` is the number of its result, or 0 if it has none yet.
@@ -38,11 +38,12 @@ from taskq.workflows.runs.undo_log import Happened
 from taskq.workflows.runs.values import Schema
 from taskq.workflows.runs.waits import Waitable
 
-# How many extra new steps get a stand-in in a second replay. A loop could make them endlessly.
+# A second replay may make more new steps than there are stand-ins. Up to this many extra steps
+# reuse the last stand-in. The limit is needed because a loop could make new steps endlessly.
 _SPARE_STAND_INS = 20
 # The kinds of step that have side effects.
 _WORK_KINDS = (STEP, UNTYPED_STEP, CHILD)
-# What findings call each kind of step.
+# The word for each kind of step in the messages of a check.
 _KIND_TITLES = {CHILD: "child", TIMER: "sleep", WAIT: "wait", FIRST: "wait"}
 
 # The highest `Step.made` among the stored steps that this thread or asyncio task has used.
@@ -72,7 +73,7 @@ class _NewStep(NamedTuple):
 
     name: str
     kind: str
-    # The highest number that the code had passed when it asked for the step.
+    # The highest event number that the code had reached when it asked for the step.
     after: int
     # The exception that the code was handling, unless it came from a step or a cancellation.
     error: BaseException | None
@@ -93,8 +94,9 @@ class Replay(Host):
 
     def __init__(self, page: StepPage, stand_ins: Sequence[Step] = ()) -> None:
         super().__init__(self._send)
-        # Pretend that the task cannot be released to other workers any more. A missing encryption
-        # key then fails it at once, as it would in the end.
+        # A worker that lacks a task's encryption key releases the task to other workers, and fails
+        # it only after many releases. Pretend that this limit is reached, so that the check sees
+        # the failure at once.
         self._page = page._replace(unknown_releases=UNKNOWN_RELEASES_MAX)
         self._last = page.last
         # In a second replay, new steps get the results of these stored steps.
@@ -113,6 +115,7 @@ class Replay(Host):
         return 0 if self.run is None else len(self.run.steps.used)
 
     def _send(self, command: PutSteps | LoadSteps, done: Done) -> None:
+        """Answers a request in place of the cluster. Only the first read returns any steps."""
         page = self._page
         if isinstance(command, LoadSteps):
             self._page = page._replace(steps=[])
@@ -198,14 +201,17 @@ class _CheckedSteps(RunSteps):
 
     def _stand_in(self, name: str, kind: str, old: Step) -> Step:
         """Adds `old` to the history under a new name. Returns the added step."""
-        has_usable_result = old.number and old.kind.endswith(kind)  # "untyped step" fits "step".
+        # The kinds are strings. `endswith` also accepts an "untyped step" for the kind "step".
+        has_usable_result = old.number and old.kind.endswith(kind)
         if not has_usable_result:
+            # Pretend that the step has succeeded with the result None.
             old = old._replace(kind=kind, number=old.made, outcome=OK, value=None)
         self.stood_in.append(name)
         self._history.steps[name] = old
         return old
 
     def value(self, stored: Step, schema: Schema) -> Any:
+        # A stand-in still carries its old name, which the code has not asked for.
         is_stand_in = self.stood_in and stored.name not in self.used
         if is_stand_in and self.problem_with(stored, schema):
             self.misread.add(self.stood_in[-1])
@@ -213,6 +219,7 @@ class _CheckedSteps(RunSteps):
         return super().value(stored, schema)
 
     def start(self, step: RunningStep) -> None:
+        """Halts the run instead of letting the step's function begin."""
         self._run.start_again()
         raise Suspended
 
@@ -224,11 +231,13 @@ class _CheckedRun(Run):
         self.host.run = self
         self.names: _CheckedNames = _CheckedNames(self)
         self.steps: _CheckedSteps = _CheckedSteps(self, self.names, self.host.stand_ins)
-        # The name of the wait at which the run was suspended, unless it has several asyncio tasks.
+        # The name of the wait at which the run was suspended. Stays empty if the run has several
+        # asyncio tasks.
         self.waits_at = ""
 
     def lacks(self, level: int) -> bool:
-        return False  # The copied steps do not include the cluster's feature level.
+        # The copied steps do not say which features the cluster supports, so assume all of them.
+        return False
 
     def suspend(self, waitables: Sequence[Waitable], *, has_locks: bool = False) -> None:
         if self.is_alone:
@@ -244,7 +253,9 @@ class CheckedCall(WorkflowCall):
     _RUN: Callable[..., Run] = _CheckedRun
 
     def _call(self, run: Run, args: Sequence[object], kwargs: Mapping[str, object]) -> Any:
-        if run.undos.log.ending:  # Only a worker can read the stored compensation tasks.
+        # The function has ended in an earlier run, and only its undos remain. Stop here, because
+        # only a worker can read the stored compensation tasks.
+        if run.undos.log.ending:
             run.start_again()
             raise Suspended
         return super()._call(run, args, kwargs)
@@ -281,12 +292,14 @@ def check(page: StepPage, play: Callable[[Replay], Ended], *, is_suspended: bool
 
 def _is_running_undos(run: Run) -> bool:
     """Whether the workflow's function has ended in an earlier run."""
+    # `log.ending` is set for an ending in any run, and `undos.ending` only for one in this run.
     return bool(run.undos.log.ending) and run.undos.ending is None
 
 
 def _check_undos(run: Run, *, is_suspended: bool) -> Finding | None:
     """Compares the undos that the code has declared with the stored ones."""
     undos = run.undos
+    # Whether earlier runs got past the place where this replay has stopped.
     is_at_passed_place = is_suspended or run.steps.is_replaying
     if is_at_passed_place and undos.ending is not None:
         how, outcome = undos.ending
@@ -298,6 +311,7 @@ def _check_undos(run: Run, *, is_suspended: bool) -> Finding | None:
     stored_count = len(run.history.undo_entries)
     pending = undos.log.pending.values()
     undeclared = [undo for undo in pending if undo.serial not in undos.declared]
+    # An undo's serial number is its position in the log, so new undos follow the stored entries.
     new = [undo for undo in pending if undo.serial > stored_count]
     if new and undeclared:
         text = (
@@ -306,6 +320,7 @@ def _check_undos(run: Run, *, is_suspended: bool) -> Finding | None:
         )
         return Finding(Problem.REPEATS, text)
     unknown = _unknown_undo(run)
+    # `named_tasks` has the task names of all undos that the code has declared in this replay.
     removed = [undo for undo in undeclared if undo.name not in undos.named_tasks]
     if unknown is None and removed and is_suspended:
         text = (
@@ -357,7 +372,8 @@ def _check_steps(
         return None
     starting = _starting_steps(run, replay, ahead)
     departure = _departure(starting, ahead)
-    # A wait without a timeout has no stored step, but new steps can still be inserted before it.
+    # `awaited` describes the wait at which the task is suspended, if that wait has no stored step
+    # and the replay has not reached it. New steps have then been inserted before that wait.
     before_wait = []
     if run.steps.awaited:
         before_wait = [step for step in starting if step.kind not in (WAIT, FIRST)]
@@ -381,17 +397,22 @@ def _check_steps(
     for new in starting:
         if new.name in overtaken:
             return _inserted(new, f"the {_title(overtaken[new.name])}")
+    # `doubt` is a warning that stored results may belong to other calls.
     if run.steps.doubt:
         return Finding(Problem.UNCHECKED, run.steps.doubt)
     return None
 
 
 def _is_failure(ended: Ended) -> bool:
+    """Returns whether the call has failed without asking to run again after a delay."""
     return not ended.ok and ended.again_ms is None and ended.retry_ms is None
 
 
 def _unreached(run: _CheckedRun) -> list[Step]:
-    """Returns the stored steps that the run has not used, except partial results of new steps."""
+    """Returns the stored steps that the run has not used.
+
+    Steps named like `x/part` are left out if `x` is a new step. They hold partial results of `x`.
+    """
     owners = {step.name for step in run.steps.new if step.kind == STEP}
     unreached = run.steps.unreached()
     return [step for step in unreached if step.name.rpartition(SEPARATOR)[0] not in owners]
@@ -402,12 +423,14 @@ def _starting_steps(run: _CheckedRun, replay: Replay, ahead: list[Step]) -> list
     if isinstance(run.report, Wait):
         replay.note(run.report)
     history = run.history
-    # These steps get their results at once, like `taskq.now`, or end without a result.
+    # Collect the steps whose functions would not be called: those that get a result at once, like
+    # `taskq.now`, and those that were interrupted or cancelled in an earlier run.
     passed = replay.stored | history.interruptions.keys()
     passed |= {point.place for point in history.cancel_points}
     begun = set(replay.started)
-    # A wait is stored only when it ends. So it counts as new only if the task was waiting for
-    # something else.
+    # A wait is stored only when it ends, so even an unchanged wait looks like a new step. Count the
+    # replay's last wait as new only if the real task was waiting for something else: a wait or an
+    # unfinished step that the replay has not reached.
     if run.steps.awaited or any(step.kind not in _WORK_KINDS or not step.number for step in ahead):
         begun.add(run.waits_at)
 
@@ -423,8 +446,8 @@ def _departure(starting: list[_NewStep], ahead: list[Step]) -> _Departure | None
     """Returns the first place where the code departs from its history, or None.
 
     `starting` lists the new steps, and `ahead` lists the stored steps that the code has not
-    reached. The result pairs the first stored step that follows a new step with the closest new
-    step before it.
+    reached. The function finds the first step in `ahead` that was created after the place of any
+    new step. It pairs that stored step with the closest new step before it.
     """
     if not starting:
         return None
@@ -455,10 +478,11 @@ def _is_renamed(
     if run is None or old.name in run.steps.used:
         return False
     last_step = next(reversed(run.steps.used), "")
+    # If the code fails on the old step's result, the two steps probably do different work.
     fails_at_new_step = _is_failure(ended) and last_step == new.name
     if old.kind == CHILD and not old.number:
-        # The child has no result yet, which may explain the failure. So also check whether the app
-        # still has the child's task.
+        # The old child has no result yet, so its stand-in returned None. That alone may explain a
+        # failure. So the steps count as different only if the app also still has the old task.
         return not (fails_at_new_step and run.definition.find_task(old.child_name))
     return not (fails_at_new_step or new.name in run.steps.misread)
 

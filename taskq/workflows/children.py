@@ -4,7 +4,8 @@ A *child* is a task that a workflow has submitted. Its outcome is stored as a na
 workflow. Each *run* calls the workflow's function from the top, and finds the children of earlier
 runs by those names. A *shielded* child is not cancelled with its parent.
 
-`run.final(error)` marks an error that a retry would only repeat, and returns it.
+To *redrive* a failed workflow is to run it again. `run.redrive` tracks which failures the code has
+seen. `run.final(error)` marks an error that a retry would only repeat, and returns it.
 """
 
 from __future__ import annotations
@@ -58,7 +59,8 @@ from taskq.workflows.runs.run import Run, workflow_run
 from taskq.workflows.runs.values import Schema
 from taskq.workflows.runs.waits import Children, Choice
 
-# The digest of a child has 8 bytes for its call, followed by 4 bytes for its options.
+# `gather` recognizes the children of earlier runs by their digests. A digest has 8 bytes for the
+# child's function and arguments, followed by 4 bytes for its options.
 _CALL_SIZE = 8
 _DIGEST_SIZE = 12
 # The state of a child's task for each outcome of its step. Any other outcome means "completed".
@@ -92,9 +94,11 @@ def start(
     # cannot be decided yet.
     if run.is_alone:
         run.steps.check_path(next(iter(specs)))
+    # If the code has caught its cancellation, this may halt the run to start the compensation.
     run.undos.check_swallowed_cancel()
     if run.undos.ending is not None:
         raise Suspended
+    # `repeatable` makes an encrypted payload have the same bytes in every run.
     repeatable = run.codec.repeatable
     schema_of = run.definition.schema_of
     try:
@@ -133,7 +137,8 @@ def with_key(run: Run, task: NewTask, step: str, name: str) -> NewTask:
     `step` is the child's step name. The key is derived from `name`.
 
     The child's id cannot serve as its key, because a workflow that is restored from a backup
-    generates a new id. The header holds the XOR of the key and the id.
+    generates a new id. The header holds the XOR of the key and the id, so the child gets its key by
+    combining the header with its own id.
     """
     if step in run.history.dropped and run.definition.is_workflow(task.name):
         # This step repeats a child workflow that has failed permanently. Normally the cluster
@@ -162,6 +167,7 @@ def step_of(run: Run, task: str) -> str:
     if task not in run.history.steps and task not in run.steps.used:
         for stored in run.steps.unreached():
             has_run = not stored.error.startswith(UNKNOWN_TASK)
+            # Whether the child was created after the last result that the code has received.
             is_here = stored.made > run.steps.position
             has_default_name = stored.name == stored.child_name
             if has_default_name and has_run and _has_moved(run, stored.name, task, is_here):
@@ -320,6 +326,7 @@ class _Gathering:
         children = ((spec.name, any(delays_of(spec))) for spec in self.specs)
         is_shielded = run.cancel.shields_children(name, children)
         count = len(self.specs)
+        # Digests restore the order of the children, so a single child needs none.
         digests = self._digests if count > 1 else []
         positions: Sequence[int] = range(count)
         if stored is not None:
@@ -375,6 +382,7 @@ class _Gathering:
         # Workers of version 0.3.0 compare the checksum.
         summary = {"children": len(self.specs), "names": f"{checksum:08x}"}
         pending.add_result(StepResult(name, GATHER, json.dumps(summary).encode()))
+        # The digests take an extra step. Skip it if all are equal, or if no further step fits.
         if len(set(digests)) > 1 and len(run.steps.used) < STEP_COUNT_MAX:
             pending.add_result(
                 run.codec.result(note_of(name, "arguments"), NOTE, b"".join(digests))
@@ -428,6 +436,7 @@ def _stored_positions(run: Run, name: str, digests: list[bytes]) -> list[int] | 
     matched by arguments and options, and then by arguments alone. The remaining specs get the
     remaining children. Equal specs keep their order.
     """
+    # `_store` has put the children's digests into this internal step, one after the other.
     note = run.history.steps.get(note_of(name, "arguments"))
     packed = b"" if note is None else run.steps.value(note, Schema(codec=None))
     if note is None and len(set(digests)) < 2:  # All specs are equal, so any order will do.
@@ -542,10 +551,13 @@ class ChildOfRun(Source):
 
     async def prepare(self, core: Core, method: str) -> None:
         """Submits the child now, because the handle's `method` is about to query the cluster."""
+        # A call of `logs` does not force the submit.
         if not self.is_in_parent or method == "logs":
             return
+        # The handle belongs either to a blocking client or to an async one.
         if blocks(core):
             run = blocking_run(method, "that of a handle from submit_async")
+            # `has_urgent` is true while a child has not been sent.
             run.exchange.wants_flush = run.exchange.has_urgent
             exchange(run)
         else:
@@ -561,8 +573,10 @@ class ChildOfRun(Source):
     def ended(self) -> CancelStatus | None:
         """Returns the child's final state if the parent knows it. The task itself may be gone."""
         stored = self.run.history.steps.get(self.name)
+        # A step gets its `number` when it ends.
         if stored is not None and stored.number:
             return CancelStatus(_STATES.get(stored.outcome, TaskState.COMPLETED), requested=False)
+        # A workflow that is called without a cluster runs its children itself.
         if self.run.is_direct:
             return CancelStatus(TaskState.COMPLETED, requested=False)
         return None
@@ -586,11 +600,14 @@ class ChildOfRun(Source):
         run = blocking_run("result", "the handle")
         stored = run.history.steps.get(self.name)
         steps = run.steps
+        # The full wait is needed if the workflow is cancelled, if the run is ending, or if the task
+        # was suspended while waiting for this child.
         needs_wait = run.cancel.number or run.is_halted or self.name in steps.awaited.children
         if stored and stored.number and timeout is None and not needs_wait:
             # The fast path for a replay: the result is stored, and nothing can interrupt the wait.
             self._wait_count += 1
             steps.position = max(steps.position, stored.number)
+            # A value that needs no conversion to its annotated type can be returned directly.
             if stored.outcome == OK and stored.value is not None and not self.schema.shape.converts:
                 return steps.value(stored, self.schema)
             return result_of(run, stored, self.schema)

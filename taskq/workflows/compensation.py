@@ -30,8 +30,8 @@ from taskq.workflows.runs.size_limits import check_space, payload_size_max, step
 from taskq.workflows.runs.undo_log import Happened
 from taskq.workflows.runs.undos import Commit
 
-# The bytes that an undo may have in addition to its payload. 16 KiB are reserved for the other
-# fields of its entry in the undo log.
+# The bytes that an undo's options may take. An entry of the undo log may exceed its payload by
+# `WRAPPING_SIZE_MAX`, of which 16 KiB are reserved for the entry's other fields.
 _OPTIONS_SIZE_MAX = WRAPPING_SIZE_MAX - 16 * KIB
 # These headers mark a task as an undo, and protect it from the workflow's cancellation.
 _HEADERS = {SHIELDED_HEADER: "1", UNDO_HEADER: "1"}
@@ -133,10 +133,11 @@ def _pack(run: Run, spec: TaskSpec[Any], key: str) -> bytes:
     headers = {**task.headers, **_HEADERS}
     if len(headers) > HEADER_COUNT_MAX:
         raise ValueError(f"spec: an undo may have {HEADER_COUNT_MAX - len(_HEADERS)} headers")
+    # Keep only an id that the user has chosen. Otherwise, the undo gets its id when it runs.
     task_id = task.id if spec.task_id else None
     terms = {name: term for name, term in task.terms.items() if not name.startswith(_KEY_TERMS)}
     packed: bytes = msgpack.packb(task._replace(id=task_id, headers=headers, terms=terms))
-    # The limit applies to the payload. Options count only if they exceed their own allowance.
+    # The size limit applies to the payload, plus any bytes of options beyond `_OPTIONS_SIZE_MAX`.
     size = max(len(task.payload), len(packed) - _OPTIONS_SIZE_MAX)
     size_max = min(step_size_max(run, size), payload_size_max(run, size))
     if size > size_max:

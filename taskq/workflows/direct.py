@@ -62,7 +62,7 @@ class DirectRun(Run):
         context = TaskContext(new_task_id(), token=0, queue="", name=name, attempt=1, headers={})
         super().__init__(context, definition, codec, Host(self._send), history=None)
         context.retries_left = 0
-        # The steps that the cluster would have ended, such as children and timers.
+        # The results that the cluster itself would produce, such as those of children and timers.
         self._results: list[Step] = []
         # The due time of each timer, by name.
         self._timers: dict[str, int] = {}
@@ -74,7 +74,11 @@ class DirectRun(Run):
         self._serving: asyncio.Task[None] | None = None
 
     def suspend(self, waitables: Sequence[Waitable], *, has_locks: bool = False) -> None:
-        """Sends the pending steps, or else fires the next timer. Fails if there are neither."""
+        """Lets a waiting run make progress instead of suspending it.
+
+        Sends the unsent steps, or else fires the next timer. If there is nothing to send or fire,
+        the wait could never end, so the run fails.
+        """
         for waitable in waitables:
             waitable.arm(self)
         if self.exchange.pending:
@@ -108,6 +112,7 @@ class DirectRun(Run):
         outcomes: dict[str, Step] = {}
         for undo in due_undos(self, outcomes):
             yield child_for(self, undo)
+            # The caller has now run the child, and has appended its outcome to `_results`.
             outcomes[undo.step_name] = self._results[-1]
         if failures := failed_undos(self, outcomes):
             raise error_of_undo(failures[0])
@@ -180,7 +185,7 @@ class DirectRun(Run):
         token = direct_child.set(context)
         try:
             args, kwargs = call.arguments()
-            if task.rules.batch:
+            if task.rules.batch:  # A batch task takes a list of items.
                 items = [*args, *kwargs.values()]
                 value = task(items)
             else:
@@ -215,8 +220,10 @@ class DirectRun(Run):
     def _apply(self, command: PutSteps) -> StepsStored:
         """Applies the results and timers of a command, and returns the reply."""
         for result in command.results:
+            # The result of a wait cancels the timer for that wait's timeout.
             self._timers.pop(result.timer, None)
             if result.kind == CLOSE:  # A signal loop asks to receive no more signals.
+                # The value holds a result number, followed by the names of the signals.
                 _, *signal_names = (result.value or b"").decode().split(SEPARATOR)
                 for name in signal_names:
                     self._add(close_name(name), CLOSE)
@@ -245,7 +252,8 @@ def _returned(call: FunctionCall, value: Any) -> Ended:
 
 
 async def _awaited(call: FunctionCall, coroutine: Awaitable[object]) -> Ended:
-    direct_child.set(call.run)  # in the asyncio task that serves the children
+    # This needs no reset, because it affects only the asyncio task that runs the children.
+    direct_child.set(call.run)
     try:
         return _returned(call, await coroutine)
     except Exception as error:  # noqa: BLE001 - it is the child's outcome

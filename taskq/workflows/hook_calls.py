@@ -1,9 +1,9 @@
 """Passes the errors of retried steps to the `around_run` hooks.
 
-A *run* is one call of a workflow's function. A step is retried without failing its run if it has
-options of its own, or runs alongside other asyncio tasks. So one run may have several errors, and
-may still complete. A call of the hooks has only one outcome, so the hooks are called again for each
-remaining error:
+A *run* is one call of a workflow's function. A step is retried without failing the run if the step
+has its own retry options, or runs alongside other asyncio tasks. So one run may have several
+errors, and may still complete. A hook runs the workflow by calling `call_next`, which can raise
+only one error. The hooks are therefore called again for each remaining error:
 
     the run                       `call_next` in successive calls of the hooks
     error, then suspended         raises the error
@@ -11,7 +11,7 @@ remaining error:
     error, then completed         returns the result; raises the error
 
 The workflow's function runs only in the first call, and only that call decides the outcome. So a
-hook that wraps the run in a transaction commits it if the workflow completes.
+hook that wraps the run in a transaction commits that transaction if the workflow completes.
 """
 
 from __future__ import annotations
@@ -60,7 +60,10 @@ class HookCalls:
         return self._pass_to_hooks(await capture_async(self._function, subject))
 
     def _pass_to_hooks(self, outcome: CallOutcome) -> Any:
-        """Returns or raises the function's outcome. A step's error replaces a suspension."""
+        """Returns or raises the function's outcome.
+
+        If the run was suspended after a step had failed, raises that step's error instead.
+        """
         is_suspended = isinstance(outcome.error, Suspended)
         if not is_suspended:
             _raise_if_stopped(outcome)

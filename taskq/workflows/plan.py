@@ -37,11 +37,13 @@ PART_COUNT_MAX = STEP_COUNT_MAX - 3
 # that it needs] for each part.
 OUTLINE_STEP = "(plan)"
 OUTLINE_KIND = "graph"
-# An object with only this key refers to a result. To use the key literally, prefix another `$`.
+# `{"$result": "image"}` refers to the result of the part "image". To pass such an object as plain
+# data, write its key as "$$result".
 RESULT_KEY = "$result"
 
 _RESULT_KEYS = re.compile(r"\$+result")
 _ALIASES = {"timeout": "run_timeout", "id": "task_id", "at": "run_at"}
+# The options that are sent in milliseconds are durations, except for `run_at`, which is a date.
 _DURATIONS = {name for name, option in OPTIONS.items() if option.wire.endswith("_ms")} - {"run_at"}
 _BODY_FIELDS = ("args", "kwargs", "payload", "payload_base64")
 _FIELDS = frozenset(("name", "queue", "step", "after", "keys", "encrypted", *_BODY_FIELDS))
@@ -64,8 +66,8 @@ class Planned(NamedTuple):
     has_placeholders: bool
     # The indices of the parts that must complete first.
     needs: tuple[int, ...]
-    # If set, the unique key, lane and tags are computed from these options and the task's
-    # definition.
+    # If set, the task's unique key, lane and tags have yet to be computed. This mapping holds the
+    # options that are combined with the task's definition to compute them.
     keys: Mapping[str, Any] | None
     # Whether its payload is encrypted with the key of the graph.
     is_encrypted: bool
@@ -243,7 +245,9 @@ class _PlanParser:
         body_fields = {name: fields[name] for name in _BODY_FIELDS if name in fields}
         payload_fields = body_fields.keys() - {"args", "kwargs"}
         if len(body_fields) > 1 and payload_fields:
+            # `max` and `min` pick two different fields of the conflict, in alphabetical order.
             raise ValueError(f"{max(payload_fields)}: cannot be combined with {min(body_fields)}")
+        # A part without any of these fields gets an empty payload.
         if "payload_base64" in body_fields or not body_fields:
             try:
                 return base64.b64decode(body_fields.get("payload_base64", ""), validate=True)
@@ -256,7 +260,9 @@ class _PlanParser:
             body_fields = {
                 name: self.data(value, inputs, name) for name, value in body_fields.items()
             }
+        # Without "payload", the body is the object with "args" and "kwargs".
         body = body_fields.get("payload", body_fields)
+        # Without a codec, nothing can be serialized. Only another part's result can be passed on.
         if codec is None and not isinstance(body, Placeholder):
             raise ValueError(f"{min(body_fields)}: needs the content type of JSON or msgpack")
         return body
@@ -304,6 +310,7 @@ def check_step(name: object, taken: Mapping[str, object]) -> None:
     """Raises ValueError unless a part may be given this name."""
     if not (isinstance(name, str) and is_name(name)):
         raise ValueError(f"step: must be 1 to {NAME_SIZE_MAX} printable characters")
+    # The outline's name is reserved, and so are names like "(plan)/x".
     if name in taken or name.partition("/")[0] == OUTLINE_STEP:
         raise ValueError(f"step: the name {name!r} is used twice in one graph")
 

@@ -1,7 +1,8 @@
 """Implements a workflow's loops over signals (`each`), and its waits for answers.
 
 A *signal* is a named value that is sent to a workflow. An *ask* is a signal whose sender waits for
-an answer. The cluster numbers signals in order of arrival, along with all other results.
+an answer. The cluster stores signals, timers and results as named *steps* of the workflow, and
+numbers them in order of arrival. A signal's *kind* holds its name and the type of its value.
 
 Each *run* calls the workflow's function from the top. A loop therefore first *replays* the signals
 that it read in earlier runs. After being idle for `idle_ms`, a loop asks the cluster to *close* its
@@ -46,6 +47,7 @@ class SignalLoop(Generic[Item]):
         idle_ms: int | None,
         make: Callable[[str, Any], Item],
     ) -> None:
+        # Waiting only for closed signals is an error. A loop with an idle time of 0 never waits.
         if idle_ms != 0:
             run.mailbox.check_open(kinds)
         self._kinds = kinds
@@ -85,16 +87,18 @@ class SignalLoop(Generic[Item]):
         """
         mailbox = run.mailbox
         steps = run.steps
-        if run.cancel.number:
+        if run.cancel.number:  # The workflow is cancelled, so the wait may have to raise.
             return None
         found = _next_replayed(run, self._kinds)
         if found is None:
             return None
         signal, kind = found
         name = read_step_name(signal)
+        # If the signal was read after the task's last suspension began, the task may have been
+        # suspended at this very wait. Only a full wait records that the replay has reached it.
         page = run.exchange.page
         if steps.awaited and page and run.history.steps[name].ended_wall_ms > page.waited_wall_ms:
-            return None  # The task may have been suspended at this very wait.
+            return None
         _begin(run, self._kinds, self._last)
         steps.use(name, WAIT, is_checked=True)
         steps.reach(signal.number)
@@ -115,6 +119,7 @@ class SignalLoop(Generic[Item]):
 
 def _begin(run: Run, kinds: Sequence[SignalKind], after: int) -> str:
     """Begins a loop's wait for the signal after number `after`. Returns its idle timer's name."""
+    # The name looks like "approved/(after 7)". It gets a number if it is used repeatedly.
     place = run.mailbox.numbered(note_of(kinds[0].name, f"after {after}"), " ")
     run.steps.use(place, TIMER, is_checked=True)
     for kind in kinds:
@@ -157,7 +162,8 @@ class _NextSignal(Waitable):
         self._armed: Timer | StepResult | None = None
         # The cached result of `_oldest`.
         self._found: tuple[Step, SignalKind] | None = None
-        if run.exchange.page is None:  # A first run has yet to read its signals and feature level.
+        # If the run has read nothing from the cluster yet, make it read its signals first.
+        if run.exchange.page is None:
             run.exchange.is_behind = True
 
     def decision(self, run: Run) -> Step | None:
@@ -189,7 +195,8 @@ class _NextSignal(Waitable):
         closes = {name: step for name, step in steps.items() if step}
         # Normally the loop ends when all its kinds of signal are closed. But a deploy may have
         # added a kind after the loop ended. That kind was never closed, yet the replay must end the
-        # loop at the same place.
+        # loop at the same place. So one closed kind is enough, provided that neither an earlier
+        # loop nor another asyncio task can have closed it.
         newly_closed = closes.keys() - run.mailbox.closed
         was_closed_here = newly_closed and not run.steps.has_had_branches
         if not (was_closed_here or len(closes) == len(steps)):
@@ -211,9 +218,11 @@ class _NextSignal(Waitable):
         signal, kind = found
         name = read_step_name(signal)
         if name not in run.history.steps:
+            # This signal is new. First check that the code has skipped none of the old signals.
             run.mailbox.check_replayed([other.name for other in self._kinds])
         if run.steps.use(name, WAIT, is_checked=True) is None:
-            # A missing encryption key halts the run. Other unreadable signals were skipped.
+            # If this worker lacks the key to decrypt the signal, `check` halts the run. Signals
+            # that are unreadable for other reasons were already skipped by `_oldest`.
             if run.codec.missing_key_text(signal, kind.schema):
                 run.mailbox.check(signal, kind, "each")
             run.mailbox.take(signal, name, self.timer)
@@ -247,6 +256,8 @@ class _NextSignal(Waitable):
         is_timer_running = idle_ms and not steps[self.timer].number
         if not names or is_timer_running:
             return None
+        # The request includes the last number that the run has read, so that the cluster can tell
+        # whether a signal has arrived since.
         value = SEPARATOR.join([str(run.history.last), *names]).encode()
         return StepResult(close_name(names[0]), CLOSE, value)
 
@@ -270,7 +281,7 @@ class AnswerWait(Waitable):
         self.timer = timer if has_timeout else ""
 
     def would_be_shielded(self, run: Run) -> bool:
-        """Returns whether the wait is protected from cancellation. It is treated like a step."""
+        """Returns whether the wait is protected from cancellation, as a step here would be."""
         return run.cancel.shield() >= Shield.STEPS
 
     def number(self, run: Run) -> int:

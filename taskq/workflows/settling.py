@@ -1,7 +1,8 @@
 """Runs the undos of a workflow whose function has ended.
 
-An *undo* is a task that the workflow has declared as compensation. A *commit* is an irreversible
-step, which drops the earlier undos. Both are recorded in the workflow's undo log.
+An *undo* is a task that the workflow has declared as compensation. An undo declared with `always`
+runs even if the workflow succeeds. A *commit* is an irreversible step, which drops the earlier
+undos. Undos and commits are recorded in the workflow's undo log.
 
 Once the function has ended, it is never called again. Whenever the task resumes, the worker calls
 `settle` in its place. So undos run even if the workflow's code can no longer be replayed. Each call
@@ -48,6 +49,7 @@ def settle(run: Run) -> Any:
     log = run.undos.log
     steps = run.history.steps
     if not log.is_finished:
+        # Unless the function has succeeded, its children must stop before the first undo runs.
         if log.ending not in SUCCESSES and not run.history.undone_count:
             _await_children(run)
         for undo in due_undos(run, steps):
@@ -57,7 +59,8 @@ def settle(run: Run) -> Any:
         failed = failed_undos(run, steps)
         if failed:
             for step in failed:
-                run.exchange.pending.add_drop(step.name)  # A redrive continues here.
+                # Delete the failed undo's step, so that a redrive runs that undo again.
+                run.exchange.pending.add_drop(step.name)
             raise run.fail(error_of_undo(failed[0]))
         if log.ending in (Happened.ROLLED_BACK, Happened.FAILED):
             _warn_of_cancelled_children(run)
@@ -74,6 +77,7 @@ def due_undos(run: Run, steps: Mapping[str, Step]) -> Iterator[Undo]:
     history = run.history
     has_failed = False
     newest_first = reversed(run.undos.log.pending.values())
+    # Skip the `undone_count` newest undos, which are already known to have succeeded.
     for undo in islice(newest_first, history.undone_count, None):
         if has_failed and not undo.always:
             continue
@@ -110,7 +114,7 @@ def child_for(run: Run, undo: Undo) -> Child:
 def _await_children(run: Run) -> None:
     """Suspends the run if any child other than an undo is unfinished.
 
-    The cluster has already cancelled the children that are not shielded.
+    The cluster has already cancelled the children, except those protected as by `taskq.shield()`.
     """
     undos = {undo.step_name for undo in run.undos.log.pending.values()}
     steps = run.history.steps.values()
@@ -144,6 +148,8 @@ def _record_finish(run: Run) -> None:
     """Stores that all undos have run, and from which steps the workflow can be redriven."""
     log = run.undos.log
     candidates = _steps_since_commit(run)
+    # A redrive may start at any step from `first` to `limit`. `limit` stays empty if there is no
+    # choice. A wait's timer is named after the wait plus `TIMEOUT`, so that suffix is removed.
     first = entry_name(log.last_commit) if log.last_commit else ""
     limit = ""
     if candidates:
@@ -161,14 +167,15 @@ def _steps_since_commit(run: Run) -> list[Step]:
     steps = run.history.steps
     began = steps[entry_name(log.last_commit)].made if log.last_commit else 0
     ending = steps[entry_name(log.length)]
+    # This run has not called the workflow's function, so all its steps count as unreached.
     return [step for step in run.steps.unreached() if began < step.made < ending.made]
 
 
 def _first_after_oldest_undo(run: Run, candidates: Sequence[Step]) -> Step:
     """Returns the latest step from which the workflow may be redriven.
 
-    That is the first step after the oldest undo without `always`, or else the last step. Only the
-    operator can tell whether that undo has also reversed earlier work.
+    That is the first step after the oldest undo without `always`, or else the last step. The undo
+    may also have reversed earlier steps. Only the operator knows that, and may choose such a step.
     """
     ordinary = run.undos.log.ordinary
     if not ordinary:

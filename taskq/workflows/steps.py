@@ -134,6 +134,7 @@ def _step(
     run = blocking_run("step")
     name = run.names.take(name, run.names.calls.describe(function, args, kwargs))
     if options.is_send:
+        # A failed send of a signal may be repeated under another step name.
         name = skip_failed_send(run, name)
     stored = run.steps.use(name, STEP, is_checked=True)
     schema = schema_of_step(run, function, returns)
@@ -148,6 +149,7 @@ def _step(
         while stored is None:
             _begin(run, attempts)
             with connections_of_step(), attempts:
+                # Fails the step without calling it if crashes have used up the task's retries.
                 attempts.check_lost_runs()
                 if options.timeout:
                     call = partial(function, *args, **kwargs)
@@ -217,19 +219,25 @@ def _begin(run: Run, attempts: Attempts) -> None:
     run.prepare_step()
     exchange(run)
     if run.cancel.number:
+        # The workflow is cancelled. Read any unread results before raising the cancellation.
         run.exchange.wants_read = run.exchange.is_behind
         exchange(run)
+        # If the previous run lost its worker, this step may already have had its effects. It must
+        # then finish, so that the code knows what to compensate.
         must_run = attempts.is_shielded or run.cancel.follows_lost_run
         run.cancel.check(attempts.name, is_shielded=must_run)
 
 
 def _end(run: Run, attempts: Attempts) -> Step | None:
     """Stores the outcome of an attempt. Returns the step, or None if it will be retried."""
-    exchange(run)  # after a failure, the reply tells whether a retry is left
+    # If the attempt has failed, ask the cluster whether a retry is left.
+    exchange(run)
     attempts.store()
     exchange(run)
     stored = None if attempts.backoff else attempts.stored()
-    exchange(run)  # Raises Suspended in a test that replays the workflow after each step.
+    # Tests can replay a workflow after each step. `attempts.stored()` has then halted the run, and
+    # this call raises Suspended.
+    exchange(run)
     return stored
 
 
@@ -263,6 +271,8 @@ async def cancel_requested() -> None:
     run = running.run
     while running.attempts.is_shielded or not run.cancel.due_number:
         await real_sleep_async(POLL_SECS_MAX)
+        # The cluster reports a cancellation only once the task has sent a batch of steps, so send
+        # at least an empty batch. Then read the task's state.
         run.exchange.ensure_begun()
         run.exchange.wants_flush = True
         run.exchange.wants_read = True
@@ -310,7 +320,8 @@ def constant(
     if stored is not None:
         found: R = step_value(run, stored, schema, is_in_order=False)
         return found
-    # A worker of version 0.3.0 may have raised the cancellation here. A replay must do the same.
+    # This raises CancelRequested only if an earlier run has raised it at this step, which workers
+    # of version 0.3.0 could do.
     run.cancel.check(name, is_shielded=True)
     value = make()
     run.exchange.store(run.codec.result(name, STEP, schema.write(value)))
@@ -353,6 +364,7 @@ def patched(name: str) -> bool:
     answers = run.steps.patches
     run.steps.check_name(name)
     if name not in answers:
+        # The answer is stored in a note, which is a step that users do not see.
         note = name + PATCHED
         stored = run.steps.use(note, NOTE, is_checked=True)
         if stored is not None:
@@ -380,8 +392,8 @@ def restart(*args: object, **kwargs: object) -> NoReturn:
     """Discards the workflow's steps, and starts it again with new arguments. Does not return.
 
     The workflow keeps its id, its output, and its unread signals. Unfinished children continue.
-    Undos declared with `always` run first. If the app encrypts, the workflow uses the app's first
-    key from then on, unless it is a child that was submitted unencrypted.
+    Undos declared with `always` run first. If the app uses encryption, the restarted workflow is
+    encrypted with the first of the app's keys. A child that was submitted unencrypted stays so.
 
     - `args`, `kwargs`: the new arguments for the workflow's function.
 
@@ -394,12 +406,15 @@ def restart(*args: object, **kwargs: object) -> NoReturn:
         raise Suspended
     run.cancel.check_restart()
     if run.cancel.is_raised and run.undos.log.pending:
+        # The code has caught its cancellation. This may halt the run, so that the undos run instead
+        # of the restart.
         run.undos.check_swallowed_cancel()
         if run.undos.ending is not None:
             raise Suspended
     if pending := run.undos.log.ordinary:
         advice = "put the last step into `with taskq.commit():`, or declare it with always=True"
         raise run.final(RuntimeError(f"restart() would drop the undo {pending[0].name}; {advice}"))
+    # Halts the run if the code has skipped signals that an earlier run has handled.
     run.mailbox.check_replayed()
     try:
         payload = run.definition.payload(run.codec.plain, args, kwargs)

@@ -67,6 +67,7 @@ def _is_agent_event(frames: list[FrameType], awaited: Any) -> bool:
     Pydantic AI awaits some events directly. It wraps others in tasks for `asyncio.wait`.
     """
     if len(frames) == 1:  # `Event.wait` runs as a task of its own.
+        # Find the tasks that `awaited` would wake, and check whether `asyncio.wait` awaits one.
         tasks = [getattr(callback, "__self__", None) for callback, _ in awaited._callbacks or ()]
         return any(_has_callback(task, "_wait.") for task in tasks)
     modules = [frame.f_globals.get("__name__", "") for frame in frames[:-1]]
@@ -202,6 +203,7 @@ def members_of_as_completed(coroutine: object) -> list[Any]:
     while frame is not None and (_is_asyncio_frame(frame) or _is_task_factory(frame)):
         if frame.f_code.co_name == "as_completed":
             members = frame.f_locals.get("fs")
+            # asyncio wraps awaitables that are not coroutines. Such a wrapper is not in `members`.
             is_wrapper = getattr(coroutine, "__name__", "") == "_wrap_awaitable"
             if isinstance(members, Collection) and not is_wrapper:
                 return [member for member in dict.fromkeys(members) if asyncio.iscoroutine(member)]

@@ -4,8 +4,10 @@ The workflow's function runs in the *main* branch. Each task that a branch creat
 branch, which remembers its *creator*. A `Branch` wraps the task's coroutine, so it sees
 when the task runs, what it awaits, and how it ends.
 
-The *conductor* (`conductor.py`) resumes waiting branches in the order of their results' numbers. An
-*undo* is work that compensates for earlier work. A *shield* protects it from cancellation.
+A *run* is one call of the workflow's function, and a *step* is a piece of work whose result is
+stored. The cluster numbers these results, and the *conductor* (`conductor.py`) resumes waiting
+branches in that order. An *undo* is work that compensates for earlier work. A *shield* protects
+work from the workflow's cancellation, which is raised as CancelRequested.
 """
 
 from __future__ import annotations
@@ -68,7 +70,8 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         # The suspended coroutines of this branch that are handling an exception. None if unknown.
         self._handlers: list[Any] | None = None
 
-        # Inherited from the creator; see `Caller`.
+        # A branch inherits its creator's shield, and the count of step errors that the creator may
+        # have seen.
         self.shield = Shield.NOTHING if creator is None else conductor.run.cancel.shield()
         self.error_count = conductor.run.redrive.known_error_count()
         # Whether the branch was created inside `taskq.shield()`.
@@ -100,18 +103,20 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         self.called_at = 0
         # The time of the latest failure among the tasks that this branch has created.
         self.failed_at = 0
-        # The shield of the submit that the branch is making, if that submit may be delayed.
+        # While the branch submits a child, the shield that applies to that submit. Only set if the
+        # submit may have to wait for other branches.
         self.delayed = Shield.NOTHING
         # The descendants that are running a step other than an undo.
         self.working_descendants: set[Branch] = set()
-        # How many of the tasks that this branch has created are holding back an exception.
+        # How many tasks created by this branch have failed, but are delaying their exceptions until
+        # a sibling has finished an undo.
         self.holding_count = 0
 
     def send(self, value: object) -> Any:
         """Resumes the coroutine. Called by the asyncio task."""
         self._handlers = []
         cancel = self._conductor.run.cancel
-        if cancel.number:
+        if cancel.number:  # The workflow has been cancelled.
             # The code may receive CancelRequested as a value, as with `return_exceptions=True`.
             results = kept_results(self.coroutine, self.awaited)
             if results:
@@ -125,7 +130,8 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
             self._replacement_error = None
         if isinstance(error, asyncio.CancelledError):
             self.cancellation = error
-        # Fill `_handlers` now. During a `throw`, `sys.exception()` misses the outer handlers.
+        # This call caches the active exception handlers in `_handlers`. They must be found now,
+        # because during a `throw`, `sys.exception()` misses those of the outer coroutines.
         self.is_handling()
         return self._resume(self.coroutine.throw, error)
 
@@ -159,6 +165,7 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         finally:
             self._handlers = None
             current_branch.reset(token)
+        # Only reached if the exception is held back. Start the replacement coroutine.
         return self.send(None)
 
     @property
@@ -207,7 +214,7 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
 
     @contextmanager
     def working(self) -> Iterator[None]:
-        """Marks this branch as working, in all its ancestors, while its step's function runs."""
+        """Adds this branch to each ancestor's `working_descendants`, unless its step is an undo."""
         is_undo = self.step in self._conductor.run.cancel.undos
         creators = []
         if self.creator is not None and not is_undo:
@@ -236,7 +243,8 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
 
         def restore() -> None:
             del watched_task.cancel
-            # The task was already patched if a step has called this workflow directly.
+            # If another workflow's step has called this workflow directly, both share the task. Put
+            # back the outer workflow's patch.
             if watched_task.cancel != cancel:
                 watched_task.cancel = cancel
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 _ALARM_SECS_MAX = 86_400.0
 # The alarm is not moved for a smaller difference than this.
 _ALARM_TOLERANCE_SECS = 0.001
-# Cancelled timers stay in the heap until they outnumber the pending timers by this count.
+# Cancelled timers stay in the clock's heap until they outnumber the pending timers by this count.
 _SPARE_COUNT = 100
 
 
@@ -45,7 +45,8 @@ class Source:
     handle: asyncio.Handle
     # "sleep", "timer", "thread", or "end" for the end of a step's function or a hook.
     kind: str
-    # Identifies the source in every run. It is set by the end of the turn, usually from `kind`.
+    # Identifies the source in every run, like "charge/sleep 1". It is set by the end of the turn
+    # that has created the source.
     name: str = ""
 
 
@@ -124,6 +125,7 @@ class Clock:
         """Adds a timer, or changes its deadline."""
         timer.due = due
         self.timers[timer] = None
+        # Rebuild the heap if most of its entries are outdated.
         if len(self._heap) > 2 * len(self.timers) + _SPARE_COUNT:
             self._heap = sorted((pending.due, pending.order, pending) for pending in self.timers)
         heapq.heappush(self._heap, (due, timer.order, timer))
@@ -147,7 +149,10 @@ class Clock:
         return None
 
     def take_simultaneous(self, timer: Timer) -> list[Timer]:
-        """Removes and returns all timers that are due together with `timer`, the earliest timer."""
+        """Removes and returns `timer` and all timers with the same deadline.
+
+        `timer` must be the earliest timer.
+        """
         batch = []
         first = self._first()
         while first is not None and first.due == timer.due:
@@ -182,4 +187,5 @@ class Clock:
 
     def call_later(self, secs: float, callback: Callable[[], None]) -> asyncio.TimerHandle:
         """Sets a timer on the real loop. Unlike the run's timers, it is not recorded or paused."""
+        # In an empty context, the call is not recognized as coming from the workflow's code.
         return Context().run(self._hooks.call_later, secs, callback)

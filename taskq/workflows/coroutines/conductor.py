@@ -29,8 +29,8 @@ The invariants
    A stored tick follows the same result as in the earlier run. A new tick follows all stored input.
 3. Nothing is delivered while the cluster has a result that the run has not read, because that
    result may have a lower number.
-4. A new step waits with the number `LAST`, and so begins only after all stored inputs. A replay
-   therefore catches up before anything has a new side effect.
+4. A new step waits with the number `LAST`, which is higher than any result's. So it begins only
+   after all stored inputs, and a replay catches up before anything has a new side effect.
 5. The run is suspended only if no step is running, and each branch waits for a result, another
    branch or a lock. Otherwise the run stays in its worker, and `Lookout` polls for new results.
 6. At most one request to the cluster is in progress. Meanwhile, only new ticks are delivered.
@@ -127,13 +127,16 @@ class Conductor:
     def __init__(self, run: Run) -> None:
         self.run = run
         run.conductor = self
+        # No thread has the id 0, so blocking calls such as `taskq.step` are refused.
         run.thread_id = 0
+        # From now on, `caller()` returns the current branch, or its old value outside of branches.
         run.cancel.caller = partial(current_branch.get, run.cancel.caller())
         # The unfinished branches by task, in order of creation.
         self.branches: dict[asyncio.Future[Any], Branch] = {}
         # How many tasks are being created. An eager task runs before it is in `branches`.
         self._starting_count = 0
-        # How many steps or hooks are running. The run is neither suspended nor unwound meanwhile.
+        # How many steps or hooks are running. Meanwhile, the run is not suspended, and the
+        # conductor does not cancel its branches.
         self._working_count = 0
 
         # Numbers the waits and timers in order of creation.
@@ -183,7 +186,8 @@ class Conductor:
             if isinstance(error, asyncio.CancelledError):
                 self._unwind()
             if self.turns.is_inside:
-                await real_sleep_async(0)  # The caller must not continue inside the last turn.
+                # Yield to the event loop, so that the code below runs outside of the last turn.
+                await real_sleep_async(0)
             if self.branches or self.is_working:
                 self.notify()
                 await self._unwound.wait()  # Running steps finish first.
@@ -219,7 +223,8 @@ class Conductor:
         """Reads the stored steps, and then awaits the workflow's function inside a turn."""
         await self.exchange()
         if not self.turns.is_inside:
-            await real_sleep_async(0)  # That begins the first turn.
+            # Yield to the event loop. This coroutine is then resumed inside the first turn.
+            await real_sleep_async(0)
         self.inputs.replay_end = self.run.history.last
         value = await function()
         if type(value) is CoroutineType:
@@ -232,8 +237,11 @@ class Conductor:
     def branch(self, coroutine: Coroutine[Any, Any, Any], make: Callable[[Branch], Task]) -> Task:
         """Wraps a coroutine in a new branch, and returns the task that `make` creates for it."""
         self.run.steps.has_had_branches = True
+        # If an earlier run has raised CancelRequested, any branch may now be the one to reach that
+        # place. Do not raise it elsewhere in the meantime.
         self.run.cancel.awaits_point = True
         branch = Branch(coroutine, self, current_branch.get(None) or self.main_branch)
+        # The new branch may answer the signals that its creator has not answered yet.
         branch.owed = self.run.mailbox.share(branch)
         self._starting_count += 1
         try:
@@ -248,6 +256,7 @@ class Conductor:
 
     def _branch_ended(self, task: asyncio.Task[Any]) -> None:
         branch = self.branches.pop(task)
+        # Tell the mailbox that this branch will no longer answer the signals in `owed`.
         if branch.has_failed or task.cancelled():
             self.run.mailbox.failed.append((branch.owed, branch))
         else:
@@ -326,6 +335,8 @@ class Conductor:
             number = waitable.number(run)
             if number:
                 return waitable.end(run, number)
+        # Name the enclosing asyncio timeouts after this wait, so that a replay recognizes them.
+        # `InOrder` waits are internal, and give no names.
         if not isinstance(waitable, InOrder):
             self.ticks.name_timeouts(waitable.place)
         await self.stop_if_halted()
@@ -380,7 +391,7 @@ class Conductor:
         if self.run.is_halted:
             if not self._unwound.is_set():
                 self.notify()
-                await self.loop.create_future()
+                await self.loop.create_future()  # Never completes; `_unwind` cancels it.
             raise asyncio.CancelledError
 
     @contextlib.contextmanager
@@ -425,6 +436,7 @@ class Conductor:
             self.ticks.clock.catch_up()
             if not self.turns.run(self.ticks.loop_methods):
                 return False
+        # The turn is over. Start its new timers, and resume any timers that a replay has paused.
         self.ticks.end_turn()
         self.ticks.clock.start()
         return True
@@ -452,6 +464,7 @@ class Conductor:
         if self.waiters and run.exchange.is_behind:
             run.exchange.wants_read = True  # an unread result may come before those that are known
             return True
+        # Waits for other branches end first, if their conditions now hold.
         if self.waiters.end_untils() or self.inputs.deliver_next():
             return True
         if self.waiters:
@@ -468,7 +481,8 @@ class Conductor:
         """
         run = self.run
         all_waits = self.waiters.waitables.values()
-        # An `Until` is a wait for other branches. All other waits need a result.
+        # An `Until` is a wait for other branches, and may be ended early unless it is firm. All
+        # other waits need a result.
         untils = [wait for wait in all_waits if isinstance(wait, Until) and not wait.is_firm]
         waitables = [wait for wait in all_waits if not isinstance(wait, Until)]
         kinds = set() if self.is_working else set(self.kinds_of_waits().values())
@@ -476,13 +490,15 @@ class Conductor:
         is_idle = bool(kinds) and WaitKind.OTHER not in kinds and not self.ticks.next_stored()
         if is_idle and untils and self._release_one(untils, awaits_results=bool(waitables)):
             return True
-        # A busy workflow may linger: it waits in a long read instead of being suspended. That read
-        # blocks other requests, so no lock or timer may be able to resume a branch meanwhile.
+        # A busy workflow may linger: instead of being suspended, it sends a read that the cluster
+        # answers when a result arrives. That read blocks other requests, so it is used only if no
+        # lock or timer could resume a branch meanwhile.
         needs_result = is_idle and WaitKind.LOCK not in kinds and not self.ticks.pending
         if needs_result and try_to_linger(run, waitables):
             self.lookout.stop()
             return True
-        # Another run may hold a lock for a moment, which is not worth a suspension.
+        # If a branch waits for a lock, suspend only after one poll interval. Another run may be
+        # holding the lock for just a moment.
         if is_idle and (WaitKind.LOCK not in kinds or self.lookout.has_polled):
             # An earlier run may have raised CancelRequested at a place that this run has not
             # reached. In that case, continue the run so that the exception can be raised elsewhere.
@@ -490,6 +506,7 @@ class Conductor:
                 self._warn_of_timers()
                 run.suspend(waitables, has_locks=WaitKind.LOCK in kinds)
             return True
+        # The run stays in its worker. Start the cluster's timers for its sleeps and timeouts.
         for waitable in waitables:
             waitable.arm(run)
         return self._wait_in_worker()
@@ -504,9 +521,10 @@ class Conductor:
         branches = self.branches.values()
         is_undoing = awaits_results and any(map(self.undoing.holds_back_others, branches))
         for until in untils:
+            # A wait without the condition `is_over` only waits for a number, and protects no undo.
             if until.is_over is None or not is_undoing:
                 until.release()
-                self.run.exchange.version += 1
+                self.run.exchange.version += 1  # Makes `Waiters` check all waits again.
                 return True
         return False
 
@@ -518,7 +536,9 @@ class Conductor:
         if not (self.waiters or self.lookout.has_waited_long):
             return False
         if not self.is_working:
+            # The cluster reports a cancellation only after the task has sent a batch of steps.
             exchange.ensure_begun()
+            # Raise a pending cancellation in a branch that waits for something like a socket.
             self.lookout.cancel_outside()
         exchange.wants_flush = bool(exchange.pending)
         return exchange.wants_flush
@@ -551,6 +571,7 @@ class Conductor:
         Such a branch may have read a signal, and will now never act on it.
         """
         run = self.run
+        # Warn only if the function has returned or has restarted the workflow.
         if run.is_last and (error is None or run.report is not None):
             for task, branch in self.branches.items():
                 has_unstarted_step = branch.step and branch.stepping is not Stepping.BEGUN

@@ -32,7 +32,8 @@ from taskq.workflows.runs.turn_notes import turn_note_name
 if TYPE_CHECKING:
     from taskq.workflows.coroutines.conductor import Conductor
 
-# How long a turn waits for cancelled work to raise. Slower work only costs a stored mark.
+# The grace period: how long a turn waits for cancelled work to raise CancelledError. Exceeding it
+# is harmless, except that a mark has to be stored.
 GRACE_SECS = 0.05
 
 T = TypeVar("T")
@@ -48,8 +49,9 @@ class _CancelledWaiter(asyncio.Future[None]):
     def cancel(self, msg: Any = None) -> bool:
         """Leaves the future pending.
 
-        For a call from the workflow's code, returns True, which merges the two cancellations. For
-        any other call, returns False, so asyncio raises CancelledError when the branch continues.
+        If the workflow's code cancels the branch again, returns True. asyncio then considers that
+        cancellation delivered, so the branch gets only one CancelledError. For any other caller,
+        returns False, so asyncio raises a new CancelledError when the branch continues.
         """
         return self._turns.is_current
 
@@ -77,7 +79,8 @@ class Detour:
     async def perform(self, work: Awaitable[T]) -> T:
         """Awaits the work outside of turns, and returns its result.
 
-        The caller must wait for an input next, unless this method raises CancelledError.
+        Afterwards, the branch may still be outside of turns. The caller must bring it back by
+        waiting for a result or a tick, unless this method has raised CancelledError.
         """
         try:
             value = await self._outside_turns(work)
@@ -114,7 +117,9 @@ class Detour:
         elif self._has_outlasted:
             await self._wait_for_stop()
         elif not self._conductor.is_stopping:
-            await real_sleep_async(0)  # The cancellation was external, so begin a new turn.
+            # The cancellation did not come from the workflow's code, so no place is reserved. Yield
+            # to the event loop, which resumes the branch in a new turn.
+            await real_sleep_async(0)
 
     async def _wait_for_place(self) -> None:
         self._place_waiter = _CancelledWaiter(self._conductor.turns)
@@ -160,13 +165,13 @@ class Detour:
 
     def _pass_place(self) -> None:
         """Resumes the branch if its work has ended in time. Otherwise records a mark."""
-        place = self._place_waiter
+        waiter = self._place_waiter
         self._place_waiter = None
         self._has_place = False
-        if place is None:
+        if waiter is None:
             self._mark_outlasted()
         else:
-            self._conductor.turns.resume_next(place)
+            self._conductor.turns.resume_next(waiter)
 
     def _mark_outlasted(self) -> None:
         self._has_outlasted = True
@@ -189,8 +194,10 @@ class Detour:
                 return await wait()
             except asyncio.CancelledError:
                 self._cancellation_count += 1
+                # Without a mark, the work stopped at once in the earlier run.
                 if self._conductor.is_stopping or self._mark_name not in history.turn_notes:
                     raise
+                # The work outlasted this cancellation. If it went on to finish, wait again.
                 if not has_result:
                     await self._repeat_stop()
                     raise
@@ -200,7 +207,8 @@ class Detour:
         if self._stop_name in self._conductor.run.history.ticks:
             await self._wait_for_stop()
             return
-        # A further cancellation has ended the work, or else the run has crashed.
+        # No tick was stored for the stop. Either a further cancellation ended the work, or the
+        # earlier run crashed. Wait for that cancellation, or else for a new tick.
         await self.repeat(lambda: self._conductor.ticks.wait(self._stop_name), has_result=True)
 
 
@@ -252,7 +260,8 @@ class HookDetour(Detour):
             self._leave_count += 1
             turn_log = self._conductor.run.turn_log
             turn_log.marks.append(self._leave_name(self._leave_count))
-            turn_log.store()  # The hooks may make the child at any moment.
+            # Store the mark now, so that it precedes the child that the hooks are about to submit.
+            turn_log.store()
 
     async def _wait_for_return(self) -> None:
         await self._conductor.ticks.wait(self._return_name)

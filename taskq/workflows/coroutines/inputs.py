@@ -5,7 +5,8 @@ result, the workflow's cancellation, or a *tick*: a timer firing, or a call in a
 
 Results and the cancellation are delivered in the order of the numbers that the cluster gave them. A
 stored tick follows the same result as in the earlier run. New steps wait with the number `LAST`,
-and so follow all stored inputs. (These are invariants 2 and 4 in `conductor.py`.)
+which is higher than any result's, and so follow all stored inputs. (These are invariants 2 and 4 in
+`conductor.py`.)
 """
 
 from __future__ import annotations
@@ -34,23 +35,27 @@ class Inputs:
         self._ticks = conductor.ticks
         # The results up to this number were there when the run began.
         self.replay_end = 0
-        # An interruption is the code's own cancellation of a step. These are the numbers of stored
-        # interruptions that this run has yet to repeat. They hold back all later results.
+        # An *interruption* occurs when the workflow's code cancels a step, as by a timeout. These
+        # are the numbers of stored interruptions that this run has yet to repeat. No later result
+        # is delivered until then.
         self.awaited_interruptions: list[int] = []
 
     def deliver_next(self) -> bool:
         """Begins a turn with the next input. Returns whether there was one."""
+        # Between turns, no exception is on its way from one branch to another.
         self._conductor.undoing.settle()
         ready = self._waiters.first()
         stored_tick = self._ticks.next_stored()
         # The number of the next result or stored tick. 0 if there is neither.
         number = ready.number if ready else 0
         if stored_tick and stored_tick.place.after < (number or LAST):
+            # The tick comes first. It fired just after the result numbered `place.after`.
             number = stored_tick.place.after + 1
         else:
             stored_tick = None
         if self.awaited_interruptions and self._is_held_back(number):
-            # Only the end of a thread is delivered, because it may cause the interruption.
+            # Timers must wait too. But a call in a thread may end, because the code may react to
+            # that by cancelling the step.
             if isinstance(self._ticks.next_new(), Timer):
                 return False
             return self.tick_if_due()
@@ -76,9 +81,10 @@ class Inputs:
     # --- results and the cancellation -------------------------------------------------------------
 
     def _raise_cancel(self, number: int) -> bool:
-        """Raises CancelRequested in the oldest wait that allows it. Returns whether there is one.
+        """Raises CancelRequested in the oldest wait that allows it. Returns whether it was raised.
 
-        If that exception has already ended a branch unnoticed, the main branch is tried first.
+        If that exception has already ended a branch unnoticed, the main branch is tried first. As a
+        last resort, it is raised in a branch that waits for a lock.
         """
         main = self._conductor.main_branch
         waiters: Iterable[Waiter] = self._waiters.waitables
@@ -115,7 +121,8 @@ class Inputs:
         conductor = self._conductor
         clock = self._ticks.clock
         if isinstance(source, Timer):
-            # An earlier result may be meant for a branch that is still waiting for I/O.
+            # A result that preceded this tick may still be undelivered, because its branch is busy
+            # with I/O. In that case, give the branch time until the timer is really due.
             is_early = conductor.position < place.after and conductor.waits_outside()
             if is_early and source.due > clock.elapsed:
                 return False
@@ -141,7 +148,8 @@ class Inputs:
         """Fires these timers or ended calls as one tick, and records it for later runs."""
         conductor = self._conductor
         ticks = self._ticks
-        # The end of a thread is not recorded if nothing else could have happened before it.
+        # With a single branch and no other timer or thread, only one order is possible. The end of
+        # a thread then needs no record.
         is_alone = conductor.is_alone and len(ticks.pending) == 1 and batch[0].kind == "thread"
         if not (is_alone or self._run.is_halted):
             ticks.record(batch, conductor.position)
@@ -157,6 +165,8 @@ class Inputs:
         if not self._ticks.pending:
             return False
         if not run.is_halted:
+            # The other input could be an unread result, the cancellation, or the end of a wait for
+            # other branches.
             if run.exchange.is_behind or run.cancel.due_number or self._waiters.untils:
                 return False
             ready = self._waiters.first()

@@ -8,6 +8,9 @@ Normally that happens by itself, because runs record the firing of timers as *ti
 them. But version 0.4.0 stored only rough descriptions of timers, and a deploy may have changed the
 timeout. In these cases, this module fires the most likely timer. That is recorded as a new tick, so
 later runs need not search again.
+
+The cluster numbers a workflow's results in order. A stored interruption has the field `after`, the
+number of the last result before it. So `after + 1` is the number of the next result.
 """
 
 from __future__ import annotations
@@ -44,7 +47,9 @@ class _Place(InOrder):
 
     def __init__(self, run: Run, name: str) -> None:
         super().__init__(name, run.history.interrupted[name].after + 1)
-        # A negative rank ends this wait before the next result, which has the same number.
+        # Waits with the same number end in order of rank. Subtracting the huge number `LAST` makes
+        # the rank negative, so this wait ends before the next result. `made` keeps several
+        # interruptions in the order in which they were stored.
         self.rank = run.history.interruptions[name].made - LAST
 
     def end(self, run: Run, number: int) -> None:
@@ -61,16 +66,19 @@ async def repeat_interruption(conductor: Conductor, name: str) -> NoReturn:
     clock = conductor.ticks.clock
     note = run.history.interruptions[name]
     stored = run.history.interrupted[name]
-    # Other asyncio tasks get about as much time to cancel the step as they took originally.
+    # Other asyncio tasks get as much time to cancel the step as they took originally, plus a margin
+    # of one poll interval.
     step_secs = (note.ended_wall_ms - note.made_wall_ms) / 1000
     end = clock.elapsed + step_secs + POLL_SECS_MAX
     try:
         await conductor.wait(_Place(run, name))
-        # A sleep may have caused the cancellation indirectly, which was not recorded.
+        # Another task may have slept and then cancelled the step. That cause was not recorded, so
+        # every sleep that is pending now is a candidate.
         sleeps = [timer.due for timer in clock.timers if timer.is_sleep]
         last_sleep_end = max([end, *sleeps]) + POLL_SECS_MAX
         while True:
             if clock.elapsed < end and conductor.waits_outside(counts_threads=True):
+                # Another task is waiting for I/O or a thread, and may cancel the step afterwards.
                 await _hold_back(conductor, stored.after + 1)
             else:
                 timers = _noted_timers(conductor, stored, end)
@@ -98,18 +106,20 @@ async def _hold_back(conductor: Conductor, number: int) -> None:
 def _noted_timers(conductor: Conductor, stored: Interrupted, end: float) -> list[Timer]:
     """Returns the timers that match the descriptions which version 0.4.0 has stored.
 
-    This run may have fired fewer timers than the earlier run had at the interruption. To catch up,
-    the result is then the first sleep that ends before the time `end`.
+    If this run has fired fewer timers than the earlier run had before the interruption, it must
+    catch up first. In that case, returns the first sleep that ends before the time `end`.
     """
     if conductor.ticks.fired_timer_count < stored.fired_count:
         sleep = _first_sleep(conductor, end)
         if sleep:
             return sleep
     found: list[Timer] = []
+    # For the timers that enclosed the step, the best partial match is enough.
     for mark in stored.timers:
         alike = [timer for timer in current_branch.get().timers() if any(_likeness(timer, mark))]
         if alike:
             found.append(max(alike, key=partial(_likeness, mark=mark)))
+    # Other timers that fired at the same moment must match in both length and position.
     for mark in stored.others:
         for timer in conductor.ticks.clock.timers:
             if timer not in found and all(_likeness(timer, mark)):
@@ -126,6 +136,7 @@ def _next_timer(conductor: Conductor, stored: Interrupted, end: float) -> list[T
     """
     timeout = sorted(current_branch.get().timers(), key=_DUE)[:1]
     sleep = _first_sleep(conductor, end)
+    # Prefer the timeout if the earlier run recorded ticks, and the sleep for version 0.4.0.
     if stored.has_ticks:
         return timeout or sleep
     return sleep or timeout
@@ -140,7 +151,8 @@ def _first_sleep(conductor: Conductor, end: float) -> list[Timer]:
 def _fire(conductor: Conductor, timers: list[Timer]) -> None:
     """Fires these timers, and all other timers with the same deadlines.
 
-    Equal timeouts expire together, even for calls that are still waiting for a semaphore.
+    For example, calls that began together with equal timeouts must all time out together, even if
+    some of them are still waiting for a semaphore.
     """
     deadlines = set(map(_DUE, timers))
     batch = (timer for timer in conductor.ticks.clock.timers if timer.due in deadlines)
@@ -177,11 +189,12 @@ def _shorten_noted_timers(conductor: Conductor, name: str) -> None:
 async def await_noted_timeout(conductor: Conductor) -> None:
     """Delays a new step until an enclosing timeout fires, if version 0.4.0 recorded that it did.
 
-    The earlier run timed out before this step. This run may have come further only because its
-    random backoff was shorter.
+    The earlier run timed out before this step. The delays between retries are random, so this run
+    may have reached the step sooner, with the timeout still pending.
     """
     for timer in current_branch.get().timers():
         if timer.is_noted and not timer.is_sleep:
+            # Sleep past the deadline, so that the timeout cancels this sleep.
             await _sleep(conductor, timer.due - conductor.ticks.clock.elapsed + POLL_SECS_MAX)
 
 

@@ -102,7 +102,8 @@ class Lookout:
             f"cannot be suspended, and keeps its worker: one of its asyncio tasks waits outside a "
             f"step, in {place}. Move that into a step, or use taskq.sleep_async."
         )
-        if context.is_stuck:  # As in a test, where nothing else happens until this run has ended.
+        # `is_stuck` means that nothing else can happen until this run ends, as in a test.
+        if context.is_stuck:
             self._run.fail(NoRetry(f"The workflow {text}"))
         else:
             _log.warning("Task %s %s %s", context.name, context.id, text)
@@ -115,7 +116,8 @@ class Lookout:
         """
         if self.has_waited_long and self._run.cancel.is_due_outside():
             kinds = self._conductor.kinds_of_waits()
-            # The remaining branches may all be waiting for each other.
+            # If the branches wait only for each other, they are deadlocked, so any of them may be
+            # cancelled. Otherwise, choose a branch that waits for a lock or for I/O.
             is_stuck = not self._conductor.has_waits and set(kinds.values()) == {WaitKind.KNOWN}
             for branch, kind in kinds.items():
                 if (is_stuck or kind is not WaitKind.KNOWN) and self._cancel(branch):
@@ -148,6 +150,7 @@ class Lookout:
         if not is_waiting or branch.shield >= Shield.STEPS or branch.is_handling():
             return False
         with contextlib.suppress(Suspended):
+            # No step is involved, so `OUTSIDE` serves as both the step's name and the place.
             branch.interrupt(self._run.cancel.error_at(OUTSIDE, OUTSIDE))
         self.reset()
         self._conductor.notify()

@@ -1,8 +1,8 @@
 """Records where a submit had to wait for other asyncio tasks, so that a replay waits there too.
 
-An *undo* is work that compensates for earlier work. To protect undos, `undoing.py` may *pause* the
-submit of a child while steps are running. The workflow's other asyncio tasks, its *branches*,
-receive results in the meantime.
+An *undo* is work that compensates for earlier work, and must not overlap with that work. So
+`undoing.py` may *pause* the submit of a child task while steps are running. The workflow's other
+asyncio tasks, its *branches*, receive results in the meantime.
 
 No step runs in a replay, so the pause would end sooner, and the code could take another path. The
 run therefore stores a *note* when a pause ends. The cluster numbers that note like a result, and
@@ -51,6 +51,7 @@ class Pauses:
         exchange = self._run.exchange
         note = note_of(name, _PAUSED)
         if name in self._new:
+            # Send the note to the cluster, to learn its number.
             exchange.wants_flush = True
             await conductor.exchange()
             number = exchange.numbers[note]
@@ -84,16 +85,20 @@ class Pauses:
         is_new = name not in run.history.steps
         was_raised = run.cancel.is_raised
         if is_new:
+            # First store the timeouts that have led the code to this submit.
             run.steps.store_interruptions(name)
         try:
             if self._is_stored(name):
                 await self._wait_for_note(name)
+            # `give_way` is the pause itself. It returns whether the branch had to wait.
             elif await undoing.give_way(is_shielded=bool(branch.delayed)):
                 self._store_note(name)
-                # A cancelled workflow may raise CancelRequested instead of creating the children.
-                # So it must reach the note first.
+                # If the workflow is cancelled, the submit may raise CancelRequested. That would
+                # skip the wait for the note at the end of `submit`, so wait here.
                 if run.cancel.number:
                     await self._wait_for_note(name)
+            # `branch.delayed` is set if the submit began as an undo. `is_delayed` says whether it
+            # still counts as one.
             was_cancelled_meanwhile = branch.delayed and run.cancel.is_raised and not was_raised
             if is_new and was_cancelled_meanwhile and not undoing.is_delayed(branch):
                 # After a cancellation, this submit no longer counts as an undo. Like any other
@@ -113,8 +118,8 @@ class Pauses:
     async def submit(self, name: str, make: Callable[[], Awaitable[T]]) -> T:
         """Pauses if necessary, and then awaits `make`, which creates the step's children.
 
-        On an older cluster, the submit never pauses. There, the undo would be lost if the workflow
-        were cancelled during the pause.
+        The submit never pauses if the cluster is too old to protect children from cancellation.
+        There, an undo would be lost if the workflow were cancelled during the pause.
         """
         conductor = self._conductor
         run = self._run
@@ -123,6 +128,7 @@ class Pauses:
         if not has_other_work or run.lacks(SHIELDED_CHILDREN):
             return await make()
         branch = current_branch.get()
+        # Errors that occur during the pause must not count as causes of this submit.
         error_count = run.redrive.known_error_count()
         branch.delayed = run.cancel.shield()
         try:
@@ -131,8 +137,8 @@ class Pauses:
                 result = await make()
             if interruption is not None:
                 raise interruption
-            # The children are sent together with the note. A cancellation then stops them even if
-            # the run has not received it yet.
+            # Wait for the note only now, so that the children are sent together with it. The
+            # cluster can then cancel them, even before this run learns of a cancellation.
             if name in self._new:
                 await self._wait_for_note(name)
         finally:

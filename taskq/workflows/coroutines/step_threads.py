@@ -37,7 +37,7 @@ def awaiting_threads(conductor: Conductor) -> Iterator[None]:
 def _keep_run_open(conductor: Conductor, call: WatchedCall) -> None:
     """Keeps a run from ending while a thread is running and an undo may still follow.
 
-    A run that is being stopped is about to lose its lease. It cannot wait, so it stops the thread.
+    If the worker is stopping the run, there is no time to wait, so the thread is stopped too.
     """
     run = conductor.run
     working = ExitStack()
@@ -66,22 +66,26 @@ async def run_with_threads(run: Awaitable[Ended], stop_reason: Callable[[], str]
     If the child fails or is cancelled, this function first waits for the child's threads. Those
     threads are stopped when the child reaches its time limit.
     """
+    # Patch the loop's `run_in_executor`, so that `watching_threads` sees the child's threads.
     hooks = LoopHooks.add_run(asyncio.get_running_loop())
     try:
         with watching_threads() as calls:
             ended = await run
     finally:
         hooks.remove_run()
+    # Each call removes itself from `calls` when it ends.
     while calls and not ended.ok:
         reason = stop_reason()
+        # After a failure or a cancellation, the threads may finish. Any other reason stops them.
         if reason not in ("", CANCELLED_REASON):
             for call in calls.copy():
                 call.stop(reason)
-        if reason == STOPPING_REASON:
+        if reason == STOPPING_REASON:  # The worker is shutting down.
             break
         try:
             await real_sleep_async(POLL_SECS)
         except asyncio.CancelledError:
+            # If the worker has cancelled this sleep, the next iteration handles its reason.
             if not stop_reason():
                 raise
     return ended

@@ -8,7 +8,7 @@ have been delivered. After the last attempt, it waits until its own result is ne
 function runs concurrently with the steps of other branches (`detours.py`).
 
 An *undo* is a step that compensates for earlier work. A *shielded* step runs even if the workflow
-has been cancelled.
+has been cancelled. A step is *interrupted* if the workflow's own code cancels it, as by a timeout.
 """
 
 from __future__ import annotations
@@ -66,6 +66,7 @@ async def step_in_branch(
     if run.is_halted:
         await conductor.stop_if_halted()
     if options.is_send:
+        # A failed send of a signal may be repeated under another step name.
         name = skip_failed_send(run, name)
     stored = run.steps.use(name, STEP, is_checked=True)
     schema = schema_of_step(run, function, returns)
@@ -73,8 +74,10 @@ async def step_in_branch(
     is_interrupted = name in run.history.interruptions
     branch = current_branch.get()
     branch.last_step = name
+    # With no other branch or timer, there is no order to keep, so a stored result returns at once.
     if stored is not None and not is_interrupted and conductor.has_no_order:
         return step_value(run, stored, schema)
+    # Name the enclosing asyncio timeouts after this step, so that a replay recognizes them.
     conductor.ticks.name_timeouts(name)
     branch.step = name
     branch.called_at = next(conductor.undoing.clock)
@@ -103,6 +106,7 @@ async def step_in_branch(
 async def _stored_step(conductor: Conductor, name: str, stored: Step | None) -> Step:
     """Waits for the point at which the step ended or was interrupted in an earlier run."""
     if stored is None or name in conductor.run.history.interruptions:
+        # This call never returns. It raises once the step has been interrupted again.
         await repeat_interruption(conductor, name)
     await conductor.wait(InOrder(name, stored.number))
     return stored
@@ -111,19 +115,21 @@ async def _stored_step(conductor: Conductor, name: str, stored: Step | None) -> 
 async def _new_step(conductor: Conductor, attempts: Attempts, detour: Detour, call: _Call) -> Step:
     """Runs attempts until the step has a stored result or error, and returns the stored step."""
     name = attempts.name
+    # Version 0.4.0 may have recorded that a timeout fired before this step could begin.
     if conductor.run.history.later_timers:
         await await_noted_timeout(conductor)
     try:
         while True:
-            # An earlier run may have crashed while the function was ignoring a cancellation. This
-            # wait must then react to the cancellation in the same way.
+            # An earlier run may have crashed while the step's function was ignoring a
+            # CancelledError. `repeat` then delays that error in the same way.
             await detour.repeat(partial(_await_attempt, conductor, attempts), has_result=False)
             await _attempt(conductor, attempts, detour, call)
             await conductor.exchange()
             if attempts.backoff is None:
                 stored = attempts.stored()
                 await conductor.stop_if_halted()
-                # Pending timers do not matter here, because a result always precedes a new timer.
+                # Wait for this result's turn only if other code could run first. Pending timers do
+                # not count, because results are delivered before new timers fire.
                 if not conductor.is_alone or conductor.turns.has_callbacks:
                     await conductor.wait(InOrder(name, stored.number))
                 return stored
@@ -148,16 +154,19 @@ async def _begin(conductor: Conductor, name: str, *, is_shielded: bool) -> None:
     cancel = conductor.run.cancel
     branch = current_branch.get()
     is_undo = name in cancel.undos
-    if cancel.follows_lost_run:  # The step may have had its effects already, so it must finish.
+    # If the previous run lost its worker, the step may have had its effects, so it must finish.
+    if cancel.follows_lost_run:
         is_shielded = True
         branch.stepping = Stepping.BEGUN
     # At first, this is true only if an earlier run has raised the cancellation at this step.
     is_cancellation_due = cancel.is_due_at(name, number=0, is_shielded=True)
+    # The loop repeats only if a cancellation has become due. The next iteration then raises it.
     while True:
         if is_cancellation_due or not conductor.has_no_order or conductor.undoing.cancelled_threads:
             # This wait raises CancelRequested if that is due.
             await conductor.wait(InOrder(name, LAST, is_shielded=is_shielded))
             if is_undo or not is_shielded:
+                # Keep undos and the ordinary steps of other branches from overlapping.
                 await conductor.undoing.give_way(is_shielded=is_undo)
             if is_undo and name not in cancel.undos:
                 # The workflow was cancelled meanwhile, and the step no longer counts as an undo.
@@ -181,6 +190,7 @@ async def _attempt(conductor: Conductor, attempts: Attempts, detour: Detour, cal
     with conductor.working():
         await detour.perform(_call_function(conductor, attempts, call))
         if attempts.error is not None:
+            # The cluster's reply tells whether a retry is left.
             await conductor.wait_for_replies()
         attempts.store()
 
@@ -246,9 +256,9 @@ def _track_cancelled_thread(
 ) -> None:
     """Keeps track of a thread that is still running after the code has cancelled its step.
 
-    The thread cannot be stopped, and the code continues at once, as it will in a replay. Undos in
-    exception handlers and the end of the run wait for the thread for a limited time. Declared undos
-    wait for as long as it takes (`step_threads.py`).
+    The thread cannot be stopped, and the code continues at once, as it will in a replay. For a
+    limited time, the thread delays the end of the run, and any undos in exception handlers. Undos
+    declared with `taskq.undo` wait for the thread without a limit (`step_threads.py`).
     """
     undoing = conductor.undoing
     working = ExitStack()
@@ -263,13 +273,14 @@ def _track_cancelled_thread(
             if branch is None or conductor.is_stopping:
                 return
             if not ended.done():
+                # The time is up. Stop waiting for the thread, and log a warning.
                 undoing.overtake(attempts.name)
                 return
             attempts.value, error = ended.result()
             is_done = error is None and not inspect.isawaitable(attempts.value)
-            # Store finished work, so that a retry of the run does not repeat it. The exception is a
-            # test that replays the workflow after each step. In that replay, the step must time out
-            # again.
+            # Store finished work, so that a retry of the run does not repeat it. Skip this in a
+            # test that replays the workflow after each step, because the step must time out again
+            # in that replay.
             if is_done and not conductor.run.host.replays:
                 attempts.store()
 

@@ -52,8 +52,9 @@ class TaskMaker:
 
     def __init__(self, conductor: _Conductor, task_id: bytes) -> None:
         self._conductor = conductor
-        # The hashes for new tasks. asyncio keeps all tasks of a process in one set, so each
-        # workflow starts at another number to avoid collisions.
+        # The hashes for new asyncio tasks. asyncio keeps all tasks of a process in one set. To
+        # avoid collisions there, the last bytes of the workflow's id select a range of 2**16
+        # hashes.
         self._serials = itertools.count(int.from_bytes(task_id[-4:]) << 16)
         # The tasks that `as_completed` has yet to ask for, by their coroutines.
         self._made_early: dict[AnyCoroutine, Task] = {}

@@ -30,7 +30,8 @@ from taskq.workflows.coroutines.turns import Turns, current_turns
 from taskq.workflows.runs.run import Run
 from taskq.workflows.runs.turn_notes import Tick, TickPlace
 
-# Code that reads the clock more often than this without setting a timer is in a busy loop.
+# The workflow's clock stands still during a turn. Code that reads it more often than this without
+# setting a timer is assumed to be in a busy loop, waiting for the time to pass.
 _POLLING_READ_COUNT = 10
 
 
@@ -49,6 +50,7 @@ class _TimerHandle(asyncio.TimerHandle):
 
     def cancel(self) -> None:
         self.on_cancel()
+        # Skip `TimerHandle.cancel`, which would notify the event loop.
         asyncio.Handle.cancel(self)
 
 
@@ -145,6 +147,7 @@ class Ticks:
         start = partial(self._hooks.run_in_executor, executor, function, *args)
         if not self._turns.is_current or current_branch.get(None) is None:
             return start()
+        # The empty context keeps the real future's callbacks out of the run's turns.
         call = Context().run(start)
         outcome = self._turns.loop.create_future()
         source = self._add_work("thread", outcome, partial(_copy_outcome, call, outcome))
@@ -160,10 +163,15 @@ class Ticks:
     # --- sources ----------------------------------------------------------------------------------
 
     async def wait(self, name: str, waiter: asyncio.Future[None] | None = None) -> None:
-        """Waits for the tick with this name. A new tick comes after all stored inputs."""
+        """Waits for the tick with this name.
+
+        If an earlier run has stored the tick, it fires at the same place. Otherwise it fires after
+        all stored inputs.
+        """
         waiter = self._turns.loop.create_future() if waiter is None else waiter
         source = self._add_work("end", waiter, partial(_wake, waiter))
         source.name = name
+        # There is no work to wait for, so the source is ready to fire at once.
         self._end(source)
         try:
             await waiter
@@ -221,6 +229,7 @@ class Ticks:
         stored = self._run.history.ticks
         for source in self._new:
             source.name = source.name or self._numbered(f"{source.branch.last_step}/{source.kind}")
+            # Count each delay from the end of the turn, so that equal delays get equal deadlines.
             if isinstance(source, Timer) and source.due < elapsed + source.length:
                 self.clock.schedule(source, elapsed + source.length)
             if place := stored.get(source.name):

@@ -20,7 +20,8 @@ from typing import Any, Final
 
 from taskq.workflows.coroutines.watched_threads import run_watched
 
-# A round calls each callback that is ready. After this many rounds, the worker's other tasks run.
+# A turn consists of *rounds*, each of which calls the callbacks that are ready at its start. After
+# this many rounds, the turn pauses to let the worker's other tasks run.
 _ROUNDS_AT_ONCE: Final = 100
 # Code that is still busy after this many rounds is assumed to poll with `sleep(0)`. Its turn counts
 # as over, so that it can receive the input that it is polling for.
@@ -156,6 +157,7 @@ class Turns:
         """Completes `waiter`, and moves its callbacks to the front of the current turn's queue."""
         count = len(self._ready)
         waiter.set_result(None)
+        # `set_result` has appended the callbacks to the queue. Rotate them to the front.
         self._ready.rotate(len(self._ready) - count)
 
     def hold(self) -> None:
@@ -175,6 +177,7 @@ class Turns:
         ready = self._ready
         if not self.can_run:
             return not self._is_held
+        # Admit the callbacks from external events only if the previous turn is over.
         if not ready or self._round_count >= _ROUNDS_MAX:
             ready += self._arrived
             self._arrived.clear()

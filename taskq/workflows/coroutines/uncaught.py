@@ -41,8 +41,8 @@ class UncaughtTimeouts:
         """Records that the workflow's code has cancelled the step of one of its asyncio tasks."""
         self._steps[error].append(branch.step)
         for creator in branch.lineage():
-            # A cancelled task group passes new exceptions to its tasks. So the exceptions of all
-            # cancelled ancestors are linked to this step, too.
+            # A cancelled task group cancels each of its tasks with a separate CancelledError. The
+            # TimeoutError may refer to an ancestor's error, so link those errors to this step too.
             if creator.cancellation is not None and self._conductor.task_of(creator).cancelling():
                 self._steps[creator.cancellation].append(branch.step)
 
@@ -52,6 +52,8 @@ class UncaughtTimeouts:
         In that case, the exception also gets a note with the command that repeats the step.
         """
         run = self._run
+        # There is no retry to prevent if the run was cut short, as by a suspension or a
+        # cancellation, or if the workflow was called without a cluster.
         if not self._steps or not run.is_last or run.is_direct or run.context.is_cancelled:
             return
         causing_steps = {
@@ -61,7 +63,8 @@ class UncaughtTimeouts:
         names = [name for name in stored if name in causing_steps]
         if names:
             error.add_note(await self._advice(names[0]))
-            # Code that reads its attempt number may take another path in the next attempt.
+            # Mark the error as final, which prevents retries. Do not do so if the code has asked
+            # for a retry, or has read its attempt number and so may take another path next time.
             if not (run.state.uses_attempt or isinstance(error, Retry)):
                 for leaf in leaves(error):
                     run.final(leaf)
@@ -81,10 +84,12 @@ class UncaughtTimeouts:
     async def _advice(self, name: str) -> str:
         """Returns the note that tells an operator how to repeat a step.
 
-        `describe` recognizes the note by its first words, and keeps it in the task's error text.
+        `taskq.functions.failure.describe` recognizes the note by its first words, and keeps it in
+        the task's error text.
         """
         exchange = self._run.exchange
-        if exchange.page is None:  # A read tells whether the task has a parent.
+        # If the run has not read its state from the cluster yet, do so to learn the task's parent.
+        if exchange.page is None:
             exchange.wants_read = True
             await self._conductor.wait_for_replies()
         advice = f"in the interrupted step {name!r}; only {self._command(name)} repeats it"

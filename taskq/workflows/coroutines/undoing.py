@@ -2,7 +2,8 @@
 
 The tasks are called *branches*, and the branch that created a task is its *creator*. In this
 module, an *undo* is a step or child in an exception handler or under `taskq.shield()`. *The
-cancellation* is the exception CancelRequested, as opposed to asyncio's CancelledError.
+cancellation* is the exception CancelRequested, as opposed to asyncio's CancelledError. *Shielded*
+work is protected from the cancellation. `Shield` lists the grades of that protection.
 
 When a task in a `gather` fails, asyncio lets its siblings continue. They could then do work that
 the undo has just reversed. When a creator fails, its tasks are cut off, perhaps in the middle of an
@@ -95,17 +96,19 @@ class Undoing:
     def undoes(self, branch: Branch, is_inside_shield: bool = False) -> bool:
         """Returns whether a branch is undoing now.
 
-        Rule 3 asks this on behalf of a failed sibling. `is_inside_shield` says that this sibling is
-        inside `taskq.shield()` too. In that case, a shielded wait does not count as undoing,
-        because it may never end unless the sibling's exception propagates.
+        Rule 3 calls this method when a sibling of `branch` has failed. `is_inside_shield` says that
+        the failed sibling is inside `taskq.shield()`. In that case, a shielded wait of `branch`
+        does not count as undoing, because the wait may never end unless the exception propagates.
         """
         cancel = self._run.cancel
         if branch.step:
             return branch.step in cancel.undos and (cancel.is_raised or branch.shield is Shield.ALL)
         waitable = self._conductor.waitable_of(branch)
+        # The branch is not waiting for a result. An `Until` only waits for other branches.
         if waitable is None or isinstance(waitable, Until):
             return self.is_delayed(branch)
         if branch.shield == Shield.ALL:
+            # A wait for a signal without a timeout may never end.
             is_endless = waitable.is_listening and not waitable.timer
             return not (is_inside_shield or _is_listener(branch, is_endless))
         if not cancel.is_raised:
@@ -121,6 +124,8 @@ class Undoing:
 
         Such an undo is submitted even if the function ends, or the branch's task is cancelled.
         """
+        # `branch.delayed` is the submit's grade of shielding. Before the cancellation, a submit in
+        # any handler counts (EXPOSED). Afterwards, the grade must protect children (PROMPT).
         lowest_grade = Shield.PROMPT if self._run.cancel.is_raised else Shield.EXPOSED
         return branch.delayed >= lowest_grade
 
@@ -203,23 +208,30 @@ class Undoing:
         if self._may_continue(creators) or self._is_awaited(branch):
             return False
         is_over = self._pause_conditions.setdefault(creators, partial(self._may_continue, creators))
-        branch.called_at = sys.maxsize  # No undo may wait for this step, even after a new failure.
+        # Undos wait for steps that were called before a failure. Treat this paused step as called
+        # infinitely late, so that no undo waits for it, even after a new failure.
+        branch.called_at = sys.maxsize
         await self._conductor.wait(Until(is_over))
         if branch.step:
+            # Like any new step, begin only after all available results have been delivered.
             await self._conductor.wait(InOrder("", LAST))
+        # If another `gather` has failed during the pause, apply rule 2 again.
         if creators != _failed_creators(branch):
             await self.give_way(is_shielded=False)
         return True
 
     def _may_continue(self, creators: Creators) -> bool:
         """Returns whether the branches that rule 2 has paused for these creators may continue."""
+        # No undo can follow if no creator is handling an exception, and rule 3 is delaying none.
         if not any(creator.holding_count or creator.is_handling() for creator in creators):
             return True
         run = self._run
         branches = self._conductor.branches.values()
         now = run.host.clock()
+        # Stop waiting for an undo's step that has been running for too long.
         if any(now >= self._pause_deadlines.get(name, math.inf) for name in run.steps.running):
             return True
+        # After an ordinary error, continue once no undo is in a step, apart from waits for retries.
         steps = (branch.step for branch in branches if branch.stepping is not Stepping.BACKING_OFF)
         return not run.cancel.is_raised and run.cancel.undos.isdisjoint(steps)
 
@@ -248,8 +260,8 @@ class Undoing:
         steps = self._steps_of_siblings(failed_handlers)
         if not (steps or cancelled):
             return False
-        # The wait uses at most half of any timeout around the undo. Those timeouts are extended
-        # afterwards by the time that it took.
+        # This wait must not make the undo time out. So it lasts at most half of the time that any
+        # enclosing timeout has left. Afterwards, those timeouts get the lost time back.
         run = self._run
         clock = self._conductor.ticks.clock
         secs_left = {
@@ -294,7 +306,7 @@ class Undoing:
     def _deadlines_of(self, undo: Branch) -> list[Timer]:
         """Returns the timers that may cut off an undo: its timeouts, and possible watchdogs.
 
-        A watchdog is a background task that begins with a sleep.
+        A watchdog is a background task that begins with a sleep, and may then cancel other tasks.
         """
         ancestors = set(undo.lineage())
         deadlines = [timer for timer in undo.timers() if not timer.is_sleep]
@@ -340,6 +352,7 @@ class Undoing:
 
     def wait_secs(self) -> float:
         """Returns how long to wait for a running step, leaving the run half of its time limit."""
+        # `room_until` is the Unix time at which half of that limit has passed.
         return max(min(OVERTAKE_SECS, self._run.context.room_until - time.time()), 0)
 
     def overtake(self, name: str) -> None:
@@ -383,8 +396,10 @@ class Undoing:
         The sibling may enter a shield before the group cancels it. It would then never declare the
         undo for its shielded work.
         """
+        # `named_tasks` is empty unless the code has called `taskq.undo`.
         if not (self._run.undos.named_tasks and is_in_group(branch.task)):
-            return False  # Workflows without `taskq.undo` keep the order of earlier releases.
+            # Other workflows must behave as in earlier releases, which did not wait here.
+            return False
         others = self._conductor.branches.values()
         return any(other.creator is branch.creator and not other.has_begun for other in others)
 
@@ -409,8 +424,8 @@ class Undoing:
         try:
             await self._conductor.wait(Until(is_over, is_firm=True))
         except asyncio.CancelledError:
-            # Only taskq may cancel this wait. For the workflow's code, the branch has already
-            # failed.
+            # Ignore a CancelledError from the workflow's code, because the branch has already
+            # failed, and must raise its own error. Pass it on only if taskq is stopping the run.
             if self._conductor.is_stopping:
                 raise
         finally:
@@ -472,6 +487,8 @@ def _is_listener(branch: Branch, is_wait_endless: bool) -> bool:
     """
     if branch.creator is None:
         return False
+    # The branch has inherited a shield that its creator has since left, and may wait forever.
     if is_wait_endless and branch.was_created_shielded and branch.creator.shield is not Shield.ALL:
         return True
+    # Otherwise, it counts as a listener if it runs in the background, outside of any group or wait.
     return not (is_awaited(branch.task) or is_in_group(branch.task))

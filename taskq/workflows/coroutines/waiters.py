@@ -41,7 +41,8 @@ class Waiters:
         self._orders: dict[Waiter, int] = {}
         # A heap. An entry may be outdated, so `first` checks it before returning it.
         self._ready: list[Ready] = []
-        # The `Exchange.version` for which `_ready` was built. Reading new results changes it.
+        # The value of `run.exchange.version` when `_ready` was built. That counter increases when
+        # the run reads new results, and the heap must then be rebuilt.
         self._version = -1
         # The waiters that wait for a condition, grouped so that each condition is tested once.
         self.untils: dict[Callable[[], bool], list[Waiter]] = {}
@@ -83,7 +84,9 @@ class Waiters:
             if waitable is not None and waitable.number(run) == ready.number:
                 return ready
             heapq.heappop(self._ready)
-            if waitable is not None:  # Another branch has taken its signal.
+            # The wait is unfinished, but its result has changed: another branch has taken the
+            # signal that it would have received.
+            if waitable is not None:
                 self._push_if_ready(ready.waiter)
         return None
 

@@ -37,6 +37,8 @@ class WatchedCall:
         if not self.ended.set_running_or_notify_cancel():
             return None
         interruption = ThreadInterruption()
+        # `stop` can raise an exception in this thread until `close` has finished. The outer
+        # `finally` marks the call as ended even then.
         try:
             try:
                 self._interruption = interruption
@@ -88,5 +90,7 @@ def run_watched(
     except BaseException:
         call.ended.cancel()
         raise
-    outcome.add_done_callback(lambda _: call.ended.cancel())  # No effect once it has started.
+    # If `outcome` is cancelled before the call starts, `run` may never execute, so end the call
+    # here. `cancel` has no effect on a call that has started.
+    outcome.add_done_callback(lambda _: call.ended.cancel())
     return outcome

@@ -33,7 +33,7 @@ class Statement(NamedTuple):
     # Whether the instruction is in one of the statement's handlers, and not in its body.
     is_handling: bool
     # The `except` clauses. Empty for `finally` and `with`. A bare `except` counts as BaseException,
-    # and so does an expression that is more complex than names.
+    # and so does a clause with a computed class, such as `except errors():`.
     clauses: list[Clause]
     # The classes that are caught only to be raised again at once. They are not in `clauses`.
     passed: Clause
@@ -50,6 +50,7 @@ def statements_around(frame: FrameType, offset: int) -> Iterator[Statement]:
     table = _table_of(frame.f_code)
     while offset in table.targets:
         offset = table.targets[offset]
+        # Exceptions in a body go to a handler. If they go elsewhere, we are inside the handler.
         is_handling = offset not in table.handlers
         if not is_handling:
             offset = table.targets[offset]  # Continue from the handler to its clean-up block.
@@ -87,7 +88,7 @@ class _Table:
             # A bare `except` pops the exception at once. It is a clause without names.
             is_bare = self._opnames[handler + _INSTRUCTION_SIZE] == "POP_TOP"
             self.clauses[self.targets[handler]] = [[]] if is_bare else []
-        # The names that each handler only raises again, with the same keys.
+        # The names in clauses like `except X: raise`, also keyed by the clean-up block.
         self.passed: dict[int, Names] = {}
         # The instructions of each `await` whose result is ignored.
         self.discarding: set[int] = set()
@@ -136,6 +137,7 @@ class _Table:
 
     def _add_await(self, send: dis.Instruction) -> None:
         """Records an `await` if the instruction after it pops its result."""
+        # SEND jumps to this offset when the `await` has finished.
         after = send.argval
         if self._opnames[after] == "END_SEND":
             after += _INSTRUCTION_SIZE

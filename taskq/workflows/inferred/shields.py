@@ -85,10 +85,10 @@ def shield_of_handler(caller: Caller, cancel: type[Exception]) -> Shield:
 
     - UNDO if the handler's own statement would also handle a cancellation, as `finally` does.
       Raising the cancellation inside the handler would skip that compensation.
-    - EXPOSED if another `try` names CancelRequested. The cancellation interrupts the handler, and
-      goes to that `try`. It would also have gone there if it had arrived just before the exception.
-    - STEPS if an outer `try` catches CancelRequested without naming it. That handler may
-      compensate, so no child may outlive the cancellation.
+    - EXPOSED if an enclosing `try` has `except CancelRequested`. The cancellation interrupts the
+      current handler, and goes to that clause, just as if it had arrived before the exception.
+    - STEPS if an outer `try` catches CancelRequested through a base class, as `except Exception`
+      does. That outer handler may compensate, so children must be cancelled before it runs.
     - PROMPT otherwise.
     """
     blocks: list[Statement] = []
@@ -97,12 +97,14 @@ def shield_of_handler(caller: Caller, cancel: type[Exception]) -> Shield:
             break
         blocks += statements_around(frame, frame.f_lasti)
     handlers = [block for block in blocks if block.is_handling]
+    # A block without clauses is a `finally` or a `with`.
     if any(block.catches(cancel) or not block.clauses for block in handlers):
         return Shield.UNDO
     for frame in caller.outer_frames():
         blocks += statements_around(frame, frame.f_lasti)
     if any(cancel in clause for block in blocks for clause in block.clauses):
         return Shield.EXPOSED
+    # The blocks are listed innermost first. Skip those that are nested inside the handler.
     outer = dropwhile(lambda block: not block.is_handling, blocks)
     if any(block.catches(cancel) for block in outer):
         return Shield.STEPS

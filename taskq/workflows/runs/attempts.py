@@ -7,7 +7,7 @@ That does not work for a step with its own retry options, or one that runs along
 tasks. Such a step stores a timer for each retry, and the stored timers count its failures.
 
 `run.exchange` sends the run's requests to the cluster. Its `page` is the reply to the latest read,
-which includes the task's retry options.
+which includes the task's retry options. To *redrive* a failed workflow is to run it again.
 """
 
 from __future__ import annotations
@@ -159,6 +159,7 @@ class Attempts:
         # The wait before the next attempt, if there is one.
         self.backoff: Backoff | None = None
         if run.history.steps:
+            # Restore the failure count and the latest backoff from the timers of earlier runs.
             while timer := run.history.steps.get(self._next_timer()):
                 self._failure_count += 1
                 self.backoff = Backoff(name, is_shielded, timer.name, timer.due_wall_ms)
@@ -179,7 +180,9 @@ class Attempts:
         if self.is_shielded and run.cancel.is_deferred:
             run.cancel.log_deferral(f"its step {self.name!r}")
         if run.state.output is not None:
+            # Discard the output of this step's previous attempt.
             begin_again(run.context, self.name)
+        # The step's function does not count as workflow code, so hide the workflow from it.
         self._workflow_token = current_workflow.set(None)
         self._step_token = current_step.set(running)
         self._telemetry = stepping(run.context, self.name).__enter__()
@@ -208,8 +211,9 @@ class Attempts:
     def check_lost_runs(self) -> None:
         """Raises RunLost for the first new step if crashes or timeouts have used up all retries.
 
-        A workflow with pending compensation gets one spare run in that case. The step that ended
-        the earlier runs fails without being called, so that the compensation can begin.
+        In that case, a workflow with pending compensation gets one extra run. Its first new step is
+        assumed to have caused the crashes. That step fails without being called, so that the
+        compensation can begin.
         """
         run = self._run
         page = run.exchange.page
@@ -233,6 +237,7 @@ class Attempts:
         Other exceptions are meant to stop the run, or a process that the step has forked.
         """
         if isinstance(error, asyncio.CancelledError) and self._run.conductor is not None:
+            # If nobody has cancelled this asyncio task, the error comes from the function itself.
             task = asyncio.current_task()
             return task is not None and not task.cancelling()
         if isinstance(error, SystemExit):
@@ -254,6 +259,7 @@ class Attempts:
 
     def will_retry(self, error: BaseException) -> bool:
         """Returns whether the step runs again if this attempt ends with `error`."""
+        # A `Retry` that does not count uses up none of the retries.
         is_free = isinstance(error, Retry) and not error.counts
         return self._wants_retry(error) and (is_free or self.retries_left != 0)
 
@@ -266,7 +272,7 @@ class Attempts:
             return run.context.retries_left
         if max_retries is None:
             page = run.exchange.page
-            # An older node reports neither its feature level nor the task's options.
+            # `page.level` is 0 if the node is too old to report the task's options.
             max_retries = page.max_retries if page and page.level else run.context.retries_left
         if max_retries is None:
             return None
@@ -286,6 +292,7 @@ class Attempts:
             return False
         if self._failure_count > 0:  # Earlier retries of this step have used timers.
             return True
+        # A step alongside other asyncio tasks uses timers, if the cluster supports that.
         return not run.is_alone and page.level >= STEP_BACKOFF
 
     def _retry(self, error: BaseException) -> None:
@@ -295,12 +302,13 @@ class Attempts:
         if note not in getattr(error, "__notes__", ()):
             error.add_note(note)
         if not self._has_timers() or (isinstance(error, Retry) and not error.counts):
-            # Leave a marker, which tells `taskq.patched` that the step has begun. It is a timer,
-            # because storing a result would reset the task's retry count.
+            # Fail the run, but leave a marker, which tells later runs that the code has already
+            # reached this step (`taskq.patched` needs that). The marker is a timer, because storing
+            # a result would reset the task's retry count.
             marker = retry_timer(self.name, run.history.generation, retry=0)
             has_capacity = len(run.history.steps) < STEP_COUNT_MAX // 2
-            # A task that has stored nothing can be cancelled outright. The marker prevents that for
-            # a shielded step.
+            # If the task has stored nothing yet, only a shielded step needs the marker. Without it,
+            # a cancellation would end the task at once, and the step would never be retried.
             needs_marker = run.exchange.has_begun or self.is_shielded
             if needs_marker and has_capacity and marker not in run.history.steps:
                 run.exchange.pending.add_timer(Timer(marker))
@@ -349,8 +357,8 @@ class Attempts:
         run = self._run
         error = self.error
         if error is not None and self._has_seen_cancel and not run.cancel.is_raised:
-            # The step has stopped as it was asked to. The next run, which follows at once, raises
-            # the cancellation in its place.
+            # The step has stopped because it saw the workflow's cancellation. Do not store its
+            # error. Start a new run instead, which raises CancelRequested at this step.
             if not run.is_halted:
                 # `told=1` resumes the task once it has received one event. The cancellation is such
                 # an event, so the task resumes immediately.
@@ -376,6 +384,7 @@ class Attempts:
     def stored(self) -> Step:
         """Returns the step as a later run will read it. Its result must have been sent."""
         run = self._run
+        # Tests can ask for a replay of the workflow after each step.
         if run.host.replays:
             run.start_again()
         result = run.exchange.step_results.pop(self.name)

@@ -41,8 +41,8 @@ _log = logging.getLogger("taskq.worker")
 RESTART: Final = "(restart)"
 OUTSIDE: Final = "(outside a step)"
 
-# A lost cancellation is raised again with this number. It sorts after all results, and before any
-# new step.
+# A lost cancellation is raised again with this number. New steps wait with the huge number `LAST`,
+# so this one sorts after all results, and before any new step.
 _LOST_NUMBER: Final = LAST - 1
 # The flags of code that can await.
 _AWAITS: Final = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
@@ -77,9 +77,11 @@ class Cancel:
         self._history = run.history
         # The number of the cancellation. 0 if the workflow has not been cancelled.
         self.number = 0
-        # Whether the next cancel point may still be reached by a branch other than the caller.
+        # True if the run has several branches, any of which may still reach the next stored cancel
+        # point. Meanwhile, the cancellation is not raised at other places.
         self.awaits_point = False
-        # Returns the code that is running. In an async workflow, it returns the current branch.
+        # `caller()` returns the object that holds the shield of the running code. A plain workflow
+        # has only one. An async workflow replaces this function, to return the current branch.
         plain = Caller()
         self.caller: Callable[[], Caller] = lambda: plain
         # The exception that was already being handled when the run began. It shields nothing.
@@ -95,7 +97,8 @@ class Cancel:
 
         # The exceptions that this run has raised, in order.
         self._raised: list[CancelRequested] = []
-        # The ids of the exceptions that are being tracked. One of them must reach the main task.
+        # The ids of the CancelRequested exceptions that currently represent the cancellation. One
+        # of them must reach the workflow's main branch.
         self._tracked_ids: set[int] = set()
         # The cancellation that has most recently ended a branch.
         self._dropped: _Dropped | None = None
@@ -116,6 +119,7 @@ class Cancel:
     def shield(self) -> Shield:
         """Returns the grade of shielding that applies to the caller."""
         caller = self.caller()
+        # An exception handler gives at most the grade UNDO, so it could add nothing here.
         if caller.shield >= Shield.UNDO:
             return caller.shield
         error = sys.exception()
@@ -171,6 +175,7 @@ class Cancel:
 
     def _note_undo(self, name: str, *, is_shielded: bool) -> bool:
         """Records a step in a handler or shield as a possible undo. Returns `is_shielded`."""
+        # Once the cancellation has been raised, only shielded steps count as undos.
         if is_shielded or not self._raised:
             self.undos.add(name)
             if not is_shielded:
@@ -200,10 +205,13 @@ class Cancel:
         """
         page = self._run.exchange.page
         exchange = self._run.exchange
+        # Since the task's last progress, exactly one run must have been lost, and none has failed.
         if page is None or page.lost_runs != 1 or page.retries_left != page.max_retries:
             return False
         if exchange.numbers:  # This run has already stored a result.
             return False
+        # If a run has stored a result after the cancellation, it knew of the cancellation, and so
+        # began no further unshielded step.
         for step in self._history.steps.values():
             is_stored_by_run = step.kind not in (CHILD, TIMER, SIGNAL)
             if is_stored_by_run and 0 < self.number < step.number:
@@ -218,6 +226,8 @@ class Cancel:
         raised_count = len(self._raised)
         points = self._history.cancel_points
         if raised_count < len(points) and self.awaits_point:
+            # `point.after` is the number of the last result before the point. It is 0 if version
+            # 0.3.0 has stored the point.
             point = points[raised_count]
             if not raised_count and self._run.steps.position >= point.after:
                 # The replay has caught up with the first cancel point. From here on, the
@@ -272,8 +282,8 @@ class Cancel:
     def check_restart(self) -> None:
         """Raises a pending cancellation before a restart, if it could otherwise be missed.
 
-        Normally a pending cancellation survives the restart, and is raised afterwards. There are
-        two exceptions. A lost cancellation would be forgotten. And a cancellation that a shield has
+        Normally a pending cancellation survives the restart, and is raised afterwards. That fails
+        in two cases. A lost cancellation would be forgotten. And a cancellation that a shield has
         deferred could be deferred again after every restart.
         """
         if self._raised or (self.undos and self.shield() is not Shield.ALL):
@@ -323,14 +333,15 @@ class Cancel:
             if not count:
                 self._await_children()
             run.steps.store_interruptions()
-            # A replay may reach the place sooner, because its steps take no time. So the name also
-            # says which result came before.
+            # Store a new cancel point. A replay may reach the place sooner, because its steps take
+            # no time. So the point's name includes the number of the result that must come first.
             after = max(run.steps.position, self.number)
             point = note_of(name, f"cancel {count + 1} after {after}")
             run.exchange.store(StepResult(point, CANCEL_POINT, json.dumps(place).encode()))
         error = CancelRequested(f"task {run.context.id} was cancelled")
         self._raised.append(error)
         if not count:
+            # From the first CancelRequested on, unshielded steps no longer count as undos.
             self.undos -= self._exposed
         if not is_echo:
             self._tracked_ids = {id(error)}
@@ -357,8 +368,9 @@ class Cancel:
         """Records that the cancellation has ended a branch, so that it may become lost."""
         points = self._history.cancel_points
         if is_awaited and points and not points[-1].after:
-            # Version 0.3.0 stored this point, and gave the exception to the code as a value. The
-            # code may already be undoing its work.
+            # A point without `after` comes from version 0.3.0. That version passed the exception to
+            # the awaiting code as a value, and the code may already be undoing its work. So the
+            # cancellation must not be raised again.
             return
         self._was_dropped_awaited = is_awaited
         self._dropped = _Dropped(error, error.__traceback__)
@@ -391,6 +403,7 @@ class Cancel:
             return True
         if self.is_undo_among(failed) or any(map(self._is_error_of_handler, errors)):
             return False
+        # Another error has ended the function while a branch was holding back the cancellation.
         if error is not None and self.held_count:
             return not _has_missed_handler(error)
         if not self.due_number:
@@ -398,13 +411,16 @@ class Cancel:
         if error is None:
             if self.is_lost and self._was_dropped_awaited:
                 return True
-            # A cancel point may be left over, because a deploy has removed its place.
+            # If a stored cancel point was not reached, a deploy has removed its place. An earlier
+            # run has raised the cancellation there, so the task still ends as cancelled.
             return self._next_point() is not None
         # If the cancellation was lost, the code has not run its undos. Errors from cancelled
         # children then end the task as cancelled.
         is_by_cancel = all(isinstance(leaf, TaskCancelled) for leaf in errors)
         if is_by_cancel and self.is_lost:
             return True
+        # The function has failed before the cancellation could be raised. That counts as cancelled
+        # if the errors come from cancelled children, or if shielded undos have deferred it.
         was_deferred = is_by_cancel or bool(self.undos - self._exposed)
         return was_deferred and not _has_missed_handler(error)
 

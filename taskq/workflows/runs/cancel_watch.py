@@ -1,8 +1,11 @@
 """Lets a running step find out that its workflow was cancelled.
 
-The cluster does not notify a workflow's worker, so reading `is_cancelled` inside a step polls the
-cluster. The step may be in any thread. These requests therefore bypass `Exchange`, which handles
-the workflow's other requests.
+The cluster records a cancellation alongside the workflow's stored steps, but does not notify the
+worker. So reading `current_task().is_cancelled` inside a step polls the cluster. The replies to
+`PutSteps` and `LoadSteps`, which write and read steps, both report a cancellation.
+
+A step may run in any thread. These requests therefore bypass `run.exchange`, which sends the
+workflow's other requests. They go directly to `run.host`, the process that runs the workflow.
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ class CancelWatch:
     def is_requested(self) -> bool:
         """Returns whether the workflow is known to be cancelled, and polls if that is due.
 
-        In an event loop, it does not wait for the reply. A later call then sees the answer.
+        Inside an event loop, this method does not wait for the reply. A later call sees the answer.
         """
         run = self._run
         if run.cancel.number or self._is_requested:
@@ -49,6 +52,7 @@ class CancelWatch:
         bell = Bell()
 
         def done(reply: object) -> None:
+            # A worker that is shutting down wraps each reply in `Draining`.
             self._answered(reply.reply if isinstance(reply, Draining) else reply)
             bell.ring()
 
@@ -61,9 +65,10 @@ class CancelWatch:
         run = self._run
         task_id = run.state.task_id
         if not (self._has_begun or run.exchange.has_begun):
-            # The cluster records a cancellation as a step only once the task has begun to store
-            # steps. An empty `PutSteps` is enough for that.
+            # The cluster starts recording cancellations for a task at its first `PutSteps`. This
+            # task has sent none yet, so send an empty one.
             return PutSteps(task_id, run.context.token)
+        # Ask only for what has changed since the last read.
         known = self._page or run.history
         return LoadSteps(task_id, run.context.token, known.last, known.generation, known.origin)
 

@@ -65,9 +65,9 @@ class StepCalls:
     ) -> bytes:
         """Describes a call like `describe_call`, with one addition.
 
-        A method call without arguments is described by its object, even if that is mutable. The
-        object's first description is reused, because a replay does not repeat the changes that
-        steps have made to it.
+        For a method call without arguments, such as `order.pay`, the object is described instead,
+        even if it is mutable. Later calls reuse the object's first description. Steps may change
+        the object, and a replay would not repeat those changes.
         """
         description = describe_call(function, args, kwargs)
         if description or type(function) is not MethodType:
@@ -98,14 +98,15 @@ def _bound_values(function: object) -> list[object]:
 def _describe_argument(value: object) -> str:
     try:
         return _describe(value, _DEPTH_MAX)
-    except SoftTimeout:
+    except SoftTimeout:  # The task's time limit can strike anywhere, and must not be swallowed.
         raise
     except Exception:  # noqa: BLE001 - a lazy object may be readable only inside the step
         return "?"
 
 
 def _describe(value: Any, depth: int) -> str:
-    kind = type(value)  # `isinstance` would evaluate a lazy object, such as Django's.
+    # `isinstance` would force a lazy object, such as Django's `SimpleLazyObject`, to load.
+    kind = type(value)
     if kind is int:
         return hex(value)
     if kind is str:

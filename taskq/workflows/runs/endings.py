@@ -43,6 +43,7 @@ def outcome_note(run: Run, ending: Ending) -> StepResult:
     content = b""
     if ending.how is Happened.RESTARTED:
         content = ending.outcome.payload
+        # `read` identifies the signals that the workflow has read before its restart.
         fields = [content, ending.outcome.read]
     elif ending.how is Happened.FAILED:
         fields = [describe(ending.outcome)]
@@ -52,8 +53,9 @@ def outcome_note(run: Run, ending: Ending) -> StepResult:
         form, content = _write_result(run, ending.outcome)
         fields = [form, content]
     packed = msgpack.packb(fields)
-    # The limit applies to the content. The other fields count only beyond their own allowance.
+    # The size limit applies to the content, plus any other bytes beyond `WRAPPING_SIZE_MAX`.
     size = max(len(content), len(packed) - WRAPPING_SIZE_MAX)
+    # The limit for a value before encryption.
     size_max = clear_size_max(run, size)
     if size > size_max:
         limit = f"a workflow can keep {size_max:,} while its undos run"
@@ -87,6 +89,7 @@ def _write_result(run: Run, value: object) -> tuple[str, bytes]:
     except (Mismatch, TypeError, ValueError):
         pass
     try:
+        # Convert the value to plain data, regardless of the annotation.
         data = whole("", Anything(codec.key_types).write, value)
         return _PLAIN, Schema(codec).write(data, is_exact=False)
     except Mismatch as mismatch:

@@ -6,6 +6,9 @@ that holds information for later runs, and that users do not see. The cluster's 
 which features all its nodes support. A task has *begun* once it has sent its first steps. From then
 on, the cluster treats it as a workflow.
 
+A `Wait` command suspends the task. A *digest* is a checksum of a step's arguments. Commands carry
+digests and other metadata as extra entries in their list of results.
+
 This module does no I/O. Other code sets flags such as `wants_read`. The run's driver then sends
 each `request()` and passes the reply to `answered()`, until `request()` returns None.
 """
@@ -129,7 +132,7 @@ class Exchange:
         self._may_have_refusals = False
         # Increases whenever waits must be checked again, as after a read.
         self.version = 0
-        # When a reply last said whether the workflow is cancelled, by the host's clock.
+        # When the last reply arrived, by the host's clock. Each reply reports any cancellation.
         self._last_reply_at = self._run.host.clock()
 
         # How long the next read lingers, that is, waits at the node for a result (`linger.py`).
@@ -164,7 +167,10 @@ class Exchange:
 
     @property
     def is_last_release(self) -> bool:
-        """Whether the task would die if it were released again for lack of code or keys."""
+        """Whether the task would fail permanently if it were released once more.
+
+        A worker releases a task to other workers if it lacks the task's code or encryption key.
+        """
         return self.page is not None and self.page.unknown_releases >= UNKNOWN_RELEASES_MAX - 1
 
     @property
@@ -191,6 +197,7 @@ class Exchange:
         """Adds a result that is stored before any further step runs."""
         self.pending.add_result(result)
         self.has_urgent = True
+        # A result gives the task its retries back, unless it is a note or records compensation.
         if result.kind != _NOTE and result.kind not in UNDO_STATES:
             restore_retry(self._run.context)
 
@@ -233,6 +240,7 @@ class Exchange:
         resumes when that many more children have ended. `fields` are further fields of `Wait`.
         """
         context = self._run.context
+        # `Wait` takes the values that the cluster's counters must reach.
         ended = self._counts.ended + children if children else 0
         told = self._counts.told + 1
         return Wait(state_of(context).task_id, context.token, ended, told, **fields)
@@ -241,6 +249,7 @@ class Exchange:
         """Requests that all pending steps are stored, because the function has ended."""
         self._is_concluded = True
         self.wants_flush = True
+        # Before the task ends, find out whether the cluster has refused any of its children.
         self.wants_read = self._may_have_refusals and self._run.is_last
 
     def with_last_batch(self, wait: Wait) -> Wait:
@@ -248,12 +257,13 @@ class Exchange:
         if self.pending:
             last = self.pending.pop()
             wait = wait._replace(results=last.results, children=last.children, timers=last.timers)
+        # Add `passed` and `awaited` as extra results, if the cluster supports them and they fit.
         supports_passed = self._run.host.level >= PASSED_STEPS
         step_count = len(wait.results) + len(wait.children) + len(wait.timers)
         if self.passed and supports_passed and step_count < _BATCH_COUNT_MAX:
             passed = StepResult(_PASSED, _PASSED, self.passed.to_bytes(8, "big"))
             wait = wait._replace(results=[*wait.results, passed])
-        has_capacity = step_count + 1 < _BATCH_COUNT_MAX
+        has_capacity = step_count + 1 < _BATCH_COUNT_MAX  # `passed` may have taken one place.
         if self.awaited and has_capacity and self._run.host.level >= WORKFLOW_DEADLOCKS:
             awaited = StepResult(_AWAITED, _AWAITED, encode_awaited(self.awaited))
             wait = wait._replace(results=[*wait.results, awaited])
@@ -281,7 +291,7 @@ class Exchange:
             return None
         task_id = self._run.state.task_id
         token = self._run.context.token
-        if self._pages:
+        if self._pages:  # A read is in progress, so ask for its next page.
             page = self._pages[-1]
             return LoadSteps(task_id, token, page.after or 0, page.generation, origin=page.origin)
         if self.wants_flush and len(self.pending) > self._kept_batch_count():
@@ -324,6 +334,8 @@ class Exchange:
         wait = self._run.report
         if not self._is_concluded or not isinstance(wait, Wait):
             return 0
+        # All batches are sent separately if compensation follows, if the command ends the task, or
+        # if it already carries steps.
         if self._run.undos.ending is not None or wait.cancelled or wait.children or wait.results:
             return 0
         return 1
@@ -344,8 +356,9 @@ class Exchange:
         elif isinstance(reply, StepPage):
             self._add_page(reply)
         elif isinstance(reply, QueueFull) and isinstance(command, PutSteps) and command.children:
-            # Send the children again with a `Wait`, which suspends the task until their queue has
-            # capacity. If they fit by now, the task resumes at once.
+            # The children's queue is full. Send them again with a `Wait`, which suspends the task
+            # until the queue has capacity. If they fit by now, `pause_ms=1` resumes the task at
+            # once.
             self.pending.keep_results(self._sent.results)
             self.awaited = ()
             self._run.halt(self.wait(children=command.children, pause_ms=1))
@@ -359,22 +372,25 @@ class Exchange:
     def _end_lingering(self, reply: Any) -> None:
         """Processes the reply to a lingering read.
 
-        New results are used only if the run may continue. Otherwise they are left to the next run.
-        That run starts at once, because `Wait` uses the counters from before those results.
+        New results are used only if the reply allows the run to continue. Otherwise the run ignores
+        them, and is suspended. Its `Wait` is based on the counters from before those results, so
+        the task resumes at once, and the next run reads them.
         """
         may_continue = isinstance(reply, StepPage) and reply.may_linger
         if may_continue and (reply.ended, reply.told) != self._counts:
             self._add_page(reply)
             return
         self._has_lingered_in_vain = True
-        # A cancellation that the run knows of must not overtake unread signals.
+        # Clear `is_behind`, so that the run is suspended without another read. A cancelled run must
+        # still read, because signals that arrived before the cancellation come first.
         if not self._run.cancel.number:
             self.is_behind = False
 
     def _can_open_reserve(self, reply: object) -> bool:
         """Returns whether a step's result was refused for lack of space, and a reserve is left.
 
-        The *reserve* is extra space that lets a full workflow store an error and compensate.
+        A workflow's steps have a total size limit. The *reserve* is extra space beyond that limit,
+        in which the workflow can still store an error and compensate.
         """
         if not isinstance(reply, RequestRefused) or reply.code != ErrorCode.RESULT_TOO_LARGE:
             return False
@@ -391,6 +407,7 @@ class Exchange:
             failure = out_of_space_result(largest.name)
             self.step_results[largest.name] = failure
             batch.results[batch.results.index(largest)] = failure
+        # Storing this note unlocks the reserve, so it must be sent before the batch.
         opening = StepBatch()
         opening.results.append(StepResult(RESERVE_NOTE, _NOTE))
         self._noted.add(RESERVE_NOTE)
@@ -403,30 +420,33 @@ class Exchange:
         self.has_begun = True
         self._has_stored = True
         for result, number in zip(command.results, reply.numbers, strict=True):
+            # Skip the digests, and the notes that only record the order of asyncio's events.
             if result.kind != _DIGESTS and not is_turn_note(result.kind, result.name):
                 self.numbers[result.name] = number
         self.is_behind = (reply.ended, reply.told) != self._counts
         self._update_from(reply)
-        if command.children and reply.ended != self._counts.ended:  # A refused child ends at once.
+        # A refused child ends at once. So if any child has ended, it may have been refused.
+        if command.children and reply.ended != self._counts.ended:
             self._may_have_refusals = True
             if self._run.is_last:
                 self.wants_read = True
 
     def _add_page(self, page: StepPage) -> None:
         """Processes one page of a read. After the last page, adds all steps to the history."""
+        # The first page that a resumed run reads describes the suspension that has just ended.
         if page.waited_wall_ms and self.page is None and not self._pages:
             self._run.steps.awaited = Suspension(page.waited_for)
             self.suspended_ms = page.wall_ms - page.waited_wall_ms
             waited(self._run.context, page.waited_for, page.waited_wall_ms, page.wall_ms)
         self._pages.append(page)
-        if page.after is not None:
+        if page.after is not None:  # More pages follow.
             return
         pages = self._pages
         self._pages = []
         first = pages[0]._replace(steps=[])
         self.page = first
         self._run.host.learn(first)
-        if not self._run.history.add(pages):
+        if not self._run.history.add(pages):  # The cached steps were invalid, so read them all.
             self.wants_read = True
             return
         self._may_have_refusals = False
@@ -457,11 +477,12 @@ def _needs_feature_level(run: Run) -> bool:
     # The level decides whether a restart may encrypt a task that was submitted unencrypted.
     if run.codec.encryption is not None and run.codec.key is None:
         return True
-    # If the task keeps a log, the level decides whether a suspension may store `passed`.
+    # A task that keeps its log lines needs `Exchange.passed` to recognize repeated lines. The level
+    # decides whether that value can be stored.
     if run.state.log_level > 0:
         return True
-    # `taskq.undo` and repeated step names need the level at once. A level never decreases, so the
-    # read is skipped once the process has seen a sufficient level.
+    # `taskq.undo` and repeated step names depend on the level, and cannot wait for a read. A level
+    # never decreases, so the read is skipped once the process has seen a sufficient level.
     return run.host.level < DECLARED_UNDOS and not run.is_direct
 
 
@@ -492,7 +513,11 @@ class Pending(deque[StepBatch]):
     """The pending steps, batched so that the cluster numbers them in the order of creation."""
 
     def add_result(self, result: StepResult) -> None:
-        """Adds a result. After a child or timer, it needs a new batch to keep its position."""
+        """Adds a result.
+
+        If the last batch has children or timers, the result starts a new batch. In the same batch,
+        it would be numbered before them.
+        """
         follows_other_steps = bool(self and (self[-1].children or self[-1].timers))
         size = len(result.value or b"") + len(result.error)
         self._batch_for(size, needs_new=follows_other_steps).results.append(result)

@@ -7,6 +7,8 @@ The cluster numbers a workflow's events in order. `Step.made` is the number of a
 and `Step.number` is the number of its result, or 0 if it has none yet. The *generation* increases
 when steps are dropped, as by a restart. A *redrive*, which runs a failed workflow again, also drops
 steps.
+
+A *signal* is a named value that is sent to a workflow. It is stored as a step, too.
 """
 
 from __future__ import annotations
@@ -53,7 +55,7 @@ WAIT: Final = "wait"
 FIRST: Final = "first"
 # Records that the workflow's own code has cancelled a step, and has continued without it.
 INTERRUPTION: Final = "interruption"
-# The error type of the step that `invalid_mark_name` names.
+# A signal with an invalid value is marked by a failed step, which has this error type.
 MARK_ERROR: Final = "TypeError"
 # A note holds information for later runs, under a name like `step/(subject)`. Users do not see it.
 NOTE: Final = StepKind.NOTE.value
@@ -66,11 +68,13 @@ TIMEOUT: Final = f"{SEPARATOR}timeout"
 # Greater than the number of any result. It sorts a step that has not run yet after all others.
 LAST: Final = sys.maxsize
 
-# These match the names of a retry's timer, a cancel point, a timer note of version 0.4.0, and the
-# mark of an invalid signal.
+# These patterns match the ends of step names. The timer before a retry: "charge/retry 0.2".
 RETRY_TIMER: Final = re.compile(rf"{SEPARATOR}retry \d+\.(\d+)$")
+# A place where the cancellation was raised: "charge/(cancel 1 after 7)".
 _CANCEL_POINT_AFTER = re.compile(r" after (\d+)\)$")
+# A note of version 0.4.0 about an asyncio timer: "charge/(timer 500 1.0)".
 _LATER_TIMER = re.compile(rf"{SEPARATOR}\(timer (\d+) (\d+)\.(\d+)\)$")
+# The mark of an invalid signal: "approved/invalid 7".
 _MARK = re.compile(rf"{SEPARATOR}invalid \d+$")
 # The kinds of step that correspond to a call in the workflow's code.
 _KINDS_IN_CODE = frozenset({STEP, UNTYPED_STEP, CHILD, GATHER, WAIT, FIRST, TIMER})
@@ -113,7 +117,8 @@ def as_in_code(step: Step) -> Step | None:
         retry = RETRY_TIMER.search(step.name)
         if retry:
             return step._replace(name=step.name[: retry.start()], kind=STEP, number=0, outcome="")
-    if step.kind == ANSWER:  # A failed answer records that the code gave none.
+    # An answer to a signal is stored as failed if the code never gave one.
+    if step.kind == ANSWER:
         return step if step.outcome == OK else None
     if step.kind in _KINDS_IN_CODE and not _MARK.search(step.name):
         return step
@@ -126,8 +131,8 @@ class CancelPoint(NamedTuple):
     # The number under which it is stored.
     number: int
     place: str
-    # The number of the last result that the code had received, or that of the cancellation if it is
-    # higher. 0 if version 0.3.0 has stored the point.
+    # The number of the last result that the code had received, or the cancellation's number,
+    # whichever is higher. 0 if version 0.3.0 has stored the point.
     after: int
 
 
@@ -181,7 +186,8 @@ class History:
 
     def _clear(self, origin: int, generation: int) -> None:
         """Forgets everything except the signals."""
-        # If the cluster reports other values for these two, the cached steps are invalid.
+        # `origin` tells apart tasks that have used the same id. If the cluster reports another
+        # origin or generation, the cached steps are invalid.
         self.origin = origin
         self.generation = generation
         # Whether there are signals that can stay cached over a restart; see `LoadSteps`.
@@ -228,10 +234,12 @@ class History:
         self.undone_count = 0
 
     def add(self, pages: Sequence[StepPage]) -> bool:
-        """Adds the pages of one read. Results that arrived during it wait for the next read.
+        """Adds the pages of one read.
 
-        Returns False if all steps must be read again. That happens if a restart has dropped signals
-        out of order, so that the cached signals are wrong.
+        Results that are newer than the first page are ignored until the next read.
+
+        Returns False if all steps must be read again. That happens if the cached signals no longer
+        match the cluster's, because a restart has dropped signals other than the oldest.
         """
         first = pages[0]
         if (first.origin, first.generation) != (self.origin, self.generation):
@@ -239,6 +247,7 @@ class History:
             self._drop_signals(first)
         self.keeps_signals = first.signal_count > 0
         self.last = first.last
+        # The estimate includes a fixed overhead as large as two steps.
         self.size = first.size + (first.count + 2) * _STEP_SIZE
         steps = [step for page in pages for step in page.steps if not step.dropped]
         self.dropped.update(step.name for page in pages for step in page.steps if step.dropped)
@@ -247,6 +256,7 @@ class History:
             if step.name not in self.signals:
                 self.signals[step.name] = step
                 self.arrivals.setdefault(step.name.partition(SEPARATOR)[0], []).append(step)
+        # `kept` means that the cluster has left out the signals which this cache should have.
         if first.kept and len(self.signals) != first.signal_count:
             self._clear(origin=0, generation=0)
             return False
@@ -256,6 +266,7 @@ class History:
                 self.ticks.update(decode_ticks(step))
             elif step.kind not in (SIGNAL, CANCEL):
                 if step.number > first.last:
+                    # The result is newer than the first page, so treat the step as unfinished.
                     self._add(step._replace(number=0, outcome=""))
                 else:
                     self._add(step)
@@ -273,6 +284,7 @@ class History:
         if not page.kept:
             self.signals = {}
             self.arrivals = {}
+        # For each signal name, `read_to` has the number of the last signal that was dropped.
         for name, number in page.read_to.items():
             arrived = self.arrivals.get(name, [])
             count = bisect_right(arrived, number, key=lambda signal: signal.number)
@@ -353,6 +365,7 @@ class Histories:
         """Caches a history for the next run of its task."""
         self._by_key[key] = history
         self._added_size += history.size
+        # Eviction scans the whole cache, so it runs only after a sizeable amount has been added.
         if self._added_size > self.SIZE_MAX // 4:
             self._added_size = 0
             capacity = self.SIZE_MAX
