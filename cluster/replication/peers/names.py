@@ -14,7 +14,7 @@ def parse_address(address: str) -> tuple[str, int]:
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
     elif ":" in host:
-        host = ""  # an IPv6 address without brackets is invalid
+        host = ""  # an IPv6 address needs brackets; the empty host fails the check below
     is_number = port.isascii() and port.isdigit()
     if not (host and is_number and 0 < int(port) <= 65_535):
         raise ValueError(f"{address!r} is not HOST:PORT")

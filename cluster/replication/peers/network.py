@@ -2,6 +2,8 @@
 
 Two nodes have one connection for each direction. A node sends on the connection that it has
 dialled, and receives on the one that it has accepted (rule A13 in `cluster/DESIGN.md`).
+The object for one connection is called a *link*. Each process has a random id, its *incarnation*,
+which distinguishes it from other processes with the same node id.
 
 Messages may be lost if a connection breaks or a buffer is full, and Raft repeats them where
 necessary. They are never duplicated or reordered, even across reconnections (rule A4).
@@ -46,9 +48,9 @@ REVIEW_SECS = 0.5
 # How long `stop` waits for queued messages to be sent.
 CLOSE_SECS = 0.5
 # When a new process connects with a peer's id, the old process has this long to reconnect. After
-# that, it is considered gone.
+# that, the old process is considered gone.
 SUCCESSION_SECS = 1.0
-NOWHERE: Mapping[str, str] = MappingProxyType({})
+NOWHERE: Mapping[str, str] = MappingProxyType({})  # an immutable, empty default for addresses
 
 
 def _ignore(_: object) -> None:
@@ -69,7 +71,7 @@ class PeerNetwork:
     - `on_silence`: called when a peer's incoming connection has closed.
     - `on_failure`: called with any exception from another callback. The message is not delivered
       again.
-    - `is_member`: returns whether to call a peer a member in log messages.
+    - `is_member`: returns whether a peer is a cluster member. This only affects log messages.
     - `non_member_count_max`: how many unknown nodes may connect. They must authenticate, and must
       not belong to another cluster.
     - `discovery`: a `HOST:PORT` that reaches an arbitrary node of the cluster, or "".
@@ -148,8 +150,8 @@ class PeerNetwork:
     async def start(self, host: str, port: int) -> int:
         """Starts listening and dialling, and returns the port. Port 0 selects a free port.
 
-        Raises `OSError` if it cannot listen. Raises `ValueError` if other machines can reach `host`
-        and `trust` does not allow that. Nothing keeps running after an error.
+        Raises `OSError` if the port cannot be opened. Raises `ValueError` if `trust` requires a
+        loopback address and `host` is not one. Nothing keeps running after an error.
         """
         bound_port = await self._listener.open(host, port)
         self._running = True
@@ -169,12 +171,12 @@ class PeerNetwork:
         links = list(self._ready.values())
         for link in links:
             link.close()
-        ending = [link.lost for link in links]
+        unfinished = [link.lost for link in links]
         saving = self._save()
         if saving is not None:
-            ending.append(saving)
-        if ending:
-            await asyncio.wait(ending, timeout=CLOSE_SECS)
+            unfinished.append(saving)
+        if unfinished:
+            await asyncio.wait(unfinished, timeout=CLOSE_SECS)
         for link in links:
             link.abort()
         await self._listener.close()
@@ -209,11 +211,11 @@ class PeerNetwork:
 
         - `addresses`: maps node ids to `HOST:PORT`. This node's own entry is ignored.
         - `spare`: fallback addresses for some of the nodes.
-        - `anew`: peers that must be reached at exactly their given address. A connection to another
-          address is closed.
+        - `anew`: the ids of peers that must be reached at exactly their address in `addresses`. If
+          such a peer is connected at a different address, it is dialled anew.
 
-        Any other connected peer keeps its connection if its address changes. Raises `ValueError`,
-        without changing anything, if an address is invalid.
+        A peer that is not in `anew` keeps its connection even if its address changes. Raises
+        `ValueError`, without changing anything, if an address is invalid.
         """
         for address in (*addresses.values(), *spare.values()):
             parse_address(address)
@@ -221,22 +223,29 @@ class PeerNetwork:
         for peer_id in former_peers:
             self._diallers.pop(peer_id).stop()
             self._hang_up(peer_id)
-            self._listener.pause(peer_id, paused=False)
+            self._listener.pause(peer_id, paused=False)  # undoes any `pause_reading`
             self._tally.absences.forget(peer_id)
-            if self._listener.process_of(peer_id) is None:
+            has_incoming_connection = self._listener.process_of(peer_id) is not None
+            if not has_incoming_connection:
                 self._whereabouts.forget(peer_id)
         for peer_id, address in addresses.items():
             if peer_id != self._own.node_id:
                 self._set_peer(peer_id, (address, spare.get(peer_id, "")), peer_id in anew)
 
     def _set_peer(self, peer_id: str, places: tuple[str, str], anew: bool) -> None:
-        """Updates the peer's dialler, or replaces it if it may be using an unwanted address."""
+        """Updates the peer's dialler, or replaces a dialler that may use an unwanted address.
+
+        `places` is (main address, fallback address). If `anew` is true, the dialler must be
+        *exact*, which means that it tries no guessed addresses.
+        """
         existing = self._diallers.get(peer_id)
         link = self._ready.get(peer_id)
         if existing is not None:
             if link is None:
+                # Keep a dialler that has the same addresses, and is exact if `anew` demands it.
                 can_keep = existing.places == places and (existing.exact or not anew)
             else:
+                # Keep a working connection, unless `anew` demands the main address.
                 can_keep = not anew or existing.dialled == places[0]
             if can_keep:
                 existing.places = places
@@ -311,22 +320,23 @@ class PeerNetwork:
         return self._listener.heard()
 
     def obstacle(self, peer_id: str) -> Obstacle | None:
-        """Returns why this node cannot reach a peer, or None.
+        """Returns the current problem with connecting to a peer, or None.
 
-        It also reports a refused second process with the peer's id, even if the peer is reachable.
+        The obstacle "twice" means that a second process has the peer's id and was refused. The real
+        peer may still be reachable in that case.
         """
         dialler = self._diallers.get(peer_id)
         if dialler is not None and dialler.obstacle is not None:
             return dialler.obstacle
-        copy = self._listener.copy_of(peer_id)
-        return Obstacle("twice", copy) if copy else None
+        duplicate = self._listener.copy_of(peer_id)
+        return Obstacle("twice", duplicate) if duplicate else None
 
     def expect_stop(self, peer_id: str, stops: bool) -> None:
         """Records whether a peer is about to stop, which delays the warning about its absence."""
         self._tally.absences.expect(peer_id, stops and peer_id in self._diallers)
 
     def _found(self, peer_id: str) -> tuple[bytes, str] | None:
-        """Returns the random id and the address of the process that was dialled, if connected."""
+        """Returns the peer's (incarnation, dialled address), or None without an outgoing link."""
         link = self._ready.get(peer_id)
         dialler = self._diallers.get(peer_id)
         if link is None or link.is_closing or link.peer is None or dialler is None:
@@ -377,22 +387,25 @@ class PeerNetwork:
         self._share_address(peer.node_id)
         link = self._ready.get(peer.node_id)
         if link is not None and link.peer is not None and link.peer.incarnation != peer.incarnation:
+            # The outgoing link leads to a different process, so the peer may have restarted.
             self._loop.call_later(SUCCESSION_SECS, self._close_if_replaced, link, peer.incarnation)
         self._notify(self._on_hello, peer)
 
     def silenced(self, peer_id: str) -> None:
         """Handles the end of a peer's incoming connection."""
         self._whereabouts.silenced(peer_id)
-        if peer_id not in self._diallers:  # limits memory, as non-members can use any number of ids
+        # Unknown nodes can connect with any number of ids, so their addresses must not pile up.
+        if peer_id not in self._diallers:
             self._whereabouts.forget(peer_id)
         self._notify(self._on_silence, peer_id)
 
     # --- where the peers are ----------------------------------------------------------------------
 
     def told(self, peer_id: str, table: Table) -> None:
-        """Handles a peer's table with its own address and those of the nodes connected to it."""
+        """Handles a table of addresses from a peer. It lists the peer and the peer's own peers."""
         self._hurry(table)
-        if self._whereabouts.told(peer_id, table):
+        has_peer_moved = self._whereabouts.told(peer_id, table)
+        if has_peer_moved:
             self._share_address(peer_id)
 
     def _met(self, peer_id: str, place: Guess) -> None:
@@ -414,6 +427,7 @@ class PeerNetwork:
         """Sends the addresses of this node and of its connected peers on each link."""
         others = self._whereabouts.first_hand(self._listener.heard())
         for link in links:
+            # Protocol versions before `FORMAT_OF_PLACES` have no frame for addresses.
             if link.version >= FORMAT_OF_PLACES and not self._stopped:
                 source_host, _ = link.near_end
                 own = {self._own.node_id: [self._listener.place(source_host)]}

@@ -61,6 +61,7 @@ class ReceivingLink(asyncio.Protocol):
         self._reader.feed(data)
         self._process_frames()
         if self._reader.pending and self._opener is not None and not self._closed:
+            # Report the incomplete message, because it shows that the peer is alive.
             self._listener.deliver_part(self)
 
     def eof_received(self) -> bool:
@@ -87,9 +88,10 @@ class ReceivingLink(asyncio.Protocol):
                     return
                 if self._opener is None:
                     self._continue_handshake(self.accepting.receive(frame))
-                elif frame[0] == MESSAGE:
+                elif frame[0] == MESSAGE:  # a frame is (kind, payload)
                     self._listener.deliver(self, self._opener.open(frame))
                 else:
+                    # Besides messages, a peer sends only tables of node addresses ("places").
                     self._listener.deliver_places(self, self._opener.open(frame))
         except FrameError as error:
             self._listener.on_invalid_message(self, error)
@@ -104,15 +106,15 @@ class ReceivingLink(asyncio.Protocol):
         if answer:
             transport.write(answer)
         if self.accepting.peer is None:
-            return
+            return  # the peer has not authenticated yet
         if self._reader.pending:
-            # A correct peer sends nothing more until it has received the verdict.
+            # A correct peer sends nothing more until it is told whether it was admitted.
             raise FrameError("unexpected data after the authentication proof")
         verdict = self._listener.judge(self)
         transport.write(self.accepting.verdict(verdict))
         if verdict is Verdict.WELCOME:
             self._opener = Opener(self.accepting.message_key)
-            self._reader.size_max = FRAME_SIZE_MAX
+            self._reader.size_max = FRAME_SIZE_MAX  # only admitted peers may send large frames
             self._listener.admit(self)
         else:
             self._closed = True

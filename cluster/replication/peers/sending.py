@@ -24,8 +24,8 @@ from cluster.replication.peers.trust import Trust
 class SendingLink(asyncio.Protocol):
     """The asyncio protocol of a connection that this node has dialled.
 
-    - `on_answer`: called with (link, peer) when the other side has stated its ids. It may raise
-      `FrameError` to close the connection before this node authenticates.
+    - `on_answer`: called with (link, introduction) when the peer has sent its ids. The callback may
+      raise `FrameError` to close the connection before this node authenticates.
     - `on_ready`: called with the link when the handshake has succeeded.
     - `on_lost`: called with the link when the connection closes after a successful handshake.
     """
@@ -51,7 +51,7 @@ class SendingLink(asyncio.Protocol):
         self.far_end = ("", 0)  # the peer's IP address and port
 
         self._loop = loop
-        self._dialling = dialling
+        self._dialling = dialling  # the state of the handshake
         self._trust = trust
         self._timings = timings
         self._on_answer = on_answer
@@ -80,7 +80,7 @@ class SendingLink(asyncio.Protocol):
 
     @property
     def version(self) -> int:
-        """The format that both sides use."""
+        """The protocol version that both sides have agreed on."""
         return self._dialling.version
 
     # --- called by the transport ------------------------------------------------------------------
@@ -89,6 +89,7 @@ class SendingLink(asyncio.Protocol):
         """Starts the handshake."""
         # uvloop's transports do not inherit from `asyncio.Transport`.
         self._transport = cast("asyncio.Transport", transport)
+        # `[:2]` drops the two extra fields of an IPv6 socket address.
         self.near_end = (transport.get_extra_info("sockname") or self.near_end)[:2]
         self.far_end = (transport.get_extra_info("peername") or self.far_end)[:2]
         self._transport.write(self._dialling.hello())
@@ -103,11 +104,12 @@ class SendingLink(asyncio.Protocol):
                 raise FrameError("unexpected data on a send-only connection")
             self._reader.feed(data)
             while (frame := self._reader.next()) is not None:
-                answer = self._dialling.receive(frame)
-                if answer:
+                # The only reply that this side sends is the proof that authenticates it.
+                proof = self._dialling.receive(frame)
+                if proof:
                     self._check_answer(transport)
-                    transport.write(answer)
-            if self._dialling.message_key is not None:
+                    transport.write(proof)
+            if self._dialling.message_key is not None:  # the handshake has succeeded
                 if self._reader.pending:
                     raise FrameError("unexpected data after the handshake result")
                 self._sealer = Sealer(self._dialling.message_key)
@@ -147,8 +149,8 @@ class SendingLink(asyncio.Protocol):
     def _why_closed(self, exc: Exception | None) -> Exception:
         """Returns the error for a connection that the peer has closed during the handshake.
 
-        Closing right after our proof usually means that the peer has a different secret. However,
-        the peer may also just have exited.
+        If the peer closes right after this node has tried to authenticate, the two nodes usually
+        have different secrets. However, the peer may also just have exited.
         """
         if self._dialling.waits_for_verdict and self._trust.certificates is None:
             return SecretRefused("it closed the connection when this node authenticated")
@@ -174,6 +176,7 @@ class SendingLink(asyncio.Protocol):
         sealer = self._sealer
         if transport is None or sealer is None or transport.is_closing():
             return False
+        # The most bytes that may already be waiting, if this message and its framing are to fit.
         backlog_max = self._timings.unsent_size_max - len(message) - OVERHEAD
         if self._out_size + self._unsent > backlog_max:
             # `_unsent` may be outdated, so check again before refusing the message.
@@ -193,6 +196,7 @@ class SendingLink(asyncio.Protocol):
         if transport is None or not self._out:
             return
         if not self._unsent:
+            # Nothing was waiting to be sent, so the stall timeout starts now.
             self._progress_at = self._loop.time()
         data = self._out[0] if len(self._out) == 1 else b"".join(self._out)
         self._out.clear()

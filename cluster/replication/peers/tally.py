@@ -1,7 +1,7 @@
 """Counts the failures of connections between nodes, and logs them at a limited rate.
 
 An unauthenticated client or a wrong configuration can fail a hundred times a second, and the log
-must stay readable. Members that are away are logged by `absences.py`.
+must stay readable. A peer that is merely unreachable or disconnected is logged by `absences.py`.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ _LASTING = frozenset({"secret", "certificate", "twice", "copy"})
 
 # The first pause between messages about the same kind and peer. It doubles up to `LOG_SECS_MAX`.
 LOG_SECS = 10.0
-LASTING_LOG_SECS = 600.0
+LASTING_LOG_SECS = 600.0  # the first pause for the kinds in `_LASTING`
 LOG_SECS_MAX = 3600.0
 # The most (kind, peer) pairs to remember. An authenticated node can use any number of ids.
 REMEMBERED_MAX = 1_000
@@ -79,9 +79,9 @@ class Tally:
         self._logged: dict[tuple[str, str], _RateLimit] = {}
 
     def note(self, kind: str, peer: str, text: str) -> None:
-        """Counts a failure, and logs it if that is due.
+        """Counts a failure, and logs it unless it is harmless or was logged recently.
 
-        `peer` is a node id or `UNAUTHENTICATED`.
+        `peer` is a node id or `UNAUTHENTICATED`. `text` describes the cause.
         """
         self.counts[kind] += 1
         way = _ABSENCES.get(kind)
@@ -111,7 +111,7 @@ class Tally:
         )
 
     def reset_limits(self, peer: str) -> None:
-        """Resets the rate limits of a peer's persistent failures, because it is reachable again."""
-        # A duplicate process ("twice") may still be running while the real peer is reachable.
+        """Resets the rate limits of the `_LASTING` kinds for a peer that is reachable again."""
+        # Keep the limit for "twice". Reaching the real peer does not mean that its duplicate ended.
         for kind in _LASTING - {"twice"}:
             self._logged.pop((kind, peer), None)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from taskq.limits import MIB
 
 # A wrong secret is reported only after this many consecutive authentication failures. A single
-# failure can also mean that the peer has just exited, or that it has a second secret to try.
+# failure can also mean that the peer has just exited, or that the secret is being rotated.
 DENIALS_MIN = 3
 
 
@@ -20,16 +20,16 @@ class Timings:
     dial_secs: float = 1.5
     # The timeout for the handshake, which takes two round trips after any TLS handshake.
     handshake_secs: float = 5.0
-    # The pause before each further dial is a random time between these, so that nodes do not dial
-    # at the same moments. A peer that is back is dialled within 300 ms (rule A13 in
+    # The pause before each redial is a random time between the next two values, so that nodes do
+    # not dial at the same moments. A restarted peer is thus dialled within 300 ms (rule A13 in
     # `cluster/DESIGN.md`).
     redial_secs_min: float = 0.05
     redial_secs_max: float = 0.25
     # A connection is closed if none of its queued bytes could be sent for this long. Raft's retries
-    # would only queue up behind them.
+    # would be useless on that connection, because they would wait behind the stuck bytes.
     stall_secs: float = 10.0
-    # For this long, a wrong node at a peer's host name is blamed on a stale DNS record. Kubernetes
-    # caches records for 30 s, and a machine may have its own cache as well.
+    # If the wrong node answers at a peer's host name, a stale DNS record is assumed for this long.
+    # Kubernetes caches records for 30 s, and a machine may have its own cache as well.
     stale_secs: float = 60.0
     # How many bytes may wait for one peer: sixteen batches of entries, or two of the largest
     # frames.

@@ -3,9 +3,9 @@
 Nodes use a shared secret or TLS certificates. Without either, they may listen only on a loopback
 address.
 
-The handshake in `handshake.py` runs in all three cases, because it also identifies the nodes and
-orders their connections. Without a secret it uses a publicly known key. Then only the certificates
-or the loopback address keep other programs out.
+The handshake in `handshake.py` runs even without a secret, because it also tells each node who the
+other node is, and which connection is the newest. It then uses a publicly known key, so only the
+certificates or the loopback address keep other programs out.
 """
 
 from __future__ import annotations
@@ -87,14 +87,15 @@ class Trust:
         own = self.certificates
         if own is None:
             return True
-        # The wildcard names of this node's certificate, if all nodes share that certificate.
-        shared = own.files.sharing.shared_names(own.names)
-        if not shared:
+        # These are the wildcard names of this node's certificate, if all nodes share that
+        # certificate. There are none if each node has its own.
+        shared_names = own.files.sharing.shared_names(own.names)
+        if not shared_names:
             return certifies(ssl_object, node_id)
-        if all(certifies(ssl_object, wildcard) for wildcard in shared):
-            return True
-        # While a cluster switches between shared and individual certificates, the shared
-        # certificate also lists the node ids.
+        if all(certifies(ssl_object, wildcard) for wildcard in shared_names):
+            return True  # the peer has the shared certificate, too
+        # The peer has an individual certificate, as happens while a cluster switches between the
+        # two kinds. It is accepted only if the shared certificate also lists the peer's id.
         return node_id in own.names and certifies(ssl_object, node_id)
 
 
@@ -104,6 +105,7 @@ def trust_secret(secret: str, previous: str = "") -> Trust:
     Deriving each key takes about 40 ms, so call this only once.
     """
     secrets = SharedSecrets(secret, previous)
+    # `Trust` requires a `key`, although `secrets` takes precedence over it.
     return Trust(secrets.keys[-1], secrets=secrets)
 
 

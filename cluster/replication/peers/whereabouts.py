@@ -1,10 +1,10 @@
 """Remembers the IP addresses of other nodes, in case DNS is outdated or unavailable.
 
-These addresses are only *guesses*: a node dials them, and the handshake shows who is there. They
+These addresses are only *guesses*: a node dials them, and the handshake shows who is there. Guesses
 come from three sources:
 
-1. A peer's own connection shows its source address, and the peer reports where it listens.
-2. Connected peers send *tables* of the addresses that they have learned in that way.
+1. A peer that connects reveals its source address, and also reports where it listens.
+2. Connected peers send *tables* with the guesses that they have from source 1.
 3. A peer may answer a connection that was meant for another node.
 
 Guesses from the first source are saved in a file, so that they are available after a restart.
@@ -32,7 +32,7 @@ FILE_NAME = "peers.json"
 # The limits for one table. A typical table has a few hundred bytes.
 TABLE_SIZE_MAX = 64 * KIB
 NODE_COUNT_MAX = 64
-GUESS_COUNT_MAX = 2
+GUESS_COUNT_MAX = 2  # per node
 
 # (IP address, port). Port 0 stands for the port of the node's configured address.
 Guess = tuple[str, int]
@@ -75,7 +75,7 @@ class Whereabouts:
 
     def __init__(self, file: Path | None) -> None:
         self._file = file
-        self._seen: Table = {}  # each peer's source address, then the address that it reports
+        self._seen: Table = {}  # peer id -> [source address, listening address if reported]
         self._reported_by: dict[str, Table] = {}  # the last table from each connected peer
         self._met: dict[str, Guess] = {}  # where each peer has answered unexpectedly
         if file is not None:
