@@ -2,7 +2,8 @@
 
 Two nodes have one connection for each direction, so heartbeats and their replies can be queued
 behind a large message. On a slow link, that message may take longer than the election timeout.
-Counting its parts prevents a needless election (rule A5 in `cluster/DESIGN.md`).
+So each received part of the message counts as a sign of life, which prevents a needless election
+(rule A5 in `cluster/DESIGN.md`).
 `chaos/models/arrivals.py` models this rule.
 """
 
@@ -11,9 +12,9 @@ from __future__ import annotations
 from math import inf
 
 # Partly received messages keep a peer alive for at most this many election timeouts. A complete
-# Raft message restarts that period. If a message takes even longer, the leader commits nothing, so
-# another member should take over. With the default settings, that happens before /livez reports a
-# stall.
+# Raft message restarts that period. There is a limit, because a leader whose messages do not get
+# through commits nothing, and should be replaced. With the default settings, the limit is reached
+# before the health probe /livez reports a stall.
 PATIENCE = 25
 
 
@@ -28,7 +29,8 @@ class Arrivals:
         self._heartbeat_secs = heartbeat_secs
         # Peer -> when the first part arrived since its last whole Raft message.
         self._first_part_at: dict[str, float] = {}
-        # When this node last sent its leader a keepalive.
+        # While a follower receives a large message, it sends keepalives instead of heartbeat
+        # replies. This is when the last keepalive was sent.
         self._keepalive_sent_at = -inf
 
     def note_message(self, peer_id: str) -> None:

@@ -4,15 +4,15 @@ A node is added in three stages:
 
 1. *Connecting*: the leader dials the node.
 2. *Catching up*: the node receives the log as a *learner*, without a vote. It must also report a
-   version that supports the cluster's feature level.
+   version that supports all features that the cluster has enabled (its *feature level*).
 3. *Changing*: the leader proposes a log entry with the new member list, and waits until it is
    applied.
 
 A removal has only the last stage. It may include a *grace* period, during which the removed node
 still receives the log and serves clients.
 
-Only one node is added or removed at a time. A new leader knows only what is in the log, so the
-client repeats its request until the change is done.
+Only one node is added or removed at a time. The first two stages exist only in the leader's memory,
+and are lost if the leader changes. So the client repeats its request until the change is done.
 
 See rule A10 in `cluster/DESIGN.md`.
 """
@@ -201,7 +201,7 @@ class Changes:
                 self._set_learner(None)
                 return self._unreached(learner)
             return self._report(learner.node_id, ChangeStage.CONNECTING)
-        lag = max(self._raft.last_index - peer.match, 0)
+        lag = max(self._raft.last_index - peer.match, 0)  # `match` is the peer's last stored entry
         return self._report(learner.node_id, ChangeStage.CATCHING_UP, lag)
 
     def _unreached(self, learner: Learner) -> Refusal:
@@ -226,14 +226,16 @@ class Changes:
     def turn(self, leading: Leading, now: float) -> None:
         """Advances the current change and expires grace periods.
 
-        The driver calls this regularly.
+        The node's replication loop calls this regularly.
         """
         raft = self._raft
         learner = self.learner
         if self.graces:
             self.graces = {member_id: end for member_id, end in self.graces.items() if end > now}
+        # `holding` is true while a leadership transfer is in progress.
         may_propose = raft.members_settled and not self._transfer.holding
         if self._remove_itself == raft.term and may_propose:
+            # This leader is to be removed, and no member has taken over (see `_handed_over`).
             self._remove_itself = 0
             if self._loses_quorum(raft.node_id, leading) is None:
                 self._take_out(raft.node_id, leading, now)
@@ -253,7 +255,8 @@ class Changes:
             if learner.unreached_since is None:
                 learner.unreached_since = now
             elif now - learner.unreached_since > 2 * REACH_SECS:
-                # The client has stopped asking, or `_progress` would have given up already.
+                # A repeated request would have made `_progress` give up after `REACH_SECS`. So the
+                # client has stopped asking, and the addition is abandoned here.
                 log.warning(
                     "a node was not added. Start it and repeat the command",
                     member=node_id,
@@ -264,11 +267,13 @@ class Changes:
             return
         learner.unreached_since = None
         is_caught_up = peer.stage is Stage.REPLICATE and raft.last_index - peer.match <= LAG_MAX
-        if not is_caught_up or unfit is None:
+        is_version_known = unfit is not None
+        if not is_caught_up or not is_version_known:
             learner.caught_up_since = None
         elif learner.caught_up_since is None:
             learner.caught_up_since = now
         elif now - learner.caught_up_since >= HELD_SECS and may_propose:
+            # For a new node, `loss` is a random number that identifies its disk.
             voter = Voter(learner.address, peer.loss)
             self._propose({**raft.roster.newest.members, node_id: voter}, leading, now)
 
@@ -289,7 +294,7 @@ class Changes:
         members = self._raft.roster.newest.members
         node_id = change.node_id
         if not change.grace_ms:
-            self.graces.pop(node_id, None)
+            self.graces.pop(node_id, None)  # ends any grace period from an earlier request
         if self.learner is not None and self.learner.node_id == node_id:
             log.info("adding a node was cancelled", member=node_id)
             self._set_learner(None)
@@ -308,7 +313,7 @@ class Changes:
             # Transfer leadership first, which interrupts the cluster only briefly. The next leader
             # removes this node when the client repeats the request.
             done = partial(self._handed_over, raft.term)
-            self._transfer.begin("", leading, now, done)
+            self._transfer.begin("", leading, now, done)  # "" selects the most up-to-date member
         else:
             if change.grace_ms:
                 self.graces[node_id] = now + change.grace_ms / 1000
@@ -341,7 +346,7 @@ class Changes:
             text = f"{node_id} is the only member and cannot be removed"
             return refuse(ErrorCode.WRONG_STATE, text)
         voting = set(leading.voting())
-        if raft.own_disk_counts:
+        if raft.own_disk_counts:  # false if this leader does not count towards a majority
             voting.add(raft.node_id)
         available = [member_id for member_id in remaining if member_id in voting]
         needed = len(remaining) // 2 + 1

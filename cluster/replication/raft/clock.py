@@ -7,14 +7,15 @@ merely because a machine was suspended.
 *Wall time* (`wall_ms`) is the cluster's date and time. It also advances with the monotonic clock,
 and is corrected towards the time that a majority of the members' system clocks have reached. If
 those clocks jump, it is unknown whether they were right before the jump or after it. The correction
-therefore depends on the difference (see `chaos/models/wall_time.py`):
+therefore depends on how they differ from wall time (see `chaos/models/wall_time.py`):
 
-- If the clocks are far behind, wall time goes back immediately. A late task can still run, but an
-  early run cannot be undone. In a cluster that still supports the oldest nodes (feature level 1),
-  wall time pauses instead, because those nodes assert that it never goes back.
+- If the clocks are far behind, wall time goes back immediately. This is the safe choice, because a
+  scheduled task can still run late, but an early run cannot be undone. In a cluster that still
+  supports the oldest version (feature level 1), wall time pauses instead, because that version
+  asserts that wall time never goes back.
 - If the clocks are far ahead, wall time follows once they have been stable for `HOLD_MS`.
-- A small difference is corrected by running up to 10% faster or slower, without overtaking the
-  clocks. A new leader corrects it immediately.
+- If the difference is small, wall time runs up to 10% faster or slower, without overtaking the
+  clocks. A new leader removes a small difference immediately.
 """
 
 from __future__ import annotations
@@ -31,7 +32,8 @@ ROUND_MAX_MS = 500
 SLEW = 10
 # A difference up to this size counts as small. It is corrected within a minute.
 NEAR_MS = 5_000
-# A new leader corrects this much immediately, because no time was counted if all nodes were down.
+# A new leader corrects up to this much immediately. Wall time stands still while all nodes are
+# down, so it is behind after a restart of the whole cluster.
 RESTART_MS = 60_000
 # How long clocks that have jumped forward must be stable before wall time follows. This must be
 # short enough for schedules to follow a corrected clock within a minute.
@@ -71,7 +73,7 @@ class ClusterClock:
         self._last = monotonic()  # the monotonic time of the last `advance`
         self._elapsed = 0.0  # cluster time, in ms
         self._wall_ms = 0.0
-        # The highest wall time so far. It is used instead of `_wall_ms` unless `may_go_back`.
+        # The highest wall time so far. Entries get this time if wall time must not go back.
         self._latest_ms = 0.0
         # Whether the cluster's feature level lets the log's wall time go back.
         self.may_go_back = False
@@ -107,7 +109,7 @@ class ClusterClock:
     def ahead_ms(self) -> int:
         """How far wall time is ahead of the members' clocks, at feature level 1.
 
-        It is 0 for a small difference. It is also 0 at higher levels, where wall time is set back.
+        The result is 0 if the difference is small, or if the feature level lets wall time go back.
         """
         ahead = int(self._latest_ms - self._wall_ms)
         return ahead if ahead > NEAR_MS and not self.may_go_back else 0
@@ -123,9 +125,10 @@ class ClusterClock:
             self._applied_at = self._last
 
     def lead(self, elapsed_ms: int, wall_ms: int) -> None:
-        """Resets the clock to provisional timestamps, because this node was elected.
+        """Sets provisional timestamps, because this node was elected.
 
-        They are used until the node has applied its whole log and calls `resume`.
+        The node starts following the members' clocks only later, when it has applied its whole log
+        and calls `resume`.
         """
         self._last = self._monotonic()
         self._elapsed = float(elapsed_ms)
@@ -134,10 +137,13 @@ class ClusterClock:
         self._leads = False
 
     def resume(self, elapsed_ms: int, wall_ms: int) -> None:
-        """Resumes from the last timestamps in the log, once the new leader has applied all of it.
+        """Continues from the timestamps of the last entry, once the new leader has applied it.
 
-        The time since that last entry is added to wall time. This node has either measured it, or
-        learned it from the previous leader's heartbeats.
+        The time since that entry is added to wall time. The larger of two estimates is used:
+
+        - The time that this node has measured since it applied the entry.
+        - How far cluster time is beyond the entry's. The previous leader's heartbeats have kept
+          reporting cluster time after that entry.
         """
         measured_ms = 0.0
         if self._applied_elapsed_ms == elapsed_ms:
@@ -181,21 +187,21 @@ class ClusterClock:
         if majority_ms == -inf:
             return  # too few clocks are known
         correction_max_ms = self._correction_max_ms(step_ms)
-        now = self._wall_ms + self._passed_ms
+        new_wall_ms = self._wall_ms + self._passed_ms
         self._passed_ms = 0.0
         self._has_just_resumed = False
         is_first = not self._compared
         self._compared = True
-        ahead_ms = majority_ms - now
+        ahead_ms = majority_ms - new_wall_ms
         if ahead_ms < -NEAR_MS:
             self._go_back(majority_ms, -ahead_ms)
         elif ahead_ms <= max(NEAR_MS, correction_max_ms):
             self.jump = None
-            now += max(min(ahead_ms, correction_max_ms), -correction_max_ms)
+            new_wall_ms += max(min(ahead_ms, correction_max_ms), -correction_max_ms)
             # A small correction neither overtakes the clocks nor moves wall time back.
-            self._wall_ms = max(self._wall_ms, min(now, majority_ms))
+            self._wall_ms = max(self._wall_ms, min(new_wall_ms, majority_ms))
         else:
-            self._wall_ms = now
+            self._wall_ms = new_wall_ms
             self._hold(ahead_ms, step_ms, is_first)
         self._latest_ms = max(self._latest_ms, self._wall_ms)
 
@@ -205,7 +211,9 @@ class ClusterClock:
         before_ms = self._wall_ms
         self._wall_ms = majority_ms
         if before_ms - majority_ms < NEAR_MS - ROUND_MAX_MS:
-            return  # no warning: this leader was suspended, and its readings are merely outdated
+            # The difference arose while this leader was suspended: wall time kept counting, but no
+            # new readings of the members' clocks arrived. That deserves no warning.
+            return
         by_secs = round(by_ms / 1000)
         if self.may_go_back:
             log.warning(
@@ -222,8 +230,12 @@ class ClusterClock:
             )
 
     def _hold(self, ahead_ms: float, step_ms: float, is_first: bool) -> None:
-        """Tracks clocks that are far ahead, and follows them once they have been stable."""
+        """Tracks clocks that are far ahead, and follows them once they have been stable.
+
+        `is_first` is true for this leader's first comparison with the clocks.
+        """
         if self.jump is None or abs(ahead_ms - self.jump.by_ms) > NEAR_MS:
+            # The clocks have just jumped, or have jumped again, so the waiting period starts now.
             self.jump = Jump(ahead_ms, is_gap=is_first)
             write_log = log.info if is_first else log.warning
             text = _GAP if is_first else _JUMP

@@ -22,7 +22,7 @@ def dumps(value: object, protocol: int | None = None) -> NoReturn:
     raise AssertionError(f"PySyncObj wants to pickle {type(value).__name__}")
 
 
-# The other functions of PySyncObj's `pickle` module.
+# PySyncObj's `pickle` module also has these names. Like `dumps`, `load` and `dump` always raise.
 to_bytes = loads
 load = dumps
 dump = dumps

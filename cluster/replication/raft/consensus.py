@@ -7,8 +7,9 @@ send their replies through the `Outbox`, which waits for the disk where necessar
 Nothing here has its own timer. In each *round* of work, the driver (`driver.py`) calls `receive`
 for every message, and then `turn`, `send`, `release` and `applied`.
 
-A node that is new or may have lost log entries has a *flag*, and normally may not vote until the
-flag is cleared. `raft.py` explains the details.
+A node that is new or may have lost log entries stores a number, its *flag*. While the flag keeps
+the node from voting, `raft.loss` is not 0. An *uncertain* node may have lost only the end of its
+log, and its vote counts in unanimous elections. `raft.py` explains the details.
 """
 
 from __future__ import annotations
@@ -52,8 +53,9 @@ log = structlog.get_logger(__name__)
 
 # A leader steps down after this many election timeouts without hearing from a majority (rule A6).
 FALLBACK = 1.5
-# An election raises the term by one, so a term that is further ahead than this comes from a bug or
-# an intruder. Terms have 63 bits, so using them up would take 2**31 accepted messages.
+# Messages whose term is further ahead than this are ignored. An election raises the term only by
+# one, so they come from a bug or an intruder. With this limit, an intruder would need 2**31
+# messages to reach the highest 63-bit term.
 TERM_LEAP_MAX = 2**32
 # The messages that followers send to a leader.
 _ANSWERS = (AppendAck, Reject, HeartbeatReply, Newer)
@@ -150,6 +152,7 @@ class Consensus:
             self._answer_older(peer_id, message)
             return False
         self._dispatch(peer_id, message)
+        # A reply is not routine while the leader is searching for where the peer's log matches.
         return is_routine and (self.leading is None or not self.leading.probes(peer_id))
 
     def receive_part(self, peer_id: str) -> None:
@@ -162,12 +165,13 @@ class Consensus:
             if peer_id in self.leading.peers and self._arrivals.note_part(peer_id, now):
                 self.leading.hear(peer_id, now)
             return
-        # A leader that has resigned may still be sending answers to forwarded requests.
+        # Only parts from an active leader count. `has_lost_sight` excludes a leader that has
+        # resigned, but is still sending other data, such as answers to clients' requests.
         if peer_id != self.raft.leader or self.elections.has_lost_sight:
             return
         if self._arrivals.note_part(peer_id, now):
             self.elections.heard_leader()
-            if self._arrivals.claim_keepalive(now):
+            if self._arrivals.claim_keepalive(now):  # true once per heartbeat interval
                 self.following.send_keepalive(peer_id)
 
     def _adopt(self, term: int) -> None:
@@ -275,7 +279,8 @@ class Consensus:
             self.on_leading_ended()
             leading.end()
             self.changes.end()
-            self.elections.heard_leader()  # reset the timer, so that the others campaign first
+            # Restart the election timer, so that the other members campaign first.
+            self.elections.heard_leader()
 
     def step_down(self) -> None:
         """Gives up leadership, and fails any leadership transfer that is in progress."""
@@ -318,7 +323,7 @@ class Consensus:
             self.elections.campaign()
 
     def read(self, reader: Read) -> None:
-        """Calls `reader(True)` once the state is up to date. A non-leader passes False."""
+        """Calls `reader(True)` once the state is up to date, or `reader(False)` on a non-leader."""
         if self.leading is None:
             reader(False)
         else:
@@ -362,6 +367,8 @@ class Consensus:
             self._resign()  # the outgoing connections may still work
             self.step_down()
             return
+        # A node with a damaged state applies no entries. It leads only until the first entry of
+        # its term (`noop_index`) is committed.
         if not self.raft.applies and self.raft.commit_index >= self.raft.noop_index:
             log.warning(
                 "the state of this leader is damaged. A majority now has its log, so it steps down,"
@@ -377,8 +384,9 @@ class Consensus:
     def _clear_uncertainty(self) -> None:
         """Clears the flag of a leader with an uncertain log, once its term has a committed entry.
 
-        The log is then known to be complete. Either a majority of members with intact logs has
-        voted for it, or all members have (rule L4).
+        The log is then known to be complete, because this leader was elected either by a majority
+        of members with intact logs, or by all members (rule L4). Once the flag is gone, a later
+        call lets the leader count towards majorities.
         """
         raft = self.raft
         if raft.uncertain and raft.is_leader:
@@ -412,10 +420,12 @@ class Consensus:
             self._reported_roster = roster_state
             self._on_members()
             if is_applied and raft.leader in raft.roster.left():
-                self.elections.lost_sight(raft.leader)  # a removed leader's messages are ignored
+                # The leader was removed from the cluster, so start an election soon.
+                self.elections.lost_sight(raft.leader)
         if newest.entry > raft.commit_index:
-            return
+            return  # the newest member list is not committed yet
         if raft.journal.flag and not raft.loss:
+            # This is the flag with which the node was added, so it marks no loss of data.
             self.following.clear_flag()
         if self.leading is not None and not raft.is_member:
             log.info(
@@ -445,12 +455,12 @@ class Consensus:
 
     @property
     def leads(self) -> bool:
-        """Whether this node was elected for the current term; it may not be ready yet."""
+        """Whether this node is the elected leader, even if it cannot accept commands yet."""
         return self.raft.role == LEADER
 
 
 def _plausible(message: Message, own_term: int) -> bool:
-    """Returns whether the message's term is within reach, and its entries' terms are in order.
+    """Returns whether the term is at most `TERM_LEAP_MAX` ahead, and any entries' terms ascend.
 
     A node never lowers its term. So one message with the highest possible term would make all
     future elections impossible (rule A4).

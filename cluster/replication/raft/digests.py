@@ -4,8 +4,9 @@ The checksum, or *digest*, covers everything that the log entries have written s
 entry. It is stored with the state and sent with a snapshot. So once two nodes differ, their digests
 differ at every later index, even after a restart.
 
-The digest is a CRC-32. It always reveals a single entry whose checksum differs. It misses about one
-in four billion other differences.
+The digest is a CRC-32 over the checksums of the entries' writes. If exactly one of those checksums
+differs between two nodes, their digests always differ. If several differ, the digests are equal by
+chance in about one of four billion cases.
 
 See rule A14 in `cluster/DESIGN.md`.
 """
@@ -39,7 +40,7 @@ class Digests:
 
     def _keep(self, index: int) -> None:
         self._kept[index] = self.digest
-        self._kept.pop(index - KEPT * WINDOW, None)
+        self._kept.pop(index - KEPT * WINDOW, None)  # drops the oldest digest
         self.latest = (index, self.digest)
 
     def of(self, index: int) -> int | None:

@@ -7,8 +7,9 @@
 3. With a majority of votes, the node becomes the leader.
 
 The vote of a member that has lost its log does not count. An *uncertain* member may have lost the
-end of its log. Its vote counts only if all members vote for the same candidate (rule A8). In both
-cases the member's `loss` is not 0.
+end of its log. Its vote counts only if all members vote for the same candidate (rule A8). A
+member's `loss` is a number that identifies either kind of data loss, or 0 if its log is intact.
+Every message carries the sender's `flag`, from which the receiver derives that number.
 
 See sections 5.2 and 5.4 of the Raft paper, and 9.6 of the Raft dissertation.
 
@@ -29,13 +30,14 @@ from cluster.replication.raft.raft import CANDIDATE, LEADER, Raft
 # member waits `NEXT_ASKS_SECS` longer.
 FIRST_ASKS_SECS = 0.002
 NEXT_ASKS_SECS = 0.015
-# After starting a pre-vote, a node briefly refuses the pre-votes of weaker competitors. The period
-# is `DENY_FRACTION` of the election timeout, but at most `DENY_SECS`. It is shorter than the retry
-# delay, so that a competitor which can win is not refused every time.
+# After starting a pre-vote, a node briefly refuses the pre-votes of competitors with an older log,
+# or with an equal log and a higher id. The period is `DENY_FRACTION` of the election timeout, but
+# at most `DENY_SECS`. It ends before the node retries its own pre-vote, so that the competitors get
+# a chance if this node cannot win.
 DENY_SECS = 0.1
 DENY_FRACTION = 0.1
-# A node with a damaged state waits this many extra election timeouts. It is the last choice,
-# because it can only lead long enough to send the others the entries that they lack.
+# A node with a damaged state waits this many extra election timeouts, so that healthy nodes win
+# first. Such a node cannot apply entries, so it would lead only to hand its log to the others.
 DAMAGED_STATE_TIMEOUTS = 3.0
 # After a failed election, the retry delay lies between these fractions of the election timeout.
 RETRY_FRACTION_MIN = 0.2
@@ -47,7 +49,8 @@ class Elections:
 
     - `timeout_secs`: the election timeout. A leader that is silent for this long is replaced.
     - `now`: returns the event loop's time.
-    - `on_elected`: called when this node has won, with the `uncertain` argument for `Leading`.
+    - `on_elected`: called when this node has won. After a unanimous vote, the argument maps each
+      uncertain member to its `loss`. Otherwise the argument is None.
     """
 
     def __init__(
@@ -75,7 +78,8 @@ class Elections:
         self.count = 0  # how often this node was a candidate
         # A starting node tries a pre-vote soon, because that cannot disturb an existing leader.
         soon = now() + timeout_secs * (0.1 + 0.2 * rng.random())
-        self.deadline = soon if raft.others else 0.0  # when the next pre-vote starts
+        # When the next pre-vote starts. The only member of a cluster starts immediately.
+        self.deadline = soon if raft.others else 0.0
 
     # --- the timer --------------------------------------------------------------------------------
 
@@ -170,9 +174,9 @@ class Elections:
         """
         raft = self._raft
         members = raft.roster.newest.members
-        counted = [supporters[member] for member in members if member in supporters]
-        certain = sum(1 for uncertain in counted if not uncertain)
-        return certain >= raft.majority or len(counted) == len(members)
+        uncertainties = [supporters[member] for member in members if member in supporters]
+        certain_count = sum(1 for uncertain in uncertainties if not uncertain)
+        return certain_count >= raft.majority or len(uncertainties) == len(members)
 
     def campaign(self) -> None:
         """Becomes a candidate in a new term.
@@ -243,11 +247,12 @@ class Elections:
         )
         if self._asking_since is not None:
             if granted:
+                # This node now supports the peer, so it gives up its own pre-vote.
                 self.end_campaign()
                 self._schedule_retry()
             elif not up_to_date and peer_id in self._denied:
-                # The peer refused our pre-vote earlier, but has now lost the leader too. Its own
-                # log is too short to win, so retry immediately.
+                # The peer refused our pre-vote earlier. Its request shows that it no longer hears
+                # the leader, and our log is newer, so it should agree now. Retry immediately.
                 self.deadline = self._now()
         reply = PreVoteReply(raft.term, raft.flag, request.proposed, granted, raft.uncertain)
         self._outbox.send(peer_id, reply)

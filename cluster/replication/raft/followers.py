@@ -3,8 +3,8 @@
 These are the other members, and two kinds of nodes without a vote:
 
 - A *learner* is being added, or was removed but still serves clients for a grace period.
-- A *leaving* node was removed. It receives the log until it has applied its removal, or is
-  disconnected.
+- A *leaving* node was removed, but may not know that yet. It receives the log until it has applied
+  its removal, or is disconnected.
 
 See rule A10 in `cluster/DESIGN.md`.
 """
@@ -39,6 +39,7 @@ class Followers:
         # The version of the member list that `peers` reflects.
         self._roster_number = raft.roster.number
         self._leaving: dict[str, int] = {}  # node id -> index of the entry that removed the node
+        # Sending starts at `noop_index`, the first entry of this leader's term.
         self.peers = {
             peer_id: self._new_progress(raft.noop_index, peer_id, now) for peer_id in raft.others
         }
@@ -50,6 +51,7 @@ class Followers:
         """Updates `peers` to match the current membership. Returns the ids that were dropped."""
         raft = self._raft
         if raft.roster.number != self._roster_number:
+            # The member list has changed. Every peer that is not in the new list is leaving.
             self._roster_number = raft.roster.number
             index = raft.roster.newest.entry
             self._leaving |= {

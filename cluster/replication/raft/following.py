@@ -52,7 +52,8 @@ class Following:
         self._term = 0  # the term for which `_verified` is valid
         self._verified = 0
         self.heard = Heard(0, 0)
-        self.told_commit = 0  # the highest commit index from a leader; it may be beyond this log
+        # The highest commit index that a leader has reported. This log may not reach it yet.
+        self.told_commit = 0
         self._ack_due = False  # whether the leader is still owed an acknowledgement
         self._acked = 0  # the index in the last acknowledgement
         self._clearing = False  # whether `clear_flag` has already run
@@ -106,7 +107,10 @@ class Following:
         return own_term == term
 
     def _store_entries(self, prev_index: int, entries: list[Any], committed: int) -> None:
-        """Skips the entries that the log already has, and appends the rest."""
+        """Skips the entries that the log already has, and appends the rest.
+
+        Each entry is a pair of term and command.
+        """
         journal = self._journal
         present_count = 0
         for position in range(len(entries)):
@@ -115,7 +119,8 @@ class Following:
             if index > journal.last_index:
                 break
             if not self._holds(index, term, committed):
-                # Drop the conflicting entries. This is written in one batch with the new entries.
+                # Drop the conflicting entries; the argument is an offset from the log's start. The
+                # deletion reaches the disk in one batch with the new entries.
                 journal.deleteEntriesFrom(index - journal.first_index)
                 break
             present_count = position + 1
@@ -124,6 +129,7 @@ class Following:
             journal.add(command, prev_index + 1 + position, term)
 
     def _reject(self, leader: str, prev_index: int, hint: int) -> None:
+        """Rejects an append. `hint` is a guess at the last index where the two logs match."""
         raft = self._raft
         self._outbox.send(leader, Reject(raft.term, raft.flag, prev_index, hint))
 
@@ -142,6 +148,7 @@ class Following:
         self._note_leader_time(beat.term, beat.elapsed_ms)
         self.told_commit = max(self.told_commit, beat.commit)
         self._commit(beat.commit)
+        # The leader names the flag to clear, and the entry that this node must have first.
         if beat.clear and beat.clear == self._journal.flag and self.verified >= beat.clear_index:
             self.clear_flag()
         digest_index, digest = self._digests.latest
@@ -161,9 +168,9 @@ class Following:
         self._outbox.send(leader, reply)
 
     def send_keepalive(self, leader: str) -> None:
-        """Tells the leader that this node is alive, while a large message delays its heartbeats.
+        """Tells the leader that this node is alive, while heartbeats wait behind a large message.
 
-        It sends an acknowledgement of index 0, which leaders of every version understand.
+        The keepalive is an acknowledgement of index 0, which leaders of every version understand.
         """
         raft = self._raft
         self._outbox.send(leader, AppendAck(raft.term, raft.flag, 0, self._wall_ms()))
@@ -172,8 +179,10 @@ class Following:
         """Clears the flag that keeps a node with an incomplete log from voting (rule A8).
 
         The change is written after all entries so far, so the flag stays on disk until the log is
-        complete. If the member list identifies this node's disk by a flag number, that number is
-        stored as `MEMBER_FLAG` (rule A10).
+        complete.
+
+        The member list may record the flag number with which this node joined, to recognize the
+        node's disk. That number is kept as `MEMBER_FLAG`, which restricts nothing (rule A10).
         """
         if self._clearing:
             return
@@ -198,7 +207,7 @@ class Following:
             return
         match = self.match
         if match < self.verified and match == self._acked:
-            return  # the flush is in progress
-        self._ack_due = match < self.verified
+            return  # entries are still being written, and there is no progress to report
+        self._ack_due = match < self.verified  # unwritten entries need another acknowledgement
         self._acked = match
         self._outbox.send(raft.leader, AppendAck(raft.term, raft.flag, match, self._wall_ms()))

@@ -7,9 +7,13 @@ Heartbeats are sent in numbered *rounds*. When a majority answers a round, this 
 still leads, and can answer reads (rule A6). The replies also carry each peer's clock and a
 checksum, or *digest*, of its state.
 
-A peer that has lost log entries reports a numbered *flag*, and its `loss` is then not 0. Such a
-peer does not count towards a majority until it has caught up (rule A8). An *uncertain* peer has a
-flag because it may have lost the end of its log.
+A peer that has lost log entries reports a random number, its *flag*. The leader records that number
+as the peer's `loss`, which is 0 for an intact log. Such a peer does not count towards a majority
+until it has caught up (rule A8). An *uncertain* peer has a flag because it may have lost the end of
+its log.
+
+A peer's `match` is the last index that it has acknowledged. `raft.noop_index` is the index of the
+empty entry with which this leader's term began.
 """
 
 from __future__ import annotations
@@ -105,6 +109,7 @@ class Leading:
         self._confirmed: deque[tuple[int, Read]] = deque()
         self.differing: dict[str, int] = {}  # peer -> the index at which its state first differed
         self._agreeing: set[str] = set()  # peers whose state is the same as this node's
+        # A leader that may have lost entries counts towards majorities only after a unanimous vote.
         raft.own_disk_counts = uncertain is not None or not raft.loss
         raft.held_by_others = self._match_indexes
         clock.reached = self._wall_reached
@@ -123,9 +128,10 @@ class Leading:
         return not loss or loss == self._uncertain.get(peer_id)
 
     def _is_just_added(self, peer_id: str) -> bool:
-        """Returns whether the peer is a member that will count as soon as it replies again.
+        """Returns whether the peer's last flag lets it vote under the current member list.
 
-        Such a peer was added after its last reply. The leader must not step down while it waits.
+        This matters for a peer that became a member after its last reply. Its `loss` is outdated
+        until it replies again, and the leader must not step down for lack of that member.
         """
         raft = self._raft
         peer = self.peers[peer_id]
@@ -205,7 +211,7 @@ class Leading:
         ranked.sort()
         needed = self._raft.majority
         if self._raft.own_disk_counts:
-            needed -= 1
+            needed -= 1  # this node is part of the majority
         return [peer_id for _, _, _, peer_id in ranked[:needed]]
 
     def _send_to(self, peer_ids: list[str]) -> None:
@@ -217,6 +223,7 @@ class Leading:
         encoded: dict[int, tuple[bytes, int, int]] = {}
         for peer_id in peer_ids:
             peer = self.peers[peer_id]
+            # `last + 1` allows an append without entries, which tests where the two logs match.
             while peer.may_send(last) and peer.next_index <= last + 1:
                 start = peer.next_index
                 if start <= self._journal.base_index:
@@ -251,6 +258,7 @@ class Leading:
         """
         raft = self._raft
         count = min(APPEND_COUNT_MAX, last + 1 - start)
+        # Also read the entry before `start`, because an append states that entry's index and term.
         with_previous = self._journal.entries(start - 1, count + 1, APPEND_SIZE_MAX)
         (_, prev_index, prev_term), *entries = with_previous
         if count and not entries:  # the previous entry alone has used up the size limit
@@ -295,7 +303,7 @@ class Leading:
             if peer.loss and raft.commit_index >= peer.clear_index:
                 clear_index = peer.clear_index
             if peer_id not in raft.others:
-                clear_index = 0
+                clear_index = 0  # a non-member keeps its flag
             beat = LeaderHeartbeat(
                 term=raft.term,
                 loss=raft.flag,
@@ -326,6 +334,7 @@ class Leading:
         ]
         if self._raft.is_member:
             heard_times.append(now)
+        # `reached_by` gives the latest time since which a majority has been heard from.
         return now - reached_by(self._raft.majority, heard_times, 0.0) <= self._fallback_secs
 
     def due(self) -> float:
@@ -335,7 +344,8 @@ class Leading:
             (peer.told_commit for peer in self.peers.values() if peer.connected), default=commit
         )
         if lowest_sent_commit < self._raft.noop_index <= commit:
-            # Announce the term's first commit immediately. Peers forward no requests before it.
+            # Announce the term's first commit immediately, because followers wait for it before
+            # they forward their clients' requests.
             return committed_at
         if lowest_sent_commit < commit:
             return min(committed_at + COMMIT_NOTICE_SECS, self._beat_at)
@@ -361,6 +371,7 @@ class Leading:
             peer.applied = message.applied
             self._note_end(peer_id, peer, message.last)
             peer.acknowledged(message.match)
+            # Resend any entries that were sent before the heartbeat, but did not arrive.
             peer.missed(message.sent, message.verified, message.last, answers=message.round)
             peer.update_caught_up_at(self._raft.commit_index, now)
             self._compare(peer_id, message)
@@ -376,8 +387,9 @@ class Leading:
         The leader appends a no-op entry, and the peer counts again once it has that entry (rule
         A8).
 
-        A member that runs on an outdated disk has a loss but no flag to clear. It never counts
-        again with that disk (rule A10).
+        A member may also be running on an older disk than the one that it was added with. Then it
+        reports no flag, but `loss_of` detects a loss. Such a member never counts again with that
+        disk (rule A10).
         """
         peer.flag = flag
         loss = self._raft.roster.loss_of(peer_id, flag)
@@ -404,15 +416,15 @@ class Leading:
             )
             peer.forget(self._journal.last_index + 1)
             peer.clear_index = self._raft.propose_no_op()
-        elif peer.clear_index:  # otherwise the peer was just added, or is back on its current disk
+        elif peer.clear_index:  # the loss has ended, and the peer was catching up
             log.info("a member that had lost its log has caught up and votes again", member=peer_id)
 
     def _note_end(self, peer_id: str, peer: Progress, last: int) -> None:
         """Resends entries that a peer has acknowledged but no longer has.
 
-        A peer's messages arrive in order, so a log that ends at `last` has really lost any later
-        entries. The peer cannot always detect this itself, for example after disk corruption
-        followed by a power cut (rule L4).
+        `last` is the end of the peer's log, from its latest reply. Replies arrive in order, so if
+        the peer has acknowledged a higher index before, it has really lost entries. The peer cannot
+        always detect this itself, for example after disk corruption and a power cut (rule L4).
         """
         if last < peer.match:
             log.critical(
@@ -428,8 +440,8 @@ class Leading:
         """Compares the peer's state digest with this node's, and stops the node that is wrong.
 
         Either side may be wrong, so a node is stopped only if a majority disagrees with it (rule
-        A14). Only members that count are considered, because they must be able to continue without
-        the stopped node. Raises `StateDiverged` if this node is the wrong one.
+        A14). Members with a loss are no part of that majority, because the majority must be able to
+        continue without the stopped node. Raises `StateDiverged` if this node is the wrong one.
         """
         index = reply.digest_index
         own_digest = self._digests.of(index)
@@ -454,7 +466,7 @@ class Leading:
             raise StateDiverged(text)
         agreeing_count = sum(1 for other_id in self._agreeing if self._counts(other_id))
         if self._raft.is_member:
-            agreeing_count += 1
+            agreeing_count += 1  # this node itself
         if agreeing_count >= self._raft.majority:
             self._outbox.send(peer_id, Diverged(self._raft.term, self._raft.flag, index))
 
@@ -487,9 +499,11 @@ class Leading:
         """Calls the reader when the state shows everything that was acknowledged before now."""
         raft = self._raft
         if raft.is_leader and raft.is_member and not raft.others:
-            reader(True)
+            reader(True)  # the only member needs no confirmation that it still leads
             return
+        # A new leader's commit index may be outdated until the first entry of its term commits.
         index = max(raft.commit_index, raft.noop_index)
+        # Only a round that starts after the read arrived proves that this node still leads.
         self._reads.append((self._round + 1, index, reader))
 
     @property
@@ -505,9 +519,10 @@ class Leading:
         """Calls the readers whose heartbeat round is confirmed and whose entries are applied."""
         previous_commit, _committed_at = self._committed
         if self._raft.commit_index > previous_commit:
+            # `due` needs this time to schedule the heartbeat that announces the commit.
             self._committed = (self._raft.commit_index, now)
         if self._reads:
-            # Each queued read starts with the round or the index for which it waits.
+            # `[0][0]` is what the oldest read waits for: a round here, and a log index below.
             answered = self._confirmed_round()
             while self._reads and self._reads[0][0] <= answered:
                 _, index, reader = self._reads.popleft()
@@ -518,7 +533,8 @@ class Leading:
 
     def end(self) -> None:
         """Ends this node's leadership, and fails all waiting reads."""
-        self._raft.held_by_others = list  # calling it returns an empty list
+        # Detach the callbacks that `__init__` installed. They now report no peers and no clocks.
+        self._raft.held_by_others = list
         self._clock.reached = lambda own_ms: -inf
         readers = [reader for _, reader in self._confirmed]
         readers += [reader for _, _, reader in self._reads]

@@ -6,9 +6,10 @@ does not name its sender, because the connection is authenticated.
 Every message starts with the same two fields:
 
 - `term`: the sender's current term.
-- `loss`: the number of the sender's non-voting *flag*. A node has such a flag while it is new or
-  may have lost log entries (rule A8 in `cluster/DESIGN.md`). Otherwise the field is the number of
-  the flag that the node had when it was added, or 0 (rule A10).
+- `loss`: the sender's *flag*. This is a random number that a node stores while it may not vote,
+  because it is new or may have lost log entries (rule A8 in `cluster/DESIGN.md`). A node without
+  a flag sends the one that it had when it joined, which identifies its disk (rule A10). If that is
+  not stored either, the node sends 0.
 """
 
 from __future__ import annotations

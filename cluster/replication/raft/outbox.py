@@ -17,7 +17,7 @@ from cluster.replication.raft.messages import Message, encode
 class Outbox:
     """Sends a message immediately, or keeps it until the batch that it depends on is written.
 
-    Waiting messages keep their order, except that a message with a lower mark may be sent first.
+    Messages with the same mark keep their order. A message may overtake one with a higher mark.
 
     - `transmit`: hands bytes for a peer to the network, which may lose them. It returns whether
       there was a connection.

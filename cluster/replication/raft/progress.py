@@ -2,7 +2,8 @@
 
 A peer is in one of three stages:
 
-- PROBE: the leader sends one append at a time, to find where the two logs match.
+- PROBE: the leader sends one *append* (a message with entries) at a time, to find where the two
+  logs match. Such an append is called a *probe*.
 - REPLICATE: the peer has accepted a probe, so the leader streams entries, sending each once. A
   rejection or a lost connection returns the peer to PROBE.
 - SNAPSHOT: the log no longer has the entries that the peer needs, so the peer receives the whole
@@ -66,7 +67,7 @@ class Progress:
         self.next_index = next_index
         # The peer holds the leader's entries up to this index on disk.
         self.match = 0
-        # The `prev_index` of the probe that is in flight, or None if there is no such probe.
+        # The index just before the entries of the probe in flight, or None without such a probe.
         self.probe_prev: int | None = None
         # Appends without an acknowledgement: (last index, bytes).
         self.in_flight: deque[tuple[int, int]] = deque()
@@ -83,7 +84,7 @@ class Progress:
         self._probe_round = 0
         # When any message of the peer arrived last.
         self.heard_at = now
-        # The peer has applied every entry that was committed at this time.
+        # A time such that the peer has applied everything that was committed by then.
         self.caught_up_at = now
         # (commit index, time at which it was noted). Once the peer has applied that index,
         # `caught_up_at` advances to that time.
@@ -157,12 +158,14 @@ class Progress:
     def rejected(self, prev_index: int, hint: int) -> None:
         """Probes further back, because the peer has rejected the append after `prev_index`.
 
-        The rejection is ignored if it concerns acknowledged entries or an abandoned probe.
+        `hint` is the peer's guess at the last index where the logs match. The rejection is ignored
+        if it concerns acknowledged entries or an abandoned probe.
         """
         if prev_index <= self.match or self.stage is Stage.SNAPSHOT:
             return
         if self.stage is Stage.PROBE and prev_index != self.probe_prev:
             return
+        # Go back to `hint`, and by at least one entry. The probe starts just after that index.
         self.probe(min(hint, prev_index - 1) + 1)
 
     def asked(self, number: int) -> None:
@@ -175,18 +178,19 @@ class Progress:
         - `sent`: the last entry that was sent before the heartbeat.
         - `verified`: the index up to which the peer knows that its log matches.
         - `last`: the end of the peer's log.
-        - `answers`: the number of the heartbeat.
+        - `answers`: the number of the heartbeat that the reply answers.
 
-        If `verified` is below `sent`, an append was lost or the peer has reopened its data folder.
-        After reopening, the peer applies nothing until its log is verified again.
+        If `verified` is below `sent`, either an append was lost, or the peer has reopened its data
+        folder and forgotten what it had verified. A new probe repairs both cases.
         """
         if verified >= sent or self.stage is Stage.SNAPSHOT:
             return
         if answers < self._probe_round or sent >= self.next_index:
             return  # the reply is outdated, because probing has restarted since
-        start = self.next_index - 1 if self.probe_prev is None else self.probe_prev
-        # If nothing is verified, probe at the previous position, but not beyond the peer's log.
-        prev_index = verified or min(start, last)
+        current_prev_index = self.next_index - 1 if self.probe_prev is None else self.probe_prev
+        # Continue after the verified entries. If there are none (0), stay at the current position,
+        # but not beyond the end of the peer's log.
+        prev_index = verified or min(current_prev_index, last)
         self.probe(prev_index + 1)
 
     def lost(self) -> None:

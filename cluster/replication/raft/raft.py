@@ -9,7 +9,7 @@ private attributes. The rules cited here are in `cluster/DESIGN.md`.
 
 An entry starts with a type byte. It holds a batch of commands (`taskq.machine.records.entry`), a
 member list (`members/voters.py`), or nothing. The newest member list in the log is always in force
-(rule A10).
+(rule A10). The *state* is the database that results from applying the entries.
 
 A node that is new or has lost its log stores a non-voting *flag* with a random number, until it has
 caught up (rule A8). A node that may have lost only the end of its log is flagged as *uncertain*.
@@ -47,16 +47,17 @@ NO_OP = b"\1"
 
 # A timeout, in seconds, that keeps PySyncObj's timers from firing. The driver has its own timers.
 _NEVER = 1e9
-# PySyncObj truncates entries whose size is near a multiple of this, so it must exceed every entry.
+# PySyncObj's batch size. It exceeds the size of every entry, because PySyncObj would truncate an
+# entry whose size is near a multiple of the batch size.
 _BATCH_SIZE = FRAME_SIZE_MAX + MIB
-# A tick applies entries for about this time, and at least one entry. Then answers go out and
-# sockets are read, so that clients work while the next entries are applied.
+# One call of `_onTick` applies entries for about this time, and at least one entry. The node then
+# sends its answers and reads its sockets, so that clients work while the next entries are applied.
 _APPLY_SECS = 0.002
 # At most this many entries and bytes are read from the log at once to be applied.
 _APPLY_COUNT = 64
 _APPLY_SIZE = 4 * MIB
 
-# Called with (result of apply, whether it was applied as proposed).
+# Called with (result, applied). `applied` is false if another leader's entry replaced the proposal.
 Callback = Callable[[Any, bool], None]
 
 
@@ -97,7 +98,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
     _SyncObj__raftCommitIndex = _alias("commit_index")
     _SyncObj__raftLastApplied = _alias("applied_index")
 
-    last_index: int = _view("journal.last_index")  # flushed or not
+    last_index: int = _view("journal.last_index")  # includes entries that are not on disk yet
     last_term: int = _view("journal.last_term")
     # These three describe the newest member list in the log.
     others: tuple[str, ...] = _view("roster.others")
@@ -141,6 +142,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
             autoTick=False,
             appendEntriesUseBatch=True,  # keeps PySyncObj from sending after each command
             appendEntriesBatchSizeBytes=_BATCH_SIZE,
+            # PySyncObj requires these three timeouts to be in ascending order.
             raftMinTimeout=_NEVER,
             raftMaxTimeout=2 * _NEVER,
             connectionTimeout=3 * _NEVER,
@@ -184,7 +186,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
 
         After a snapshot, a member's old log may have a conflicting entry there, and can be dropped.
         A single broker never receives snapshots, so a conflict means that two data folders were
-        mixed. It raises `LogConflict`.
+        mixed. In that case, this method raises `LogConflict`.
         """
         try:
             return holds_state(journal, index, term)
@@ -232,8 +234,9 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
     def loss(self) -> int:
         """The number of the flag that keeps this node from voting, or 0 if it may vote.
 
-        The flag that the node had when it was added does not count. If its id now belongs to a
-        newer disk, this is that disk's flag number (rule A10).
+        The member list records the flag with which each node was added. That flag identifies the
+        node's disk, and does not keep it from voting. If the node now runs on an older disk, it may
+        not vote, and the recorded flag is returned (rule A10).
         """
         if not self.is_member:
             return self.journal.flag
@@ -251,15 +254,18 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
     def uncertain(self) -> bool:
         """Whether this node's vote counts only in a unanimous election (rule L4).
 
-        This requires knowing who all members are. So if the log has lost its newest member list,
-        this is false, and the node has no vote at all.
+        To recognize a unanimous election, the node must know all members. So if the log has lost
+        its newest member list, the result is false, and the node has no vote at all.
         """
         flags = self.journal.flags
         unsure = bool(self.loss) and UNCERTAIN_FLAG in flags and NON_VOTING_FLAG not in flags
         return unsure and self._has_newest_members()
 
     def _has_newest_members(self) -> bool:
-        """Returns whether the log still has the newest member list that `node.json` refers to."""
+        """Returns whether this node still has the newest member list that it ever stored.
+
+        That entry's index and term are also noted outside the log, in the file `node.json`.
+        """
         index, term = self.journal.noted
         if index <= self.applied_index:
             return True
@@ -279,6 +285,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
     def is_leaving(self) -> bool:
         """Whether the log has an entry that removes this node but is not known to be committed."""
         roster = self.roster
+        # `dismissed_index` is a committed removal of this node, which this log may still lack.
         is_pending = roster.newest.entry > max(self.commit_index, roster.dismissed_index)
         return is_pending and self.node_id in roster.left()
 
@@ -318,8 +325,9 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
     ) -> None:
         """Appends a command to the leader's log immediately.
 
-        PySyncObj would queue the command, and forward it with outdated timestamps after stepping
-        down. taskq forwards requests before they become entries instead (rule A6).
+        PySyncObj's version would queue the command. If this node then stepped down, the command
+        would go to the next leader with outdated timestamps. taskq instead forwards clients'
+        requests before they get timestamps (rule A6).
         """
         assert self.role == LEADER, "only a leader proposes"
         assert commandType is None, "regular commands only"
@@ -439,10 +447,11 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802
         """Applies the committed entries that are on this node's disk, for a limited time.
 
-        An exception stops the node, whereas PySyncObj would retry forever (rule A1).
+        An exception stops the node, whereas PySyncObj would retry forever (rule A1). The result is
+        always False, which in PySyncObj means that no entries need to be sent.
         """
         if not self.applies:
-            self.journal.forget_applied(self.commit_index)
+            self.journal.forget_applied(self.commit_index)  # only trims the log's memory cache
             return False
         is_due = self.behind
         started = self._clock() if is_due else 0.0  # avoid a system call if there is no work
@@ -489,7 +498,7 @@ def holds_state(journal: LogJournal, index: int, term: int) -> bool:
     Raises `LogConflict` if the log has a different entry at that index.
     """
     if index <= 1:
-        return True
+        return True  # the state is empty, so every log continues it
     if not len(journal) or journal.last_index < index:
         return False
     if index < journal.first_index:

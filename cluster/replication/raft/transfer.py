@@ -1,13 +1,13 @@
 """Transfers Raft leadership to another member (Raft dissertation, 3.10).
 
-1. The leader holds new proposals back.
+1. The leader stops adding commands to its log. New commands (*proposals*) are held in memory.
 2. Once the target has the whole log and all of it is applied here, the leader sends `TimeoutNow`.
 3. The target starts an election, whose higher term deposes this leader. The held proposals are
    refused, so that they can be sent to the new leader.
 4. The transfer succeeds when this node hears from a new leader.
 
-One timeout covers all steps. If this node still leads after it, the held proposals go ahead (rule
-A7 in `cluster/DESIGN.md`).
+One timeout covers all steps. If this node still leads when the timeout expires, it adds the held
+proposals to its log (rule A7 in `cluster/DESIGN.md`).
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class Transfer:
         self._deadline = now + self._timeout_secs
 
     def turn(self, now: float) -> None:
-        """Fails the transfer if it has timed out. The driver calls this before it proposes."""
+        """Fails the transfer if it has timed out. Call this regularly."""
         if now >= self._deadline:
             text = f"{self._target} did not take over in {self._timeout_secs:g} s"
             if self._deposed:
@@ -96,7 +96,7 @@ class Transfer:
             return
         last = raft.last_index
         if leading.peers[self._target].match < last or raft.applied_index < last:
-            self._repeat_at = math.inf
+            self._repeat_at = math.inf  # wait until the target has all entries, and all are applied
         elif self._sent_index != last or now >= self._repeat_at:
             self._sent_index = last
             self._repeat_at = now + AGAIN_SECS
@@ -112,7 +112,7 @@ class Transfer:
         self._repeat_at = math.inf
 
     def led(self, leader: str) -> None:
-        """Ends the transfer if `leader` has won the election that followed it."""
+        """Ends the transfer, if this node was deposed and now learns that `leader` was elected."""
         if self._done is None or not self._deposed:
             return
         if leader == self._raft.node_id:
@@ -139,6 +139,7 @@ class Transfer:
 def best(leading: Leading) -> str:
     """Returns the id of the voting peer with the most entries, or "" if there is none."""
     voting = leading.voting()
+    # `match` is the peer's last stored entry. `loss` is not 0 if the peer may have lost entries.
     candidates = [
         (peer.match, peer_id)
         for peer_id, peer in leading.peers.items()
