@@ -29,8 +29,8 @@ class Why(IntEnum):
     """The reasons why a transfer can stop. The numbers are sent, and must never be reused."""
 
     NOT_NEEDED = 1  # the receiver has already applied all entries that the snapshot includes
-    OTHER_TERM = 2  # the receiver is in another term than the stream
-    OUT_OF_ORDER = 3  # the stream is not known, or a chunk is missing or unexpected
+    OTHER_TERM = 2  # the receiver's Raft term differs from the transfer's
+    OUT_OF_ORDER = 3  # the transfer is not known, or a chunk is missing or unexpected
     MALFORMED = 4  # the chunks are invalid, or their checksum is wrong
     DISK = 5  # the receiver's disk failed
     OTHER_FORMAT = 6  # the receiver does not know the format of the chunks
@@ -160,7 +160,7 @@ _KINDS: tuple[tuple[type[Message], tuple[Callable[[object], object], ...]], ...]
     (Stop, (_parse_stream, _parse_reason, _parse_count)),
 )
 _NUMBERS = {message: number for number, (message, _) in enumerate(_KINDS, 1)}
-_FIELD_COUNT_MAX = 6
+_FIELD_COUNT_MAX = 6  # the longest array: the kind, and the five fields of `Begin`
 
 
 def encode(message: Message) -> bytes:

@@ -4,8 +4,9 @@ A follower receives one snapshot at a time. The node installs it by reopening it
 message names its transfer by a *stream*: the leader's term and a serial number.
 
 Any failure discards an incomplete snapshot. A complete snapshot contains only committed data, so it
-is installed even if the connection is lost or the leader changes. A transfer that begins during the
-installation is *deferred*: it is answered afterwards, with `NOT_NEEDED`.
+is installed even if the connection is lost or the leader changes. If a second transfer begins
+during the installation, it is *deferred*: its chunks are ignored, and it is refused with
+`NOT_NEEDED` once the installation has ended.
 """
 
 from __future__ import annotations
@@ -85,7 +86,7 @@ class SnapshotReceiver:
 
     @property
     def sender(self) -> str:
-        """The ID of the node that is sending a snapshot, until it is installed; otherwise empty."""
+        """The id of the node whose snapshot is being received or installed, or ""."""
         return "" if self._current is None else self._current.peer_id
 
     @property
@@ -95,7 +96,7 @@ class SnapshotReceiver:
         The log must keep the entries after this index.
         """
         current = self._current
-        if current is None or current.phase is IncomingPhase.TAKING:
+        if current is None or current.phase is IncomingPhase.TAKING:  # still receiving chunks
             return None
         return current.index
 
@@ -203,7 +204,7 @@ class SnapshotReceiver:
             self._deferred = peer_id, begin.stream
             return
         if current is not None:
-            self._forget(current.peer_id)
+            self._forget(current.peer_id)  # the new transfer replaces the incomplete one
         log.info(
             "receiving a snapshot from the leader, because this node is too far behind for the log",
             peer=peer_id,
@@ -229,6 +230,7 @@ class SnapshotReceiver:
         return None
 
     def _take(self, current: Incoming, message: Chunk | End, term: int) -> None:
+        """Accepts the next message of the current transfer, or aborts the transfer."""
         if current.stream.term != term:
             self._refuse(current, Why.OTHER_TERM)
         elif current.phase is IncomingPhase.TAKING and not current.take(message):
@@ -266,7 +268,7 @@ class SnapshotReceiver:
     def _queue_deletion(self, current: Incoming) -> None:
         """Queues a snapshot for deletion.
 
-        If its storage does not exist yet, `_on_created` queues it later.
+        If the snapshot's storage is still being created, `_on_created` queues the deletion later.
         """
         current.waiting.clear()
         if current.state is not None:
@@ -311,13 +313,13 @@ class SnapshotReceiver:
             write = partial(current.write, current.waiting[0])
             self._run(write, done, partial(self._on_write_failed, current))
         elif current.is_written and current.index <= self._applied():
-            self._refuse(current, Why.NOT_NEEDED)
+            self._refuse(current, Why.NOT_NEEDED)  # this node has caught up meanwhile
         elif current.is_written and current.is_whole:
             current.phase = IncomingPhase.FINISHING
             done = partial(self._finished, current)
             self._run(current.state.finish, done, partial(self._not_finished, current))
         elif current.is_written:
-            self._refuse(current, Why.MALFORMED)
+            self._refuse(current, Why.MALFORMED)  # the checksum is wrong
 
     def _run(
         self,
@@ -347,7 +349,7 @@ class SnapshotReceiver:
 
     def _on_created(self, current: Incoming, state: IncomingState) -> None:
         current.state = state
-        if current is not self._current:
+        if current is not self._current:  # the transfer was abandoned meanwhile
             self._leftovers.append(state)
 
     def _written(self, current: Incoming, _: None) -> None:
@@ -382,7 +384,10 @@ class SnapshotReceiver:
             self._on_ready(current.index)
 
     def _not_finished(self, current: Incoming, error: BaseException) -> None:
-        if isinstance(error, ValueError):  # the state is incomplete, and was not finished
+        """Handles an error from the final check and sync of a snapshot."""
+        if isinstance(error, ValueError):
+            # The check found the snapshot incomplete. Return to `TAKING`, because a snapshot can be
+            # refused and deleted only in that phase.
             current.phase = IncomingPhase.TAKING
             self._on_write_failed(current, error)
             return
@@ -462,7 +467,8 @@ class Incoming:
         """Removes the chunk that was just written from the queue, and returns its number."""
         self.waiting.popleft()
         self._window.pop()
-        return self._arrived - len(self.waiting) - 1
+        written_count = self._arrived - len(self.waiting)
+        return written_count - 1  # chunks are numbered from 0
 
     @property
     def is_written(self) -> bool:

@@ -2,8 +2,8 @@
 
 At most two transfers run at a time. A failed transfer restarts with a fresh snapshot, after a pause
 that grows with each failure. The sender gives up if the peer does not need the snapshot, cannot
-read its format, or makes no progress for 30 s. A peer that cannot read the format is not tried
-again until it reconnects, as it does after an upgrade.
+read its format, or makes no progress for 30 s. A peer that cannot read the format is tried again
+only after it reconnects, because it may then have been upgraded.
 
 The state is read in an executor, and each transfer uses at most a third of a processor for that.
 The event loop sends one chunk at a time.
@@ -45,12 +45,12 @@ log = structlog.get_logger(__name__)
 STREAM_COUNT_MAX = 2
 # A stalled transfer is given up after this time, because it keeps the log from being shortened.
 STALL_TIMEOUT_SECS = 30.0
-# The first and the longest pause before the next try. A lost connection is back within 0.3 s; a
-# full disk takes longer.
+# The first and the longest pause before a retry. The first is enough to restore a lost connection.
+# Longer pauses are for lasting problems, such as a full disk.
 PAUSE_SECS = (0.3, 10.0)
-# The pause after a read, as a multiple of the processor time that the read took. It leaves the
-# interpreter lock to other threads. Elapsed time would be a bad measure, because on a busy node it
-# mostly consists of waiting for that lock.
+# The pause after a read, as a multiple of the processor time that the read took. The pause leaves
+# the interpreter lock to other threads. The read's elapsed time would be a bad measure, because on
+# a busy node a read mostly waits for that lock.
 REST = 2.0
 # The reasons for which a transfer is not retried.
 FINAL = frozenset({Why.NOT_NEEDED, Why.OTHER_FORMAT})
@@ -157,6 +157,7 @@ class SnapshotSender:
         """
         for peer_id, need in list(self._needs.items()):
             stalled = need.progress_at is not None and now - need.progress_at >= STALL_TIMEOUT_SECS
+            # An `on_ended` callback earlier in this loop may have changed `_needs`.
             if stalled and self._needs.get(peer_id) is need:
                 self._give_up(peer_id, Why.STALLED)
         self._start_due()
@@ -231,7 +232,7 @@ class SnapshotSender:
         self._call(self._export, partial(self._opened, transfer))
 
     def _opened(self, transfer: Outgoing, export: StateExport) -> None:
-        if transfer.phase is OutgoingPhase.ENDED:
+        if transfer.phase is OutgoingPhase.ENDED:  # it was aborted while the snapshot was opening
             self._call(export.close)
             return
         begin = transfer.opened(export)
@@ -297,7 +298,10 @@ class SnapshotSender:
             self._close(transfer, reason)
 
     def _close(self, transfer: Outgoing, reason: Why | None = None) -> None:
-        """Closes the state, and tells the peer the reason if there is one."""
+        """Ends a transfer and closes its snapshot.
+
+        A `reason` is sent to the peer, if the peer knows of the transfer and is still connected.
+        """
         begun = transfer.phase is not OutgoingPhase.OPENING
         transfer.phase = OutgoingPhase.ENDED
         del self._running[transfer.peer_id]

@@ -11,7 +11,7 @@ from collections import deque
 
 from taskq.limits import KIB, MIB
 
-# The intended size of a chunk. A large record makes it larger, up to `CHUNK_SIZE_MAX`.
+# The intended size of a chunk. Records are never split, so a chunk with a large record exceeds it.
 CHUNK_SIZE = 256 * KIB
 # The most chunks, and the most bytes, that may be in flight.
 COUNT_MAX = 4
@@ -35,7 +35,10 @@ class Window:
 
     @property
     def is_open(self) -> bool:
-        """Whether one more chunk is allowed, of any size."""
+        """Whether one more chunk is allowed.
+
+        The next chunk's size is not known yet, so `CHUNK_SIZE` is assumed.
+        """
         return len(self._sizes) < COUNT_MAX and self.size + CHUNK_SIZE <= SIZE_MAX
 
     def push(self, size: int) -> None:
