@@ -34,10 +34,10 @@ from taskq.machine.store.young import HEAD_SIZE_MAX
 # The overlay is written when it has this size or this age.
 OVERLAY_SIZE_MAX = 8 * MIB
 WRITE_BEHIND_SECS = 1.0
-# The machine postpones creating the records of new tasks, because short tasks end without needing
-# them. A write forces those records to be created, so busy nodes write less often. While workers
-# are claiming, the size and age above are doubled once this many tasks are held back. They are
-# tripled at twice this number.
+# The machine *holds back* new tasks: it postpones creating their records, because short tasks end
+# without needing them. A write forces those records to be created, so busy nodes write less often.
+# The size and age above are doubled if this many tasks are held back, and as many were claimed
+# since the last write. At twice this number, the size and age are tripled.
 HELD_BACK_COUNT = 2_048
 
 Changes = dict[bytes, bytes | None]
@@ -66,7 +66,7 @@ class Applier:
         self._overlay = Overlay(store)
         self._listeners: list[Callable[[Applied], None]] = []
         self.machine = Machine(self._overlay, build.level_max)
-        self._overlay.take_digest()  # resets the checksum, so that it covers only entries
+        self._overlay.take_digest()  # discards the checksum of any writes made while loading
         self.digests = Digests(store.index, store.digest)  # checksums for comparing nodes' states
         self.index = store.index  # the last applied entry
         self._terms = store.terms  # the Raft terms of the last two applied entries
@@ -87,7 +87,8 @@ class Applier:
         Raises `OtherVersionNeeded` if this version cannot read the entry. Nothing has changed in
         that case, either in memory or on disk.
         """
-        index = max(self.index, 1) + 1  # entry 1 is the same no-op in every log
+        # This entry's index is at least 2, because entry 1 is a no-op that is never applied.
+        index = max(self.index, 1) + 1
         if index in self._skips and crc32(entry) == self._skips[index]:
             log.critical("an entry was skipped at an operator's request", index=index)
             # A skipped entry has no results and no effects.
@@ -99,7 +100,7 @@ class Applier:
             raise OtherVersionNeeded(text) from error
 
     def voters(self) -> Voters | None:
-        """Returns the stored members, or None if they have not changed since the founding."""
+        """Returns the stored members, or None if the cluster still has its original members."""
         record = self._overlay.get(keys.MEMBERS)
         return None if record is None else decode_record(record)
 
@@ -124,8 +125,8 @@ class Applier:
     def wants_write(self) -> bool:
         """Whether the overlay is large enough to be written now.
 
-        If no task was claimed since the last write, half the limit is enough. Waiting would save
-        nothing, because no new task is about to end.
+        If no task was claimed since the last write, half the limit is enough. Waiting only pays if
+        tasks end before their records are written, and unclaimed tasks are not about to end.
         """
         if self.machine.state.counters.claimed == self._claimed:
             return self._overlay.size >= OVERLAY_SIZE_MAX // 2
@@ -140,7 +141,9 @@ class Applier:
     def write_delay_factor(self) -> int:
         """The multiplier, from 1 to 3, of the size and age at which the overlay is written."""
         state = self.machine.state
-        short_lived_count = min(state.tasks.held_back_count, state.counters.claimed - self._claimed)
+        claimed_since_write = state.counters.claimed - self._claimed
+        # Estimate how many held-back tasks will end soon from how many tasks were claimed lately.
+        short_lived_count = min(state.tasks.held_back_count, claimed_since_write)
         return min(1 + short_lived_count // HELD_BACK_COUNT, 3)
 
     @property
@@ -151,6 +154,7 @@ class Applier:
     @property
     def unwritten_size(self) -> int:
         """The approximate size in bytes of the changes that are not on disk yet."""
+        # Held-back tasks are not in the overlay yet. Each is counted with `HEAD_SIZE_MAX` bytes.
         held_back = self.machine.state.tasks.held_back_count * HEAD_SIZE_MAX
         return self._overlay.unwritten_size + held_back
 
@@ -188,5 +192,5 @@ def _check_format(store: StateStore | UnreadState, build: Build) -> None:
             f"the state has records of format {found}, and this version needs format {keys.FORMAT}."
             " Nothing was changed. Start the version that wrote them"
         )
-    level = load_level(store.get(keys.LEVEL))[0]
-    refuse_state(build, level)
+    feature_level = load_level(store.get(keys.LEVEL))[0]
+    refuse_state(build, feature_level)  # raises only if this version does not support the level

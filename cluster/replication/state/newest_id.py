@@ -4,9 +4,9 @@ Each submit checks whether its id already exists. Most ids are UUIDv7, which beg
 creation time. A new id is therefore almost always greater than all stored ids, and cannot be on
 disk. Any other id is looked up normally, so a wrong clock costs time but never changes an answer.
 
-Some kinds of record are *shared*. A shared record holds several time-based ids with a common
-prefix, and that prefix is its key. Random ids are never stored in shared records, and most random
-ids sort after all those keys. So the search for a random id can usually skip shared records, too.
+Some kinds of record are *shared*: one record holds several time-based ids, and its key is their
+common prefix. The same shortcut applies to these keys. It also helps with random ids, which are
+never in shared records, and mostly sort after all time-based prefixes.
 """
 
 from __future__ import annotations
@@ -20,15 +20,16 @@ _KEY_SIZE: Final = 17
 _VERSION_AT: Final = 7
 # The first byte of a UUIDv7 stays below this until the year 2109. In most random ids it is higher.
 _FIRST_BYTE_END: Final = 4
-# The search for the greatest UUIDv7 gives up after skipping this many other ids.
+# The search for the greatest stored UUIDv7 stops after skipping this many ids of other kinds. The
+# key at which it stops is still a valid upper bound.
 _PASSED_COUNT_MAX: Final = 10_000
 
 
 class NewestId:
     """Keeps an upper bound on the keys that begin with the byte `family`.
 
-    If `shared` is true, all these keys are tracked. Otherwise only keys with a UUIDv7 are. No key
-    is ruled out until `learn` has been called.
+    The bound covers only the *tracked* keys. If `shared` is true, these are all keys of the family.
+    Otherwise they are the keys with a UUIDv7. No key is ruled out until `learn` has been called.
     """
 
     def __init__(self, family: bytes, *, shared: bool = False) -> None:
@@ -52,8 +53,8 @@ class NewestId:
         return key > self._noted and self.rules_out(key)
 
     def learn(self, pairs: Iterable[tuple[bytes, bytes]]) -> None:
-        """Sets the bound from the family's stored records below `end`, in descending order."""
-        bound = self.family
+        """Sets the bound. `pairs` are the family's stored records below `end`, greatest first."""
+        bound = self.family  # the bare family byte sorts before all keys of the family
         for count, (key, _) in enumerate(pairs):
             if self._is_tracked(key) or count == _PASSED_COUNT_MAX:
                 bound = key

@@ -33,10 +33,12 @@ ENTRY_SIZE: Final = 256
 SMALL_SIZE: Final = 128
 # The value that represents a deletion in the digest. No real record has this value.
 _DELETED: Final = b"\0"
-# Once a layer reads or writes this many ids, it pays to find the newest id on disk (`NewestId`).
+# Knowing the newest task id on disk saves lookups of newer ids (see `NewestId`). That id is
+# searched for once this many ids are read or written between two disk writes.
 BUSY_COUNT = 500
-# After this many store reads between two writes, further reads use a `StateReader`. Fewer reads
-# cause no LevelDB compactions, and cost less than opening the reader's iterators.
+# After this many store reads between two writes, further reads use the iterators of a
+# `StateReader`, because many direct reads would trigger LevelDB compactions. Up to this number,
+# direct reads are harmless, and cheaper than opening the iterators.
 DIRECT_READ_COUNT = 128
 # The kinds of small records that are read constantly under a backlog, and may use that reader.
 # Large records are excluded, because an iterator also loads the neighbours of the wanted record.
@@ -80,8 +82,10 @@ class Store(Protocol):
 Value = bytes | None  # None marks a deleted key
 
 
+# The key of a task that is ready to run consists of the byte `_READY`, the queue's name, b"\0", and
+# `PLACE_SIZE` bytes for the task's position. So `key[:_QUEUE_END]` identifies the queue.
 _READY: Final[int] = keys.READY[0]
-_QUEUE_END: Final[int] = -keys.PLACE_SIZE  # `key[:_QUEUE]` identifies the queue of a ready task
+_QUEUE_END: Final[int] = -keys.PLACE_SIZE
 
 
 class _Family:
@@ -106,7 +110,7 @@ class _Family:
         """Reports a written key to `newest` and `order`."""
         if self.newest is not None:
             self.newest.note(key)
-        if self.order.is_kept:
+        if self.order.is_kept:  # the sorted keys are maintained only after a scan has needed them
             self.order.add(key)
 
     def has(self, key: bytes) -> bool:
@@ -161,7 +165,7 @@ class Overlay:
         for family in _SMALL_FAMILIES:
             self._family_of(family).is_small = True
         self._reader: Reader | None = None  # open until the next `end_write`
-        self._read_count = 0  # keys that a reader could have read since the last `end_write`
+        self._read_count = 0  # store reads that count towards `DIRECT_READ_COUNT`
         self._id_read_count = 0  # id lookups that missed the current layer
         self._is_busy = False  # whether the frozen layer reached `BUSY_COUNT`
         self._write_out: Callable[[bytes], None] = lambda family: None
@@ -176,10 +180,11 @@ class Overlay:
         return family
 
     def on_need(self, write_out: Callable[[bytes], None]) -> bool:
-        """Registers a callback that stores the records which the machine has held back.
+        """Registers a callback with which the overlay requests postponed records.
 
-        It is called with a family's first byte before that family is scanned or written. Returns
-        True, because this view allows records to be held back.
+        The state machine may hold some records back in its own memory, instead of storing them at
+        once. Before a family is scanned or written to disk, `write_out` is called with the family's
+        first byte, and must store those records. Returns True to say that this is supported.
         """
         self._write_out = write_out
         return True
@@ -203,7 +208,7 @@ class Overlay:
         family = self._family_of(key)
         newest = family.newest
         if newest is not None and newest.is_new(key):
-            return None
+            return None  # the id is newer than all ids in memory and on disk
         created = family.created.get(key)
         if created is not None:
             return created
@@ -211,7 +216,7 @@ class Overlay:
             return family.changed[key]
         if newest is not None:
             if newest.rules_out(key):
-                return None
+                return None  # the id is newer than all ids in the frozen layer and on disk
             self._id_read_count += 1
         if key in family.writing:
             return family.writing[key]
@@ -221,8 +226,8 @@ class Overlay:
     def _reader_for(self, count: int) -> Reader | None:
         """Counts `count` upcoming store reads. Returns a reader if reads are frequent, or None.
 
-        A reader is opened only while there are unwritten changes, because `end_write` must close
-        it.
+        Only `end_write` closes the reader. So a reader is opened only while there are unwritten
+        changes, which guarantee that `end_write` will be called.
         """
         self._read_count += count
         if self._reader is None and self._read_count > DIRECT_READ_COUNT and self.unwritten_size:
@@ -266,7 +271,9 @@ class Overlay:
 
     def create_uncompared(self, key: bytes, value: bytes) -> None:
         family = self._family_of(key)
-        if key in family.changed:  # a tombstone, which the store still needs
+        if key in family.changed:
+            # The key was deleted in this layer, but a lower layer may still have it. It must stay
+            # in `changed`, so that another deletion would still reach the disk.
             self._change(family, key, value)
         else:
             family.note(key)
@@ -326,6 +333,8 @@ class Overlay:
     def _in_order(self, prefix: bytes) -> _Family:
         """Returns a sorted family that includes all buffered keys with this prefix."""
         self._write_out(prefix[:1])
+        # In the key of a ready task, b"\0" ends the queue's name. So a prefix that contains this
+        # separator selects exactly one queue.
         queue, separator, _ = prefix.partition(b"\0")
         if prefix[0] != _READY:
             family = self._by_byte[prefix[0]]
@@ -371,7 +380,7 @@ class Overlay:
     def end_write(self) -> None:
         """Discards the frozen layer, which the store now contains."""
         if self._reader is not None:
-            self._reader.close()  # it may not see that write
+            self._reader.close()  # an open reader might not see the newly written data
             self._reader = None
         self._read_count = 0
         for family in (*self._by_byte, *self._by_queue.values()):
@@ -402,7 +411,7 @@ def _merged(
         while position < len(buffered) and (buffered[position][0] < key) == is_ascending:
             found.append(buffered[position])
             position += 1
-        if not family.has(key):
+        if not family.has(key):  # a value or deletion in memory overrides the stored value
             found.append((key, value))
         if len(found) >= limit:
             return found[:limit]
@@ -410,4 +419,5 @@ def _merged(
 
 
 def _extra_size(value: bytes) -> int:
+    """Returns the bytes to count for a value in addition to `ENTRY_SIZE`."""
     return len(value) if len(value) > SMALL_SIZE else 0

@@ -21,7 +21,8 @@ Proposal = tuple[Any, Sink, Any]
 # The proposals in one entry, and the encoded entry.
 Part = tuple[list[Proposal], bytes]
 
-# After a single submit, large commands are throttled for this many calls of `Overtaking.split`.
+# After a submit of one task, other commands are throttled for this many calls of
+# `Overtaking.split`.
 _THROTTLED_SPLIT_COUNT: Final = 200
 
 
@@ -45,9 +46,9 @@ class Overtaking:
         No command overtakes an earlier command of the same connection.
 
         - `unapplied`: the proposals that are in the log but not yet applied, by entry.
-        - `is_writing`: whether another thread is writing the state. The throttle then allows only
-          half an entry, because competing for the interpreter lock makes both threads several times
-          slower.
+        - `is_writing`: whether another thread is writing the state to disk. The throttle then
+          allows only half an entry's weight, because that thread and the event loop become several
+          times slower when they compete for the interpreter lock.
         """
         singles = [_is_single(proposal[0]) for proposal in waiting]
         self.holds = False
@@ -56,8 +57,8 @@ class Overtaking:
         else:
             self._throttled_splits_left -= 1
         if self._throttled_splits_left <= 0 or False not in singles:
-            return waiting, []
-        used_weight = 0
+            return waiting, []  # the throttle is off, or only single submits are waiting
+        used_weight = 0  # the weight of the throttled commands that are ahead of the next proposal
         for batch in unapplied.values():
             for command, _, _ in batch:
                 if not _is_single(command):
@@ -79,7 +80,7 @@ class Overtaking:
             else:
                 # While the log is almost idle, a command of any weight may enter.
                 fits = used_weight + weight <= ENTRY_WEIGHT or used_weight < ENTRY_WEIGHT // 4
-            if fits and not later:
+            if fits and not later:  # once a command is postponed, so are the following ones
                 fitting.append(proposal)
             else:
                 later.append(proposal)
@@ -87,7 +88,7 @@ class Overtaking:
         self.holds = bool(later)
         if later or used_weight >= ENTRY_WEIGHT:
             return overtaking + fitting, later
-        return waiting, []
+        return waiting, []  # everything fits into one entry, so reordering would gain nothing
 
 
 def _is_single(command: Any) -> bool:

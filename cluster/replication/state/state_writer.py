@@ -20,14 +20,15 @@ from cluster.storage.errors import StorageError
 
 log = structlog.get_logger(__name__)
 
-# A write that has run for this long is assumed to have built its batch, and to wait for the disk.
+# A write first builds its batch in Python, and then waits for the disk. Building is assumed to take
+# at most this long.
 BUILD_SECS = 0.15
 
 
 class StateWriter:
     """Decides when to write the applied changes, and runs one write at a time in `executor`.
 
-    - `on_written()`: is called after each successful write. The log may have dropped entries.
+    - `on_written()`: is called after each successful write, and after any shortening of the log.
     - `on_failure(error)`: is called if a write fails. No further write may be started.
     """
 
@@ -50,7 +51,8 @@ class StateWriter:
         self._loop = asyncio.get_running_loop()
         # A prepared write: the log index that must be synced first, and the function that writes.
         self._frozen: tuple[int, Callable[[], None]] | None = None
-        self._written_at = self._loop.time()  # the age of unwritten changes counts from here
+        # When the latest write was prepared, or when there was last nothing to write.
+        self._written_at = self._loop.time()
         self.write: asyncio.Future[None] | None = None  # the write in progress
         self.written_count = 0  # the number of writes that have ended
 
@@ -97,9 +99,9 @@ class StateWriter:
             return
         self._applier.end_write()
         now = self._loop.time()
-        start = self._checkpoints.due(now, self._journal, self._applier.written_index)
-        if start is not None:
-            self._journal.drop_below(start)
+        first_kept_index = self._checkpoints.due(now, self._journal, self._applier.written_index)
+        if first_kept_index is not None:
+            self._journal.drop_below(first_kept_index)
         self._on_written()
 
     async def finish(self) -> None:
