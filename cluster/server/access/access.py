@@ -72,7 +72,8 @@ class Access:
     def of(cls, auth: Auth, relay_key: str | None = None) -> Access:
         """Creates an `Access` from the configuration.
 
-        `relay_key` is the API key of the outbox relay that `taskq up` starts.
+        `relay_key` is an extra producer key. `taskq up` gives it to the relay that submits tasks
+        from a database's outbox table.
         """
         local_keys = []
         if relay_key:
@@ -99,6 +100,7 @@ class Access:
         codes = self._codes[found.role]
         if found.queues == EVERY_QUEUE:
             return Grant(codes, None, found)
+        # A key that is limited to some queues may send only the messages in `LIMITED_CODES`.
         return Grant(codes & LIMITED_CODES, Scope(found.queues, self.tenants), found)
 
     def replace(self, keys: Sequence[ApiKey]) -> None:
@@ -118,8 +120,9 @@ def _hash_of(key: str) -> str:
 
 
 def _patterns_of(keys: Sequence[ApiKey]) -> set[str]:
-    """Returns the queue patterns that can own rate and concurrency limits (see `tenants.py`).
+    """Returns the queue patterns of the keys that are limited to some queues.
 
-    Viewers' keys are left out, because a viewer never uses a limit.
+    `Tenants` uses them to decide who may use a named rate or concurrency limit. Viewers' keys are
+    left out, because a viewer never uses such a limit.
     """
     return {key.queues for key in keys if key.role != VIEWER} - {EVERY_QUEUE}

@@ -62,7 +62,8 @@ def note(
     # "who", "client" and the outcome override any message field of the same name.
     details = {**_fields(request.command), "who": grant.who, "client": address, **outcome}
     line = {"request": name, **details}
-    # Two pages of a bulk action or purge may give equal lines. Log both if they changed tasks.
+    # A bulk action or purge is a series of requests, whose lines may be equal. So a repeated line
+    # is still logged if its count of changed tasks ("done" or "cancelled") is not 0.
     if line != last or outcome.get("done") or outcome.get("cancelled"):
         log.info(name, **details)
     return line
@@ -72,6 +73,7 @@ def _fields(command: Any) -> dict[str, object]:
     """Returns the fields of a command as they appear in the log."""
     if type(command) is not ActOnTasks:
         return {key: _format_field(field) for key, field in command._asdict().items()}
+    # A bulk action selects tasks by id or by a filter. Only the conditions that are set are logged.
     fields: dict[str, object] = {"action": command.action, "as_of_wall_ms": command.as_of_wall_ms}
     if command.task_ids:
         return {**fields, "task_ids": _format_field(command.task_ids)}
@@ -88,17 +90,17 @@ def _outcome(request: Request, value: Any) -> dict[str, object]:
         return {"outcome": "unknown", "why": "the client is gone"}
     if isinstance(value, Refusal):
         return {"outcome": "unknown" if value.unknown else value.code, "why": value.message}
-    shape = request.message.reply
-    if shape not in (MemberChange, Purged, Acted, BatchReply):
+    reply_class = request.message.reply
+    if reply_class not in (MemberChange, Purged, Acted, BatchReply):
         return {"outcome": "done"}
-    reply = revive(shape, unpack(value)) if isinstance(value, bytes) else value
-    if shape is MemberChange:
+    reply = revive(reply_class, unpack(value)) if isinstance(value, bytes) else value
+    if reply_class is MemberChange:
         return {"outcome": reply.stage}
-    if shape is Purged:
+    if reply_class is Purged:
         return {"outcome": "done", "cancelled": reply.cancelled, "more": reply.more}
-    if shape is Acted:
+    if reply_class is Acted:
         skipped = dict(Counter(task.reason for task in reply.skipped))
-        more = reply.after is not None
+        more = reply.after is not None  # `after` is the cursor of the next page
         return {"outcome": "done", "done": reply.done, "skipped": skipped, "more": more}
     refused = sum(1 for accepted, _ in reply.answers if not accepted)
     return {"outcome": "done", "done": len(reply.answers) - refused, "refused": refused}

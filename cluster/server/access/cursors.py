@@ -1,11 +1,12 @@
 """Encrypts pagination cursors for clients whose API key is limited to some queues.
 
-A page ends after a fixed number of records, whichever queues they belong to. Its cursor can
-therefore be the id of a task that the client may not see. So the cursor is *sealed*: it is
-encrypted and signed, and the client can neither read nor forge it.
+A page of a listing ends after a fixed number of records were examined, including records of queues
+that the client may not see. The page's cursor can therefore be the id of a hidden task. So the
+cursor is *sealed*: it is encrypted and signed, and the client can neither read nor forge it.
 
 The encryption key is derived from the hashes of all API keys. Every node has these in its
-configuration, so any node can open a cursor. A client knows only its own API key.
+configuration, so any node can open a cursor. A client cannot derive the encryption key without
+knowing all API keys.
 """
 
 from __future__ import annotations

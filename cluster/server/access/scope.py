@@ -49,7 +49,8 @@ class Scope:
 
     def __init__(self, pattern: str, tenants: Tenants | None = None) -> None:
         self.pattern = pattern
-        # Set only on the node that the client is connected to.
+        # Decides which keys may use which rate and concurrency limits. It is set only on the node
+        # that the client is connected to.
         self.tenants = tenants
         has_wildcards = bool(set(pattern) & set("*?["))
         # The name of the queue, if the pattern can match only one.
@@ -64,7 +65,7 @@ class Scope:
         return worker_id.startswith(self.mark)
 
     def known_as(self, worker_id: bytes) -> bytes:
-        """Translates the worker id that a client sent into the id that the cluster uses."""
+        """Translates a client's worker id into the cluster's id, which has the same length."""
         return self.mark + sha256(worker_id).digest()[: len(worker_id) - _MARK_SIZE]
 
 
@@ -79,8 +80,9 @@ def _check_queue(scope: Scope, _machine: Machine, queue: str | None) -> Refusal 
 def _check_queues(scope: Scope, machine: Machine, queues: list[str]) -> Refusal | None:
     """Refuses the first queue that is outside the scope.
 
-    This is also enough for a retried claim, which returns the tasks of the original claim. The
-    claim's worker belongs to this scope (see `with_scope`), so those tasks do, too.
+    A retried claim returns the tasks of the original claim, whichever queues the retry names. That
+    needs no extra check. Both claims have the same worker id, so the original claim was checked
+    against the same scope.
     """
     for queue in queues:
         refusal = _check_queue(scope, machine, queue)
@@ -106,13 +108,13 @@ _FIELD_CHECKS: dict[By, Callable[[Scope, Machine, Any], Refusal | None]] = {
 # The rule of each message class ("shape") that a limited key may send.
 _RULES = {row.shape: row.scope for row in MESSAGE_OF.values() if row.scope and row.scope != By.DENY}
 
-# The batch messages whose members are checked and refused individually.
+# The batch messages whose items ("members") are checked and refused individually.
 BY_MEMBER = frozenset(
     shape for shape in _RULES if MESSAGE_OF[shape].member and _RULES[shape] in _FIELD_CHECKS
 )
 
-# The messages whose worker id is translated. `StopWorker` comes from an operator, who already uses
-# the cluster's id for the worker.
+# The messages whose worker id is translated. `StopWorker` is excluded, because it comes from an
+# operator, who already sees and sends the translated id.
 _OF_WORKERS = frozenset(shape for shape in _RULES if hasattr(shape, By.WORKER.value)) - {StopWorker}
 
 # The messages that a limited key may send, if its role allows them.
@@ -132,11 +134,14 @@ def with_scope(handle: Callable[[Any, Any], None], scope: Scope) -> Callable[[An
         tenants = scope.tenants
         if type(command) in MAKE_TASKS:
             refusal = tenants.refusal_of(command, scope.pattern) if tenants else None
+            # `with_pattern` records the scope in tasks that will submit a graph of child tasks.
+            # It may return a refusal, too.
             command = refusal or with_pattern(command, scope.pattern)
             if type(command) is Refusal:
                 session.deliver(tag, command)
                 return
-        elif type(command) is PublishFunctions:  # a worker may serve only some queues of its app
+        elif type(command) is PublishFunctions:
+            # A worker announces all task functions of its app. Keep those with a queue in scope.
             is_covered = map(scope.covers, command.queues)
             functions_in_scope = list(compress(command.functions, is_covered))
             command = command._replace(functions=functions_in_scope, tenant=scope.pattern)
@@ -164,23 +169,28 @@ def refusal_of(
     rule = _RULES.get(shape)
     if rule is None:
         return permission_refusal(MESSAGE_OF[shape])
-    if rule is By.FEATURE:
+    if rule is By.FEATURE:  # the state machine has a special check for this message
         refusal = machine.out_of_scope(command, scope)
         if refusal is None and shape is PauseRun and tenants is not None:
-            # A key for all queues may have given the task a limit of another tenant.
+            # `PauseRun` pauses a rate or concurrency limit, so this key must be allowed to use the
+            # limit. An unrestricted key may have given the task a limit that belongs to others.
             queue = machine.queue_of(command.task_id) or ""
             text = tenants.why_not_limit(queue, command.limit, [scope.pattern])
             if text:
                 return refuse(ErrorCode.PERMISSION_DENIED, text)
         return refusal
-    if shape is ReadAnswer and command.wait_ms:  # waiting would reveal that the signal exists
+    if shape is ReadAnswer and command.wait_ms:
+        # This query waits for a workflow's answer to a signal. Check the scope first, because a
+        # refusal that came only after the wait would reveal that the signal exists.
         answer = read_answer(machine.state, command, scope)
         return answer if isinstance(answer, Refusal) else None
-    if shape is LoadSteps and command.yields_to:
+    if shape is LoadSteps and command.yields_to:  # this request names queues as well as a task
         refusal = _check_task(scope, machine, command.task_id)
         return refusal or _check_queues(scope, machine, command.yields_to)
     if rule in (By.ANSWER, By.WORKER) or shape in BY_MEMBER:
-        return None  # enforced by filtering the answer, by `with_scope`, or by `refusals_of`
+        # These are enforced elsewhere. For `By.ANSWER`, the reply omits other queues. For
+        # `By.WORKER`, `with_scope` translates the id. Batches are checked by `refusals_of`.
+        return None
     return _FIELD_CHECKS[rule](scope, machine, getattr(command, rule.value))
 
 
@@ -193,9 +203,10 @@ def refusals_of(scope: Scope, machine: Machine, batch: Any) -> Sequence[Refusal 
     rule = _RULES[type(batch)]
     values = batch[0]
     members_field = batch._fields[0]
-    record = record_in(kinds_of(batch.__class__)[members_field])
-    if record:
-        field_index = list(kinds_of(record)).index(rule.value)
+    # `kinds_of` maps a class's field names to their types. `record_in` gives None for plain values.
+    member_class = record_in(kinds_of(batch.__class__)[members_field])
+    if member_class:
+        field_index = list(kinds_of(member_class)).index(rule.value)
         values = [member[field_index] for member in values]
     check = _FIELD_CHECKS[rule]
     return [check(scope, machine, value) for value in values]

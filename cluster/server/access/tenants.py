@@ -4,11 +4,11 @@ A tenant has a *limited key*, which is an API key for the queues that match a pa
 *limits* (named rate or concurrency limits) are shared by the whole cluster, so checking a task's
 queue is not enough. The client's node does the further checks, because it knows all keys.
 
-A pattern *owns* each limit whose name it matches:
+A pattern *owns* each limit whose name it matches. For example, `acme-*` owns the limit `acme-api`.
 
 - A key may use the limits that its pattern owns.
-- Another key may use an owned limit only if the task's queue matches every owner's pattern. Adding
-  an owner can therefore only restrict the other keys.
+- A key that does not own the limit may use it only for a task whose queue matches the patterns of
+  all owners.
 - Everybody may use a limit that has no owner.
 
 A *graph* is a workflow that submits a declared set of child tasks. The worker that runs it may have
@@ -37,7 +37,7 @@ from taskq.messages.terms import limit_names
 
 # The commands that send a signal, and may also start the task that receives it.
 _STARTING = Deliver, DeliverFromRun
-# All commands that can create tasks.
+# All commands that can create tasks. `WITH_TIMINGS` are the commands that define schedules.
 MAKE_TASKS = frozenset(
     {SubmitTask, SubmitTasks, Enqueue, PutSteps, Wait, TriggerSchedule, *_STARTING, *WITH_TIMINGS}
 )
@@ -46,7 +46,7 @@ _ID = SubmitTask._fields.index("id")
 _QUEUE = SubmitTask._fields.index("queue")
 _NAME = SubmitTask._fields.index("name")
 _HEADERS = SubmitTask._fields.index("headers")
-_DEFAULTS = list(SubmitTask(None, ""))
+_DEFAULTS = list(SubmitTask(None, ""))  # the values of omitted fields, by position
 # The maximum number of (queue, limit) pairs in one request.
 _LIMIT_USE_COUNT_MAX = BATCH_COUNT_MAX * LIMITS_PER_TASK_MAX
 _OWNER_CACHE_SIZE = 1_024
@@ -68,8 +68,9 @@ class Tenants:
 
         `pattern` is the queue pattern of the sender's key.
         """
+        # A *keyed* id is one that the cluster derives from an idempotency key.
         if type(command) is SubmitTask and not is_keyed(command.id):
-            return None  # the usual case
+            return None  # a `SubmitTask` cannot name limits, so there is nothing more to check
         if any(map(is_keyed, _ids_in(command))):
             text = "id: ids of this form are reserved for idempotency keys"
             return refuse(ErrorCode.PERMISSION_DENIED, text)
@@ -98,7 +99,8 @@ class Tenants:
     def why_not_limit(self, queue: str, name: str, patterns: Sequence[str]) -> str:
         """Returns why a task in `queue` may not use the limit `name`, or "" if it may.
 
-        `patterns` are the patterns of the task's submitters, if known. A nested graph has several.
+        `patterns` are the patterns of the task's submitters, or empty if they are unknown. A task
+        in nested graphs can have several submitters. The limit is their own only if all own it.
         """
         is_own = patterns and all(fnmatchcase(name, pattern) for pattern in patterns)
         if is_own or all(fnmatchcase(queue, owner) for owner in self._owners(name)):
@@ -128,7 +130,7 @@ def _terms_in(command: Any) -> Iterator[tuple[str, Mapping[str, str]]]:
     """Yields the queue and the terms (further options, such as limits) of each task or schedule."""
     if type(command) in WITH_TIMINGS:
         yield from ((put.queue, put.terms) for put in puts_in(command))
-    elif type(command) is not SubmitTasks:
+    elif type(command) is not SubmitTasks:  # the tasks in a `SubmitTasks` have no terms
         yield from ((fields[_QUEUE], terms_in(fields)) for fields in _members_in(command))
 
 
@@ -153,13 +155,13 @@ def patterns_of(machine: Machine, task_id: bytes) -> list[str]:
 
 def _add_pattern(command: Any, pattern: str) -> Any:
     """Adds the pattern to the headers of each graph. Lists of fields are changed in place."""
-    shape = type(command)
-    if shape in (SubmitTask, PutSchedule):
-        name = command.name if shape is SubmitTask else command.task
+    command_class = type(command)
+    if command_class in (SubmitTask, PutSchedule):
+        name = command.name if command_class is SubmitTask else command.task
         if not name.startswith(GRAPH_NAME):
             return command
         return command._replace(headers=_headers(command.headers, pattern))
-    if shape in WITH_TIMINGS:
+    if command_class in WITH_TIMINGS:
         return command._replace(
             schedules=[list(_add_pattern(put, pattern)) for put in puts_in(command)]
         )

@@ -61,7 +61,10 @@ RETRY_AFTER_MS = 200
 
 
 def _decode(frames: list[Frame]) -> list[Request | Rejected]:
-    """Decodes the requests in a message, and attaches the scope of its API key to each."""
+    """Decodes the requests in a message.
+
+    A `SCOPE` frame sets the scope of the requests after it. An empty one means all queues.
+    """
     requests: list[Request | Rejected] = []
     scope = None
     for kind, payload in frames:
@@ -160,10 +163,10 @@ class RemoteSession:
 
     def receive(self, message: Requests) -> None:
         """Handles a message, which may confirm answers, abandon requests, and add new requests."""
-        consumed = message.consumed - self._consumed
-        if consumed > 0:
+        newly_confirmed_size = message.consumed - self._consumed
+        if newly_confirmed_size > 0:
             self._consumed = message.consumed
-            self.account.set_unread(self.account.unread - consumed)
+            self.account.set_unread(self.account.unread - newly_confirmed_size)
             if self.deferred:
                 self.mark_dirty()
         if message.dropped:
@@ -174,7 +177,7 @@ class RemoteSession:
             arrival = self.sessions.loop.time()
             if self.sessions.stopping:
                 self._turn_away(requests, arrival)
-            elif self.account.backlog:
+            elif self.account.backlog:  # earlier requests are still waiting to start
                 self.account.backlog.append(requests, arrival)
             else:
                 take(self, requests, arrival)
@@ -199,6 +202,7 @@ class RemoteSession:
             waiter = self.parked.get(number)
             if waiter is not None:
                 self.sessions.drop_parked(waiter)
+        # `forwarded` has the requests that wait in case this node is about to become the leader.
         abandoned = [request for request in self.forwarded if not self.wants(request.tag)]
         for request in abandoned:
             self.sessions.forwarding.drop_one(request)
@@ -210,7 +214,10 @@ class RemoteSession:
     # --- answers ----------------------------------------------------------------------------------
 
     def deliver(self, tag: Tag, value: object) -> None:
-        """Answers a request. Even a NO_LEADER refusal goes back to the other node."""
+        """Answers a request.
+
+        Unlike a client's session, this does not forward a request that was refused with NO_LEADER.
+        """
         request = tag.request
         frame = None
         if self.wants(tag):
@@ -226,9 +233,11 @@ class RemoteSession:
     def reject(self, rejected: Rejected) -> None:
         """Answers a message that this version of the node does not know."""
         self._open.discard(rejected.request_id)
+        # The message code 0 stands for an invalid request.
         self._send(self._packed(0, rejected.request_id, rejected.refusal))
 
     def _end_request(self, request: Request, frame: bytes | None) -> None:
+        """Releases a request's memory, and sends its answer `frame` if there is one."""
         self.account.end(request)
         self._open.discard(request.request_id)
         self._dropped.discard(request.request_id)
@@ -237,7 +246,7 @@ class RemoteSession:
             return
         self.account.update()
         if self.account.backlog:
-            self.mark_dirty()
+            self.mark_dirty()  # the freed memory may let a waiting request start
 
     @staticmethod
     def _packed(code: int, number: int, value: Any) -> bytes:
@@ -298,7 +307,10 @@ class RemoteSession:
         return self.account.unread >= ANSWER_WINDOW_SIZE
 
     def refresh_unread(self) -> bool:
-        """Returns False, because `receive` already updates the unread size at each confirmation."""
+        """Returns False, meaning that the size of the unconfirmed answers has not changed.
+
+        There is nothing to refresh, because `receive` updates that size at each confirmation.
+        """
         return False
 
     def apply_reading_state(self) -> None:
@@ -320,7 +332,7 @@ class RemoteSession:
         self._out.clear()
         self.account.clear()
         while self.deferred:
-            self.answer(self.deferred.popleft(), None)
+            self.answer(self.deferred.popleft(), None)  # only releases the request's memory
         self.sessions.leave(self)
         self.account.update()
 

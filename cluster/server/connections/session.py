@@ -8,7 +8,8 @@ For speed, no asyncio task, future, timer or closure is created per request. Han
 buffered, and written once per *round* (iteration) of the event loop.
 
 `Quota` limits the memory of a connection, and `Account` tracks it. At the limit, the session keeps
-the requests that have arrived in a backlog, and stops reading.
+the requests that have arrived in a backlog, and stops reading. `Uploads` limits how many large
+frames the node receives at once, so a session may also have to wait for its turn to read one.
 """
 
 from __future__ import annotations
@@ -108,13 +109,12 @@ class ClientSession(asyncio.Protocol):
         self._paused_for_round = False  # reading is paused until the next flush
         self._is_uploading = False  # a large, incomplete frame is registered with `Uploads`
         self._awaits_turn = False  # `Uploads` has paused the reading of that frame
-        self._progress = 0  # bytes of an incomplete frame received since `frame_at`
+        self._progress = 0  # bytes of an incomplete frame received since the idle timeout's reset
 
         # Requests.
-        self._last_audit_line: Mapping[str, Any] | None = (
-            None  # this connection's last audit log line
-        )
-        self._withdrawals: _Withdrawals | None = None  # created at the first withdrawal
+        self._last_audit_line: Mapping[str, Any] | None = None
+        # The waiting requests that the client has cancelled. It is created on first use.
+        self._withdrawals: _Withdrawals | None = None
         self.handlers: dict[int, Handler] = {HELLO: sessions.greet}  # by message code
         self.deferred: deque[Tag] = deque()  # reads that wait for memory for their answers
         self.parked: MutableSet[Any] = set()  # requests that wait for a task or a result
@@ -175,12 +175,15 @@ class ClientSession(asyncio.Protocol):
             else:
                 take(self, requests, arrival)
             if len(data) >= PROGRESS_SIZE and sessions.admission.holds(self):
-                # This connection's commands are already waiting for a turn. Without a pause, libuv
-                # would read megabytes more in this round, and decoding them is slow.
+                # This was a large read, and earlier commands of this connection still wait to enter
+                # the log. Without a pause, the event loop would read megabytes more in this round,
+                # and decoding them is slow.
                 self._paused_for_round = True
                 self.mark_dirty()
                 self.apply_reading_state()
         else:
+            # No frame is complete yet. Only substantial progress resets the idle timeout, so that
+            # a trickle of bytes cannot keep the connection open.
             self._progress += len(data)
             if self._progress >= PROGRESS_SIZE:
                 self.frame_at = arrival
@@ -221,17 +224,18 @@ class ClientSession(asyncio.Protocol):
         self.closed = True
         self._out.clear()
         if self._is_uploading:
-            # Free the incomplete frame now, because commands in the log keep this session alive.
+            # Replace the decoder to free its incomplete frame. The session itself may stay in
+            # memory for a while, because commands in the log refer to it.
             self._connection = ServerConnection(pack_array)
         self.account.clear()
         self._transport = None
         while self.deferred:
-            self.answer(self.deferred.popleft(), None)
+            self.answer(self.deferred.popleft(), None)  # only releases the request's memory
         self.sessions.leave(self)
         self.account.update()
 
     def eof_received(self) -> bool:
-        """Closes the connection if the peer has closed its half."""
+        """Returns false, which makes asyncio close the connection."""
         return False
 
     # --- answers ----------------------------------------------------------------------------------
@@ -248,7 +252,10 @@ class ClientSession(asyncio.Protocol):
         self.answer(tag, Done())
 
     def deliver(self, tag: Tag, value: Any) -> None:
-        """Answers a request, or forwards it if it was refused because this is not the leader."""
+        """Answers a request, or forwards it if it was refused because this is not the leader.
+
+        A request with an `unknown` outcome is not forwarded, because it may have been executed.
+        """
         if type(value) is Refusal and value.code == NO_LEADER and not value.unknown:
             self.sessions.forward(self, tag)
         else:
@@ -264,6 +271,7 @@ class ClientSession(asyncio.Protocol):
         if not self._end_request(request, value):
             return
         if value is None and self._withdrawals is not None:
+            # The request was abandoned although the client is connected, so it was withdrawn.
             value = self._withdrawals.refusal(tag)
         frame = self._connection.reply(code, request.request_id, value)
         if type(value) is Refusal:
@@ -279,7 +287,8 @@ class ClientSession(asyncio.Protocol):
         try:
             frame = join_reply(kind, request.request_id, body)
         except ProtocolError as error:
-            # The client's request id can be longer than the forwarded id, and overflow the frame.
+            # The reply fitted into a frame with the request id that the nodes used. The client's
+            # own id can take more bytes, which makes the frame too large.
             self.answer(tag, refuse(ErrorCode.RESULT_TOO_LARGE, str(error)))
             return
         if not self._end_request(request, body):
@@ -294,7 +303,7 @@ class ClientSession(asyncio.Protocol):
         Returns whether the client is still connected.
         """
         self.account.end(request)
-        if self.account.weights:
+        if self.account.weights:  # `admission` has reserved capacity for commands of this session
             self.sessions.admission.end(self.account, request)
         if request.message.code in audit.CODES:
             self._last_audit_line = audit.note(
@@ -397,7 +406,7 @@ class ClientSession(asyncio.Protocol):
         """Updates the unread size from the transport's buffer. Returns whether it has decreased."""
         transport = self._transport
         if transport is None or self._out:
-            return False
+            return False  # the transport is gone, or its buffer does not have all answers yet
         unread = transport.get_write_buffer_size()
         shrunk = unread < self.account.unread
         self.account.set_unread(unread)
@@ -506,16 +515,19 @@ class _Withdrawals:
 
     def add(self, request_id: int, arrival: float) -> None:
         """Records a withdrawal. All withdrawals of one round are then processed together."""
-        self._times.pop(request_id, None)
+        self._times.pop(request_id, None)  # so that a reused id moves to the end
         self._times[request_id] = arrival
         if len(self._times) > self._session.account.request_count_max:
-            del self._times[next(iter(self._times))]
+            del self._times[next(iter(self._times))]  # forgets the oldest withdrawal
         if not self._is_due:
             self._is_due = True
             self._session.sessions.loop.call_soon(self._drop)
 
     def has(self, tag: Tag) -> bool:
-        """Returns whether the request was withdrawn."""
+        """Returns whether the request was withdrawn.
+
+        A withdrawal applies only to a request that arrived before it, and is of a kind that waits.
+        """
         arrival, request = tag
         withdrawn_at = self._times.get(request.request_id)
         return withdrawn_at is not None and arrival <= withdrawn_at and request.message.may_wait

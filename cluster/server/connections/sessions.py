@@ -116,9 +116,9 @@ class Sessions:
             return
         if len(self._unauthenticated) >= self.quota.unauthenticated_count_max:
             self.counters.turned_away += 1
-            slowest = next(iter(self._unauthenticated))
-            del self._unauthenticated[slowest]
-            slowest.abort("no hello in a crowd")
+            oldest = next(iter(self._unauthenticated))
+            del self._unauthenticated[oldest]
+            oldest.abort("no hello in a crowd")
         self._unauthenticated[session] = None
 
     def leave(self, session: Requester) -> None:
@@ -140,9 +140,10 @@ class Sessions:
         text = "the API key was revoked, or its permissions were changed"
         for session in ended:
             self.counters.count_unauthenticated("revoked")
-            session.leave(refuse(ErrorCode.UNAUTHENTICATED, text))
+            session.leave(refuse(ErrorCode.UNAUTHENTICATED, text))  # sends the reason, and closes
             session.closed = True  # stops its remaining requests from being executed
             self.leave(session)
+            # Closing waits until the client has read the reason, so enforce a deadline.
             self.loop.call_later(GOODBYE_SECS, session.abort, "key revoked")
         return len(ended)
 
@@ -151,8 +152,8 @@ class Sessions:
     ) -> None:
         """Refuses and disconnects a client that sent bytes which are not valid frames.
 
-        `data` holds the connection's first bytes, if it never sent Hello. If these belong to
-        another protocol, a warning is logged, because some program is using the wrong port.
+        If the client never sent Hello, `data` holds its first bytes. If they belong to another
+        protocol, such as HTTP, a warning is logged, because some program is using the wrong port.
         """
         # The message code 0 stands for an invalid request.
         self.counters.refuse(0, ErrorCode.INVALID_REQUEST.value)
@@ -178,6 +179,7 @@ class Sessions:
             reason = "missing" if hello.key is None else "unknown"
             self.counters.count_unauthenticated(reason)
             self._without_key.note(session.peer, grant.message)
+            # The refusal is delayed, which slows down the guessing of keys.
             self.loop.call_later(self.quota.refusal_secs, session.turn_away, tag, grant)
             return
         is_spare = hello.client.startswith(SPARE_PREFIX)
@@ -185,6 +187,7 @@ class Sessions:
             if is_spare or not self._spare:
                 self._refuse_one_more(session, tag, is_spare=is_spare)
                 return
+            # Close the newest spare connection in favour of this client.
             newest, _ = self._spare.popitem()
             del self._sessions[newest]
             newest.abort("spare")
@@ -198,7 +201,10 @@ class Sessions:
         session.accept(tag, self._hello_reply(), grant, allowed)
 
     def _refuse_one_more(self, session: ClientSession, tag: Tag, *, is_spare: bool) -> None:
-        """Refuses a Hello at the connection limit. Spare connections are not counted or logged."""
+        """Refuses a Hello at the connection limit.
+
+        The refusal of a spare connection appears neither in the metrics nor in the log.
+        """
         if not is_spare:
             self.counters.turned_away += 1
         if not is_spare and not self._has_logged_full:
@@ -387,9 +393,9 @@ class Sessions:
 def _departed(sessions: Iterable[ClientSession]) -> list[ClientSession]:
     """Returns the paused sessions whose clients have disconnected.
 
-    Normally a disconnection is noticed only by reading. Without this check, a departed worker's
-    waiting claims would still be given tasks. The check needs Linux. On other systems, such a
-    session ends when its requests do.
+    Normally a disconnection is noticed only by reading, and a paused session does not read. Without
+    this check, a departed worker's waiting claims would still be given tasks. The check needs
+    Linux. On other systems, such a session stays open until its requests have ended.
     """
     paused = {session.descriptor(): session for session in sessions if not session.reads()}
     paused.pop(-1, None)  # those without a socket

@@ -151,6 +151,7 @@ class BrokerServer:
         for session in self.sessions.all():
             session.pause_reading()
         text = "the node is stopping"
+        # `stale=True` includes the waiting queries that do not need the leader.
         self.waiting.refuse_all(refuse(ErrorCode.UNAVAILABLE, text, RETRY_AFTER_MS), stale=True)
         self.forwarding.refuse_all()
         await self._until(self._close_idle, grace_secs)
@@ -176,6 +177,7 @@ class BrokerServer:
         return not busy and not any(session.account.in_flight for session in self.remotes.all())
 
     async def _until(self, done: Callable[[], bool], secs: float) -> None:
+        """Calls `done` repeatedly until it returns true, for at most `secs`."""
         end = self._loop.time() + secs
         while not done() and self._loop.time() < end:  # noqa: ASYNC110  # polls only at shutdown
             await asyncio.sleep(POLL_SECS)

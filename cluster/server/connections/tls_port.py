@@ -4,7 +4,8 @@ The port peeks at the first byte of each connection. TLS begins with the byte 22
 frame or HTTP request does. A client without TLS can therefore be sent a readable error. After a
 successful handshake, the connection is handed to an asyncio protocol.
 
-The TLS context and the limit are fetched for each handshake, so changes apply without a restart.
+The TLS context and the maximum number of handshakes are fetched for each connection, so changes
+apply without a restart.
 Until its first byte arrives, a connection costs only a socket and a timer.
 """
 
@@ -39,12 +40,12 @@ CROWDED_SECS = 1.0
 ACCEPT_PAUSE_SECS = 0.05
 # Failed connections are logged at most once in this time.
 LOG_SECS = 10.0
-# Bytes that are read from a client without TLS before it is closed. Closing a socket with unread
-# bytes would lose the answer.
+# How many bytes are read from a client without TLS before its socket is closed. Closing with unread
+# bytes would reset the connection, and the client would not get the error message.
 DRAIN_SIZE = 65_536
 # The socket's receive buffer (SO_RCVBUF) before and after authentication. It bounds a connection's
-# memory, because a TLS transport keeps two buffers of the size of its largest read. Linux doubles
-# the value.
+# memory, because a TLS transport keeps two buffers of the size of its largest read. Linux allocates
+# twice the requested size.
 UNAUTHENTICATED_READ_SIZE = 16 * KIB
 AUTHENTICATED_READ_SIZE = 64 * KIB
 
@@ -118,7 +119,8 @@ class TlsPort:
         """
         self._listeners = listen(await places_of(host, port), port, BACKLOG)
         for listener in self._listeners:
-            # Accepted sockets inherit this buffer size as their maximum.
+            # Accepted sockets inherit this size as their maximum, so set the larger size here.
+            # `_accept` then reduces it for each socket.
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, AUTHENTICATED_READ_SIZE)
         self._accepting = [
             self._loop.create_task(self._accept(listener)) for listener in self._listeners
@@ -170,7 +172,7 @@ class TlsPort:
             if remaining_secs <= 0:
                 handshake.crowded_out = True
                 task.cancel()
-                remaining_secs = CROWDED_SECS
+                remaining_secs = CROWDED_SECS  # the wait below ends once the cancelled task does
             await asyncio.wait(
                 self._handshakes, timeout=remaining_secs, return_when=asyncio.FIRST_COMPLETED
             )
@@ -200,7 +202,7 @@ class TlsPort:
             self._note(TLS_FAILED, handshake.address, reason_of(error))
         finally:
             if not handed_over:
-                # If a transport was made, it has closed the socket already.
+                # A failed handshake may have closed the socket already. Closing twice is harmless.
                 handshake.stream.close()
 
     async def _peek(self, handshake: _Handshake) -> bytes:
@@ -228,7 +230,7 @@ class TlsPort:
 
     def _note(self, kind: str, address: str, reason: str) -> None:
         """Counts a failure, and logs it with a rate limit, so that clients cannot fill the log."""
-        if kind != "accept":
+        if kind != "accept":  # after a failed `accept`, there is no connection to count
             self._dropped(kind)
         now = self._loop.time()
         if now - self._logged_at < LOG_SECS:

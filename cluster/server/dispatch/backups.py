@@ -30,8 +30,8 @@ log = structlog.get_logger(__name__)
 COUNT_MAX = 2
 # A backup is closed if its client reads nothing for this long.
 IDLE_SECS = 30.0
-# The disk is read in chunks of whole records, so a chunk can be very large. It is sent in pieces of
-# this size, which keeps each reply within the 4 MiB that gRPC clients accept by default.
+# The disk is read in chunks of whole records, so a chunk can be very large. Each chunk is sent in
+# pieces of this size, which keeps a reply within the 4 MiB that gRPC clients accept by default.
 PIECE_SIZE = 3 * MIB
 RETRY_AFTER_MS = 5_000
 
@@ -69,8 +69,12 @@ class Backups:
     # --- requests ---------------------------------------------------------------------------------
 
     def begin(self, session: Requester, tag: Tag) -> None:
-        """Handles `BeginBackup`. Answers once the state on disk includes the requested entry."""
-        if session.remote:
+        """Handles `BeginBackup`.
+
+        The request names a log entry that the backup must include (`least_index`). The answer is
+        sent once the state on disk includes that entry.
+        """
+        if session.remote:  # another node has forwarded the request
             session.answer(
                 tag,
                 refuse(
@@ -93,7 +97,7 @@ class Backups:
         del self._opening[session]
         if isinstance(export, Refusal):
             session.answer(tag, export)
-        elif not session.wants(tag):
+        elif not session.wants(tag):  # the client has left meanwhile
             self._replica.exports.end(export)
             session.answer(tag, None)
         else:
@@ -153,7 +157,8 @@ class Backups:
     def _send(self, backup: _Backup, tag: Tag) -> None:
         piece = backup.rest[:PIECE_SIZE]
         backup.rest = backup.rest[PIECE_SIZE:]
-        backup.session.answer(tag, BackupChunk(piece, bool(backup.rest), backup.crc))
+        chunk_continues = bool(backup.rest)
+        backup.session.answer(tag, BackupChunk(piece, chunk_continues, backup.crc))
 
     def end(self, session: Requester, tag: Tag) -> None:
         """Handles `EndBackup` by closing the backup."""

@@ -11,6 +11,8 @@ API key may use. Checks that do not depend on the node belong in `taskq/checks.p
 in-memory test broker shares them.
 
 A handler receives the client's session and a `Tag`, which holds the request and its arrival time.
+`session.answer` sends a reply, or ends an abandoned request if given None. `session.deliver` does
+the same, except that it forwards a client's request that was refused with NO_LEADER.
 """
 
 from __future__ import annotations
@@ -64,15 +66,18 @@ _BATCHES = (commands.SubmitTasks, commands.TaskResults, commands.RedriveDead, En
 # A listing reads up to 2,000 records, or all queues or workers. So the node answers only one
 # listing per iteration of the event loop. A "shape" is the class of a message.
 _LISTINGS = {row.shape for row in MESSAGES.values() if row.listing}
-_LISTINGS.add(ActOnTasks)
+_LISTINGS.add(ActOnTasks)  # a bulk action first lists its tasks
 # The queries that support long polling.
 _MAY_WAIT = frozenset(shape for shape in QUESTIONS if hasattr(shape, "wait_ms"))
-# `DescribeTask` may count the tasks ahead of a task, and `LoadSteps` may read a page of steps.
+# These reads cost a tenth of the reading that one iteration of the event loop allows.
+# `DescribeTask` may count the tasks ahead in a queue, and `LoadSteps` may read many workflow steps.
 _COSTLY = (commands.DescribeTask, LoadSteps)
-_DESCRIBE_COST = ROUND_COST // 10
+_COSTLY_READ_COST = ROUND_COST // 10
+# A session has handlers only for permitted messages, so these codes serve to test its permissions.
 _CLAIM = MESSAGE_OF[commands.ClaimTask].code
 _SUBMIT = MESSAGE_OF[commands.SubmitTask].code
-# The positions of two fields of a `Child`, which arrives as a plain list.
+# A workflow's new child arrives as a plain list. These are the positions of the child's task, and
+# of the reason why the child is denied.
 _CHILD_TASK = 1
 _CHILD_DENIED = 3
 
@@ -222,8 +227,9 @@ class Dispatcher:
             self._forward(session, tag)
             return
         disk_refusal = replica.growth_refused()
-        if disk_refusal is None and tag.request.scope is None:
+        if disk_refusal is None and tag.request.scope is None:  # there is nothing to check
             if type(command) is commands.TaskResults and self._waiting.outcomes.may_wait(command):
+                # No query awaits these results, so they can share the next command's log entry.
                 replica.propose_with_next(command, session, tag)
             else:
                 pieces.propose(replica, command, session, tag)
@@ -253,6 +259,7 @@ class Dispatcher:
         """
         machine = self.replica.machine
         scope = tag.request.scope
+        # The first field of a batch is the list of its members.
         scope_refusals: Sequence[Refusal | None] = [None] * len(command[0])
         if scope is not None:
             scope_refusals = refusals_of(scope, machine, command)
@@ -294,6 +301,7 @@ class Dispatcher:
 
     def _submit(self, session: Requester, tag: Tag) -> None:
         command = check_tasks(tag.request.command, new_task_id, self.why_not_notify)
+        # While a client submits in a tight loop, claims are delayed to gather several tasks each.
         self._waiting.claims.submitted(session, command)
         self.propose(session, tag, command)
 
@@ -302,7 +310,7 @@ class Dispatcher:
         if type(command) is Refusal:
             session.deliver(tag, command)
         else:
-            self._waiting.claims.gathering.end()
+            self._waiting.claims.gathering.end()  # stops delaying claims (see `_submit`)
             self.propose(session, tag, command)
 
     def _enqueue(self, session: Requester, tag: Tag) -> None:
@@ -313,21 +321,23 @@ class Dispatcher:
         self._submit_many(session, tag)
 
     def _put_steps(self, session: Requester, tag: Tag) -> None:
-        """Proposes a workflow's steps, after marking child tasks that use another tenant's limit.
+        """Proposes a workflow's steps, after checking the child tasks that they start.
 
-        The state machine cannot check this, because it does not know the API keys. A marked child
+        A child is marked as denied if it uses a rate or concurrency limit that belongs to other API
+        keys. The state machine cannot check this, because it does not know the keys. A denied child
         fails only its own step.
         """
         command = check_tasks(tag.request.command, new_task_id, self.why_not_notify)
         for child in command.children:
             fields = child[_CHILD_TASK]
             if not terms_in(fields):
-                continue
+                continue  # the child has no extra options, and therefore no limits
             denied = self._tenants.why_denied(fields)
             if not denied:
                 continue
             if self.replica.unavailable() is None:
-                # Check again, because the workflow's submitter may own the limit.
+                # The first check considered only the child's queue. The limit is also allowed if it
+                # belongs to the workflow's submitter, whose queue patterns are in the state.
                 try:
                     patterns = patterns_of(self.replica.machine, command.task_id)
                 except Exception as error:  # noqa: BLE001  # reported to the node
@@ -361,10 +371,10 @@ class Dispatcher:
         replica = self.replica
         if not replica.is_leader():
             self._forward(session, tag)
-        elif replica.machine.runs(LEVEL):
+        elif replica.machine.runs(LEVEL):  # the cluster has enabled bulk actions
             replica.read_barrier(self._after_barrier, (session, tag))
         else:
-            # The cluster's feature level is too low for bulk actions, so `propose` refuses this.
+            # `replica.propose` refuses commands that the cluster has not enabled yet.
             replica.propose(tag.request.command, session, tag)
 
     def _stop_worker(self, session: Requester, tag: Tag) -> None:
@@ -383,6 +393,7 @@ class Dispatcher:
 
     def _heartbeat_remote(self, session: Requester, tag: Tag) -> None:
         if self.replica.is_leader():
+            # Restore the worker's registration, in case the worker was removed as dead.
             self._waiting.claims.register_again(tag.request.command.worker_id)
         self._command(session, tag)
 
@@ -434,19 +445,23 @@ class Dispatcher:
     def _read(self, session: Requester, tag: Tag) -> None:
         """Handles a read, with a read barrier if it needs one."""
         command = tag.request.command
-        if command.stale:
+        if command.stale:  # the client accepts an outdated answer
             self.answer(session, tag)
         elif not self.replica.is_leader():
             self._forward(session, tag)
         elif type(command) is ReadOutput and continues(self.replica.machine.state, command):
-            # A reader that follows a running task needs no barrier. Any output that this node
-            # lacks arrives in a later answer.
+            # The client is continuing to stream a task's output, which needs no barrier. If this
+            # node's state is outdated, the client gets the missing output with a later request.
             self.answer(session, tag)
         elif not self._parks_at_once(session, tag):
             self.replica.read_barrier(self._after_barrier, (session, tag))
 
     def _read_values(self, session: Requester, tag: Tag) -> None:
-        """Handles `ReadValues`. Only clients that may submit tasks can see hidden values."""
+        """Handles a read of the values that a task has published.
+
+        Some values are hidden unless the request sets `reveal`. That flag is honoured only for
+        clients that may submit tasks.
+        """
         if _SUBMIT not in session.handlers:
             command = tag.request.command._replace(reveal=False)
             tag = tag._replace(request=tag.request._replace(command=command))
@@ -464,6 +479,7 @@ class Dispatcher:
             return False
         if request.scope is not None or not self.replica.is_settled() or not session.wants(tag):
             return False
+        # `admits` is false if this iteration of the event loop has no capacity for another read.
         return self._turns.admits() and self._park(session, tag)
 
     def answer(self, session: Requester, tag: Tag) -> None:
@@ -471,7 +487,7 @@ class Dispatcher:
         self._turns.answer_or_queue(session, tag, _cost(tag.request))
 
     def _answer_now(self, session: Requester, tag: Tag) -> None:
-        """Answers a read, or defers it if the peer does not read its answers."""
+        """Answers a read, or defers it while the client has too many unread answers."""
         if not session.wants(tag):
             session.answer(tag, None)
             return
@@ -500,10 +516,10 @@ class Dispatcher:
         if not session.wants(tag):
             session.answer(tag, None)
             return
-        piece: Any = self.replica.unavailable()
+        piece: Any = self.replica.unavailable()  # a refusal takes the place of the piece
         if piece is None:
             piece = self._ask(page.question, tag.request.scope)
-        value = page.add(piece)
+        value = page.add(piece)  # the final answer, or None if more pieces are needed
         if value is None:
             self._turns.continue_later(session, tag, partial(self._read_piece, page))
         else:
@@ -556,8 +572,8 @@ def _cost(request: Request) -> int:
     if is_scoped_stats or shape in _LISTINGS:
         return ROUND_COST
     if shape is GetKeys:
-        return 1 + len(request.command.keys) // 10
-    return _DESCRIBE_COST if shape in _COSTLY else 1
+        return 1 + len(request.command.keys) // 10  # ten keys count as one task
+    return _COSTLY_READ_COST if shape in _COSTLY else 1
 
 
 def _by_code(handlers: dict[type, Handler]) -> dict[int, Handler]:

@@ -61,6 +61,7 @@ class ClusterQuestions:
         elif target == self._replica.node_id:
             session.answer(tag, self._transfer_reply())
         else:
+            # The replica passes the result to `self.deliver`, together with `(session, tag)`.
             self._replica.transfer(target, self, (session, tag))
 
     def change_members(self, session: Requester, tag: Tag) -> None:
@@ -89,7 +90,7 @@ class ClusterQuestions:
         session, request = tag
         if type(value) is Refusal:
             session.answer(request, value)
-        elif self._replica.leader not in ("", self._replica.node_id):
+        elif self._replica.leader not in ("", self._replica.node_id):  # a new leader is known
             session.answer(request, self._transfer_reply())
         else:
             self._waiting[tag] = self._loop.call_later(SUCCESSOR_SECS, self._expire, tag)
@@ -120,8 +121,8 @@ class ClusterQuestions:
 
 def with_node_facts(replica: ReplicaPort, answer: Any) -> Any:
     """Completes an answer of the state machine with facts that only the node knows."""
-    shape = type(answer)
-    if shape is Stats:
+    answer_class = type(answer)
+    if answer_class is Stats:
         return answer._replace(
             node_id=replica.node_id,
             leader=replica.leader,
@@ -129,10 +130,10 @@ def with_node_facts(replica: ReplicaPort, answer: Any) -> Any:
             applied_index=replica.applied_index,
             kept_since_wall_ms=kept_since_wall_ms(replica.machine.state),
         )
-    if shape is QueuePage:
+    if answer_class is QueuePage:
         # The waiting times were measured at the last log entry, so add the time since then.
         return aged(answer, replica.wall_ms() - replica.machine.wall_ms)
-    if shape in (Explained, TaskDetails):
+    if answer_class in (Explained, TaskDetails):
         causes = [with_node_cause(replica, cause) for cause in answer.causes]
         return answer._replace(causes=causes, wall_ms=replica.wall_ms())
     return answer
@@ -144,8 +145,9 @@ def with_node_cause(replica: ReplicaPort, cause: Cause) -> Cause:
         return cause
     if not replica.leader:
         return cause._replace(code=WaitCode.NO_LEADER.value)
-    # A full disk does not stop claims. But large results are refused, which keeps workers busy.
-    is_stuck = cause.code == WaitCode.QUEUED and cause.busy == cause.workers
-    if is_stuck and replica.is_leader() and replica.growth_refused() is not None:
+    # A full disk does not keep workers from claiming tasks, but their large results are refused,
+    # which keeps them busy. So the disk is named as the cause only if all workers are busy.
+    lacks_free_worker = cause.code == WaitCode.QUEUED and cause.busy == cause.workers
+    if lacks_free_worker and replica.is_leader() and replica.growth_refused() is not None:
         return cause._replace(code=WaitCode.DISK_FULL.value)
     return cause

@@ -53,7 +53,7 @@ class WorkerLinks:
         session.workers.clear()
 
     def push_cancels(self, cancels: Iterable[CancelWanted]) -> None:
-        """Sends each cancellation to the task's worker, if that is connected to this node."""
+        """Sends each cancellation to the task's worker, if the worker is connected to this node."""
         for cancellation in cancels:
             session = self._links.get(cancellation.worker_id)
             if session is not None:

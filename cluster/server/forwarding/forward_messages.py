@@ -1,5 +1,7 @@
 """Encodes and decodes the messages with which a follower forwards requests to the leader.
 
+Each message starts with a byte for its kind. The classes below explain the other fields.
+
     Requests   [1, stream, consumed, dropped, frames of requests]
     Answers    [2, stream, frames of answers]
     Reset      [3, stream]
@@ -29,7 +31,7 @@ _RESET = 3
 SCOPE = 0
 _HEAD = struct.Struct(">BQ")  # kind, stream
 _REQUESTS_HEAD = struct.Struct(">BQQI")  # kind, stream, consumed, number of dropped ids
-ID_SIZE = 8
+ID_SIZE = 8  # the bytes of one request id in `dropped`
 
 # The maximum size of a message, unless it holds a single larger frame. Raft shares the connection,
 # and must not be delayed by long messages.
