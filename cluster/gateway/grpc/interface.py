@@ -61,7 +61,7 @@ class GrpcInterface:
             maximum_concurrent_rpcs=CALL_COUNT_MAX + api.max_waiting_calls,
             options=[
                 ("grpc.max_receive_message_length", min(api.body_size_max, FRAME_SIZE_MAX)),
-                ("grpc.max_send_message_length", -1),
+                ("grpc.max_send_message_length", -1),  # unlimited
                 ("grpc.max_metadata_size", api.header_size_max),
                 ("grpc.server_handshake_timeout_ms", HANDSHAKE_MS),
                 ("grpc.keepalive_time_ms", PING_MS),
@@ -73,7 +73,8 @@ class GrpcInterface:
             ],
         )
         logging.getLogger("grpc._cython.cygrpc").addFilter(_is_worth_logging)
-        # Long polls and streams have their own limit, so they do not use up `max_connections`.
+        # Long polls and streams have their own limit. Adding their number, `waiting_count`, keeps
+        # them from using up `max_connections`.
         self._relay = Relay(
             lambda: api.max_connections + context.broker.waiting_count, auth_enabled=auth_enabled
         )
@@ -131,10 +132,12 @@ class GrpcCertificates:
 
     def watch(self, files: WatchedFiles) -> None:
         """Starts watching the certificate files for changes."""
-        self._certificates.follow(files, self._renew)  # the node logs unusable files
+        # Unusable files are ignored here, because the node's process already logs them.
+        self._certificates.follow(files, self._renew)
 
     def _renew(self) -> None:
-        with suppress(OSError, ValueError):  # the files have changed again
+        # Reading can fail if the files have changed again. The previous configuration then stays.
+        with suppress(OSError, ValueError):
             self._newest = _configuration_of(self._certificates.files)
 
     def _fetch(self) -> grpc.ServerCertificateConfiguration | None:

@@ -1,8 +1,8 @@
 """Serves the gRPC health and reflection services, which need no API key.
 
 Anybody can call these services, so their calls are strictly limited in number and size. grpcio has
-only one message size limit for all services. This module therefore counts the bytes that a
-connection sends while one of these calls is waiting for a message.
+only one message size limit for all services, and cannot enforce a lower limit for these two. This
+module therefore counts the bytes that a connection sends while such a call waits for a message.
 
 Most limits apply only to untrusted connections. A connection becomes trusted with its first call
 that has a valid API key. If authentication is off, all connections are trusted.
@@ -68,6 +68,7 @@ class _OpenCall:
         self._size_left = AHEAD_SIZE_MAX
 
     def end(self, why: str) -> None:
+        """Interrupts the call by making its timeout expire now."""
         if not self.why:
             self.why = why
             self._timeout.reschedule(0)
@@ -91,7 +92,8 @@ class _OpenCall:
                 return
             if len(data) > MESSAGE_SIZE_MAX:
                 if not self.connection.is_trusted:
-                    # The connection may have queued many more highly compressed messages.
+                    # Ending only this call is not enough. The client may already have sent many
+                    # more messages that are small on the wire, but large once decompressed.
                     self.connection.close()
                 raise RequestRefused(ErrorCode.PAYLOAD_TOO_LARGE, _TOO_LARGE)
             yield decode(message_class, data)
@@ -138,12 +140,12 @@ class HealthService:
         last_sent = None
         unknown = _Response(status=_Response.SERVICE_UNKNOWN)
         while True:
-            is_last = self._stopping.is_set()
+            is_stopping = self._stopping.is_set()
             state = await self._state() if request.service in SERVICES else unknown
             if state != last_sent:
                 last_sent = state
                 yield state
-            if is_last:
+            if is_stopping:
                 return
             with suppress(TimeoutError):
                 async with asyncio.timeout(POLL_SECS):
@@ -180,7 +182,8 @@ class Keyless:
         self._calls: dict[_OpenCall, None] = {}  # an ordered set of untrusted calls, oldest first
         for file in (health_pb2.DESCRIPTOR, reflection_pb2.DESCRIPTOR):
             POOL.AddSerializedFile(file.serialized_pb)
-        service_names = (*filter(None, SERVICES), HEALTH, reflection.SERVICE_NAME)
+        named_services = filter(None, SERVICES)
+        service_names = (*named_services, HEALTH, reflection.SERVICE_NAME)
         servicer = reflection.aio.ReflectionServicer(service_names, POOL)  # type: ignore[attr-defined]
         reflection_handler = self._handler(
             reflection_pb2.ServerReflectionRequest,
@@ -210,7 +213,7 @@ class Keyless:
         return grpc.stream_stream_rpc_method_handler(handle)
 
     async def _serve(self, context: CallContext, message_class: Any, method: Method) -> None:
-        timeout = asyncio.timeout(None)
+        timeout = asyncio.timeout(None)  # expires only when `call.end` is called
         call = _OpenCall(context, self._callers.connection_of(context), timeout)
         try:
             async with timeout, aclosing(method(call.messages(message_class))) as replies:
@@ -229,5 +232,6 @@ class Keyless:
         if len(self._calls) > CALL_COUNT_MAX:
             oldest = next(iter(self._calls))
             del self._calls[oldest]
+            # The connection may have become trusted since the call was registered.
             if not oldest.connection.is_trusted:
                 oldest.end(f"more than {CALL_COUNT_MAX} calls without an API key are open")

@@ -3,7 +3,7 @@
 The classes are built from `schema.py` when the gateway starts, so there is no generated code. They
 are registered in `POOL`, from which the reflection service describes the API.
 
-taskq's own commands and replies are named tuples. The class of such a tuple is called its shape.
+taskq's own commands and replies are named tuples, and a tuple nested in one is called a record.
 Each field has a kind, which describes the field's type and limits (see `taskq.fields`).
 """
 
@@ -43,7 +43,7 @@ from taskq.protocol.revive import revive
 from taskq.registry import Message
 
 FILE = "taskq.proto"
-# This exceeds every notation of a UUID. Longer texts are refused without parsing, because the
+# No valid way of writing a UUID is this long. Longer texts are refused without parsing, because the
 # parser copies its input several times.
 _ID_LENGTH_MAX = 60
 # The kind of an `error` field that has no length limit of its own.
@@ -74,8 +74,8 @@ def describe() -> FileDescriptorProto:
     enum = file.enum_type.add(name=STATE)
     for name, number in states().items():
         enum.value.add(name=name, number=number)
-    for shape in shapes():
-        _describe_message(file.message_type.add(name=shape.name), shape)
+    for definition in shapes():
+        _describe_message(file.message_type.add(name=definition.name), definition)
     service = file.service.add(name=SERVICE)
     for call in [*calls(), WORK_CALL]:
         method = service.method.add(
@@ -89,23 +89,24 @@ def describe() -> FileDescriptorProto:
     return file
 
 
-def _describe_message(message: DescriptorProto, shape: Shape) -> None:
-    """Adds the fields of `shape` to the descriptor `message`."""
-    oneofs = {name: index for index, name in enumerate(dict.fromkeys(_oneofs_of(shape)))}
+def _describe_message(message: DescriptorProto, definition: Shape) -> None:
+    """Adds the fields of a message's `definition` to the descriptor `message`."""
+    oneof_names = dict.fromkeys(_oneofs_of(definition))  # without duplicates
+    oneofs = {name: index for index, name in enumerate(oneof_names)}
     for name in oneofs:
         message.oneof_decl.add(name=name)
-    for field in shape.fields:
+    for field in definition.fields:
         descriptor = message.field.add(name=field.name, number=field.number)
         descriptor.label = descriptor.LABEL_OPTIONAL
         if field.rule == "repeated":
             descriptor.label = descriptor.LABEL_REPEATED
         if field.rule == "map":
-            _describe_map(message, descriptor, shape, field)
+            _describe_map(message, descriptor, definition, field)
             continue
         _set_type(descriptor, field.type)
         if field.oneof:
             descriptor.oneof_index = oneofs[field.oneof]
-    for field, descriptor in zip(shape.fields, message.field, strict=True):
+    for field, descriptor in zip(definition.fields, message.field, strict=True):
         # proto3 puts each optional field into its own oneof, which must follow the real oneofs.
         if field.rule == "optional":
             descriptor.proto3_optional = True
@@ -113,12 +114,12 @@ def _describe_message(message: DescriptorProto, shape: Shape) -> None:
             message.oneof_decl.add(name=f"_{field.name}")
 
 
-def _oneofs_of(shape: Shape) -> list[str]:
-    return [field.oneof for field in shape.fields if field.oneof]
+def _oneofs_of(definition: Shape) -> list[str]:
+    return [field.oneof for field in definition.fields if field.oneof]
 
 
 def _describe_map(
-    message: DescriptorProto, descriptor: FieldDescriptorProto, shape: Shape, field: ProtoField
+    message: DescriptorProto, descriptor: FieldDescriptorProto, definition: Shape, field: ProtoField
 ) -> None:
     """Describes a map field the way protobuf does, as a list of nested key-value messages."""
     name = "".join(part.capitalize() for part in field.name.split("_")) + "Entry"
@@ -129,7 +130,7 @@ def _describe_map(
         _set_type(part, type_)
     descriptor.label = descriptor.LABEL_REPEATED
     descriptor.type = descriptor.TYPE_MESSAGE
-    descriptor.type_name = f".{PACKAGE}.{shape.name}.{name}"
+    descriptor.type_name = f".{PACKAGE}.{definition.name}.{name}"
 
 
 def _set_type(descriptor: FieldDescriptorProto, type_: str) -> None:
@@ -153,26 +154,30 @@ def class_of(name: str) -> Any:
 # --- from clients --------------------------------------------------------------------------------
 
 
-def command_of(shape: Any, message: Any) -> Any:
-    """Converts a protobuf message to a command of the class `shape`.
+def command_of(tuple_class: Any, message: Any) -> Any:
+    """Converts a protobuf message to a command of the class `tuple_class`.
 
     Raises BadField if a value is invalid.
     """
-    return shape(*[read(message) for read in _readers(shape)])
+    return tuple_class(*[read(message) for read in _readers(tuple_class)])
 
 
 @cache
-def _readers(shape: Any) -> list[Callable[[Any], Any]]:
-    """Returns one function for each field of `shape`, which reads it from a protobuf message."""
-    fields = class_of(name_of(shape)).DESCRIPTOR.fields_by_name
-    defaults = shape._field_defaults
+def _readers(tuple_class: Any) -> list[Callable[[Any], Any]]:
+    """Returns, for each field of the class, a function that reads the field from a message."""
+    fields = class_of(name_of(tuple_class)).DESCRIPTOR.fields_by_name
+    defaults = tuple_class._field_defaults
     return [
         _reader(name, kind, defaults.get(name), has_presence=fields[name].has_presence)
-        for name, kind in kinds_of(shape).items()
+        for name, kind in kinds_of(tuple_class).items()
     ]
 
 
 def _reader(name: str, kind: Kind, default: Any, *, has_presence: bool) -> Callable[[Any], Any]:
+    """Returns a function that reads the field `name` from a protobuf message.
+
+    `has_presence` says whether protobuf can distinguish an omitted value from zero in this field.
+    """
     convert = _from_protobuf(name, kind)
 
     def read_or_default(message: Any) -> Any:
@@ -210,7 +215,7 @@ def _from_protobuf(name: str, kind: Kind) -> Callable[[Any], Any]:
 
 def _int_if_whole(value: float) -> int | float:
     """Converts a whole number to an int, so that it is later shown as 4 rather than 4.0."""
-    is_exact = abs(value) < 2**53
+    is_exact = abs(value) < 2**53  # a double can represent every integer in this range
     return int(value) if value.is_integer() and is_exact else value
 
 
@@ -223,7 +228,7 @@ def _list_of(name: str, count_max: int, convert: Callable[[Any], Any], values: A
 def _text_of(name: str, kind: Text, text: str) -> str:
     """Returns `text`, or raises BadField if it is far too long.
 
-    The node does the exact check. This one only avoids copying megabytes of text to the node.
+    The node enforces the exact limit. This rough check only avoids sending megabytes to the node.
     """
     if len(text) > max(kind.size_max, KIB):
         raise BadField(f"{name}: must be {kind.allowed()}")
@@ -242,33 +247,37 @@ def _id_of(name: str, text: str) -> bytes:
 
 def message_of(value: Any) -> Any:
     """Converts a reply, or a record inside a reply, to a protobuf message."""
-    shape: Any = type(value)
-    message = class_of(name_of(shape))()
-    for write, field in zip(_writers(shape), value, strict=True):
+    tuple_class: Any = type(value)
+    message = class_of(name_of(tuple_class))()
+    for write, field in zip(_writers(tuple_class), value, strict=True):
         if field is not None:
             write(message, field)
     return message
 
 
 def batch_message_of(row: Message, reply_name: str, answers: list[Any]) -> Any:
-    """Converts the answers to the batch command `row` to a protobuf message."""
+    """Converts the answers to a batch command to a protobuf message.
+
+    `row` is the command's entry in `taskq.registry`. `row.member` is the class of a successful
+    answer.
+    """
     message = class_of(reply_name)()
     for accepted, fields in answers:
         answer = message.answers.add()
         if accepted:
             part = answer.reply
-            shape = row.member
+            tuple_class = row.member
         else:
             part = answer.refusal
-            shape = Refusal
-        assert shape is not None, row
-        part.CopyFrom(message_of(revive(shape, fields)))
+            tuple_class = Refusal
+        assert tuple_class is not None, row
+        part.CopyFrom(message_of(revive(tuple_class, fields)))
     return message
 
 
 @cache
-def _writers(shape: Any) -> list[Callable[[Any, Any], None]]:
-    return [_writer(name, kind) for name, kind in kinds_of(shape).items()]
+def _writers(tuple_class: Any) -> list[Callable[[Any, Any], None]]:
+    return [_writer(name, kind) for name, kind in kinds_of(tuple_class).items()]
 
 
 def _writer(name: str, kind: Kind) -> Callable[[Any, Any], None]:

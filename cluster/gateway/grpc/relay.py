@@ -25,7 +25,7 @@ _SCHEME = "unix-abstract:"
 
 
 class _Side(asyncio.Protocol):
-    """One of the two sockets of a relayed connection, which forwards its data to the other."""
+    """One of the two sockets of a relayed connection. Its data is forwarded to the `other` side."""
 
     transport: asyncio.Transport
     other: _Side
@@ -45,6 +45,7 @@ class _Side(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         transport = self.other.transport
+        # `close` first sends the buffered data, which never finishes if the peer stops reading.
         transport.close()
         if transport.get_write_buffer_size():
             asyncio.get_running_loop().call_later(LINGER_SECS, transport.abort)
@@ -73,7 +74,7 @@ class RelayedConnection(_Side):
         self._name = self._relay.add(self)
         if self._name:
             self._joining = asyncio.create_task(self._join())
-        else:
+        else:  # the relay has reached its connection limit
             self.close()
 
     async def _join(self) -> None:
@@ -91,7 +92,7 @@ class RelayedConnection(_Side):
         if self.transport.is_closing():
             server.transport.abort()
         elif early:
-            self.transport.resume_reading()
+            self.transport.resume_reading()  # `data_received` paused it to buffer the early data
             self.data_received(b"".join(early))
 
     def data_received(self, data: bytes) -> None:
@@ -105,7 +106,8 @@ class RelayedConnection(_Side):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._relay.remove(self._name)
-        if self._early is None:
+        is_connected_to_server = self._early is None
+        if is_connected_to_server:
             super().connection_lost(exc)
 
     def close(self) -> None:
@@ -183,6 +185,7 @@ class Relay:
         sock = socket.socket(socket.AF_UNIX)
         try:
             sock.setblocking(False)
+            # A leading NUL makes an address abstract, which means that it has no file.
             sock.bind(f"\0{name}")
             sock.connect(f"\0{self._name}")  # a Unix socket connects at once, or not at all
         except OSError:

@@ -1,8 +1,8 @@
 """Reads and decodes the messages of a gRPC call, with limits on time and memory.
 
 grpcio limits the size of a message, even after decompression. But the decoded message can be far
-larger, because two bytes can encode a whole task. This module therefore counts the values in a
-large message before decoding it.
+larger. For example, an empty task takes two bytes on the wire, but decodes to a whole object. This
+module therefore counts the values in a large message before decoding it.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from taskq.errors import ErrorCode, InvalidRequest, RequestRefused
 from taskq.limits import BATCH_COUNT_MAX, HEADER_COUNT_MAX, TERM_COUNT_MAX
 
 # The maximum number of values in one message. This allows a full batch of tasks that use every
-# field, header and option.
+# header, every further option ("term"), and up to 32 ordinary fields.
 VALUE_COUNT_MAX = BATCH_COUNT_MAX * (32 + HEADER_COUNT_MAX + TERM_COUNT_MAX)
 
 # Protobuf's wire types.
@@ -28,7 +28,7 @@ _DELIMITED = 2
 # Wire type -> size in bytes, for the types that have a fixed size.
 _FIXED_SIZES = {1: 8, 5: 4}
 _VARINT_SIZE_MAX = 10
-# The field types that cannot form a packed list.
+# A packed list stores many numbers in one length-delimited value. These types cannot be packed.
 _UNPACKED = (FieldDescriptor.TYPE_STRING, FieldDescriptor.TYPE_BYTES, FieldDescriptor.TYPE_MESSAGE)
 
 
@@ -60,8 +60,9 @@ def decode(message_class: Any, data: bytes) -> Any:
     Raises InvalidRequest if the message is malformed or has too many values.
     """
     try:
-        # Each value takes at least one byte, so a small message cannot have too many.
         budget = VALUE_COUNT_MAX
+        # Each value takes at least one byte, so a message whose size is well below the budget
+        # need not be counted.
         if len(data) > VALUE_COUNT_MAX // 4:
             budget = _subtract_values(message_class.DESCRIPTOR, memoryview(data), budget)
         if budget < 0:
@@ -121,7 +122,10 @@ def _layout(descriptor: Descriptor) -> tuple[dict[int, Descriptor], set[int]]:
 
 
 def _varint(data: memoryview, offset: int) -> tuple[int, int]:
-    """Decodes the varint at `offset`, and returns its value and the offset after it."""
+    """Decodes the varint at `offset`, and returns its value and the offset after it.
+
+    Each byte holds seven bits of the value. Its highest bit is set if another byte follows.
+    """
     value = data[offset]
     if value < 0x80:
         return value, offset + 1

@@ -5,8 +5,15 @@ their names. The number of a field is its position in the command. Fields are on
 end, so a number never changes its meaning.
 
 `messages.py` builds protobuf classes from this schema, and `docs/generate/proto.py` writes it to
-`taskq.proto`. Below, a `row` is the registry's description of a command, and a `shape` argument is
-the named tuple class of a command or reply.
+`taskq.proto`.
+
+taskq's commands and replies are named tuples, and a tuple nested in one is called a record. Each
+field has a kind, which describes its type and limits. Below, a `row` is the registry's entry for a
+command. A row refers to these named tuple classes:
+
+- `row.shape`: the command.
+- `row.reply`: the command's reply.
+- `row.member`: the answer to one member of a batch, or None if the command is not a batch.
 """
 
 from __future__ import annotations
@@ -25,8 +32,8 @@ from taskq.results import ClaimedTask, TaskState
 PACKAGE = "taskq.v1"
 SERVICE = "Taskq"
 INT32_MAX = (1 << 31) - 1
-# The categories of messages that become methods. The handshake, `Hello`, is not among them, because
-# the gateway sends it itself.
+# The categories of messages that become methods. The handshake, `Hello`, is in none of them. gRPC
+# clients do not need it, because the gateway performs the handshake with the node.
 SORTS = (Sort.COMMAND, Sort.READ, Sort.CLUSTER)
 STATE = "TaskState"
 STATE_PREFIX = "TASK_STATE_"
@@ -44,7 +51,7 @@ class ProtoField(NamedTuple):
 
 
 class Shape(NamedTuple):
-    """A protobuf message.
+    """The definition of a protobuf message.
 
     `text` is its comment in `taskq.proto`.
     """
@@ -156,12 +163,13 @@ def calls() -> list[Call]:
     return methods
 
 
-def name_of(shape: type) -> str:
+def name_of(tuple_class: type) -> str:
     """Returns the protobuf message name for a command, a reply or a nested record.
 
     Commands get the suffix "Request", because their plain names are used for the methods.
     """
-    return f"{shape.__name__}Request" if shape in MESSAGE_OF else shape.__name__
+    is_command = tuple_class in MESSAGE_OF
+    return f"{tuple_class.__name__}Request" if is_command else tuple_class.__name__
 
 
 def reply_name(row: Message) -> str:
@@ -187,6 +195,7 @@ def shapes() -> tuple[Shape, ...]:
         if row.member is None:
             _add(messages, row.reply, is_request=False)
             continue
+        # A batch's reply is a list of answers, each of which is a success or a refusal.
         _add(messages, row.member, is_request=False)
         _add(messages, Refusal, is_request=False)
         answer = Shape(
@@ -205,22 +214,23 @@ def shapes() -> tuple[Shape, ...]:
     return (*messages.values(), PAIR, *WORK)
 
 
-def _add(messages: dict[str, Shape], shape: Any, *, is_request: bool) -> None:
-    """Adds the message for `shape` to `messages`, after the messages for its nested records."""
-    name = name_of(shape)
+def _add(messages: dict[str, Shape], tuple_class: Any, *, is_request: bool) -> None:
+    """Adds the message for `tuple_class` to `messages`, after those for its nested records."""
+    name = name_of(tuple_class)
     if name in messages:
         return
-    defaults = shape._field_defaults
+    defaults = tuple_class._field_defaults
     fields = []
-    for number, (field, kind) in enumerate(kinds_of(shape).items(), start=1):
+    for number, (field, kind) in enumerate(kinds_of(tuple_class).items(), start=1):
         if inner := record_in(kind):
             _add(messages, inner, is_request=is_request)
         type_, rule = _type_of(kind)
-        # If the default is not zero, an omitted field must be distinguishable from zero.
+        # proto3 reads an omitted field as zero unless the field is "optional". A field with a
+        # non-zero default must be optional, so that the gateway can tell when to use the default.
         if is_request and field in defaults and not rule and defaults[field]:
             rule = "optional"
-        fields.append(ProtoField(field, number, type_, rule, text=_note_on(shape, field)))
-    messages[name] = Shape(name, _text_of(shape), tuple(fields))
+        fields.append(ProtoField(field, number, type_, rule, text=_note_on(tuple_class, field)))
+    messages[name] = Shape(name, _text_of(tuple_class), tuple(fields))
 
 
 def _type_of(kind: Kind) -> tuple[str, str]:
@@ -253,15 +263,15 @@ def _type_of(kind: Kind) -> tuple[str, str]:
     raise AssertionError(f"gRPC has no type for {kind}: add one in cluster/gateway/grpc/schema.py")
 
 
-def _note_on(shape: type, field: str) -> str:
+def _note_on(tuple_class: type, field: str) -> str:
     """Returns the comment for a field in `taskq.proto`."""
-    meaning = re.sub(r"\bnil\b", "unset", meaning_of(shape, field))
-    is_id = isinstance(core_of(kinds_of(shape)[field]), kinds.Id)
+    meaning = re.sub(r"\bnil\b", "unset", meaning_of(tuple_class, field))
+    is_id = isinstance(core_of(kinds_of(tuple_class)[field]), kinds.Id)
     return f"UUID: {meaning}" if is_id else meaning
 
 
-def _text_of(shape: type) -> str:
-    return inspect.cleandoc(shape.__doc__ or "")
+def _text_of(tuple_class: type) -> str:
+    return inspect.cleandoc(tuple_class.__doc__ or "")
 
 
 def states() -> dict[str, int]:

@@ -1,8 +1,8 @@
 """Converts taskq's errors to gRPC statuses.
 
-Every error from the gateway also carries taskq's error code in its trailing metadata. That
-distinguishes it from the errors of the client's own gRPC library, such as a broken connection.
-Those errors use the same statuses, but do not reveal whether the call was carried out.
+The client's own gRPC library uses the same statuses for its errors, such as a broken connection.
+Such an error does not reveal whether the call was carried out. To let clients tell the two sources
+apart, every error from the gateway carries taskq's error code in its trailing metadata.
 """
 
 from __future__ import annotations
@@ -87,8 +87,8 @@ async def served(context: CallContext, work: Awaitable[Value]) -> Value:
         return await work
     except TaskqError as error:
         status = status_of(error)
-        # The traceback's frames refer to the request. Break that reference cycle, so that the
-        # request is freed without waiting for a garbage collection.
+        # The traceback is part of a reference cycle, and its frames refer to the request. Drop the
+        # traceback, so that the request is freed without waiting for a garbage collection.
         error.__traceback__ = None
         error.__context__ = None
     await context.abort(*status)

@@ -1,5 +1,8 @@
 """Serves `Work`, the bidirectional gRPC stream through which a worker processes tasks.
 
+A worker holds each of its tasks under a lease, which expires unless it is renewed. A token is the
+number that identifies one lease.
+
 The worker sends credits, each of which allows the gateway to send it one more task. It also sends
 steps. A step is a command about one task, such as its result or an extension of its lease. A step
 that ends the lease is called a report. The gateway sends events: tasks, answers to steps, and
@@ -11,7 +14,7 @@ requests to stop a task.
 
 Towards the node, the gateway acts as the worker. Each stream has a `Keeper`, which claims tasks and
 renews their leases. A task therefore keeps its lease while the stream is open, and is released when
-the stream breaks. A token is the number that identifies one lease.
+the stream breaks.
 """
 
 from __future__ import annotations
@@ -59,8 +62,9 @@ log = structlog.get_logger(__name__)
 HEARTBEAT_SECS = 5.0
 # The stream ends if the cluster does not answer for this long, so the worker can try another node.
 SILENCE_SECS_MAX = 60.0
-# How long a lease is still renewed after a report was refused, so that the worker can report again.
-# The time is limited, because not every worker reads its answers.
+# The grace period after the cluster has refused a report. The lease is still renewed for this long,
+# so that the worker can report again. The period is limited, because a worker that ignores its
+# answers would never report again.
 REPORT_AGAIN_SECS = 4.0
 # The maximum number of tasks and unused credits that one stream may hold together.
 CREDIT_MAX = 1000
@@ -130,9 +134,9 @@ def _check(begin: Any) -> None:
 
     Each field is validated like the field of `ClaimTask` or `RegisterWorker` that it becomes.
     """
-    shapes = {"queues": ClaimTask, "lease_ms": ClaimTask}
+    command_of_field = {"queues": ClaimTask, "lease_ms": ClaimTask}
     for field, raw_value in begin.ListFields():
-        kind = kinds_of(shapes.get(field.name, RegisterWorker))[field.name]
+        kind = kinds_of(command_of_field.get(field.name, RegisterWorker))[field.name]
         value = list(raw_value) if field.name == "queues" else raw_value
         is_valid = compile_kind(kind)
         if not is_valid(value):
@@ -189,6 +193,7 @@ class _WorkerStream:
         try:
             await self._work(writing, stopping, watch_key)
         except TaskqError:
+            # Give `writing` a moment to send the queued events before the error ends the stream.
             with suppress(TimeoutError):
                 async with asyncio.timeout(LAST_ANSWERS_SECS):
                     await self._events.join()
@@ -201,27 +206,32 @@ class _WorkerStream:
         self, writing: asyncio.Task[None], stopping: asyncio.Event, watch_key: Watch
     ) -> None:
         """Registers the worker, waits for a reason to end the stream, and cleans up."""
-        tasks: list[asyncio.Future[Any]] = []
+        waiters: list[asyncio.Future[Any]] = []
         try:
             await self._keeper.register()
             self._put(begun=str(UUID(bytes=self._worker_id)))
             self._keeper.claim_from(self._queues)
-            ends = (self._read(), self._finish_if_dismissed(), stopping.wait(), watch_key())
-            tasks += [*map(asyncio.ensure_future, ends), self._failure]
-            done, _ = await asyncio.wait([*tasks, writing], return_when=asyncio.FIRST_COMPLETED)
+            end_conditions = (
+                self._read(),
+                self._finish_if_dismissed(),
+                stopping.wait(),
+                watch_key(),
+            )
+            waiters += [*map(asyncio.ensure_future, end_conditions), self._failure]
+            done, _ = await asyncio.wait([*waiters, writing], return_when=asyncio.FIRST_COMPLETED)
             if self._failure.done():
                 raise self._failure.result()
-            for task in done:
-                task.result()
+            for waiter in done:
+                waiter.result()  # raises the waiter's exception, if any
             if stopping.is_set():
                 raise node_stopping_error()
         finally:
-            for task in (*tasks, *self._forwarded):
-                task.cancel()
+            for waiter in (*waiters, *self._forwarded):
+                waiter.cancel()
             await self._keeper.close(END_SECS, END_SECS)
             for timer in self._grace_timers.values():
                 timer.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await asyncio.gather(*waiters, return_exceptions=True)
 
     def _dismissed(self) -> None:
         self._put(stopping=True)
@@ -257,7 +267,7 @@ class _WorkerStream:
             self._unwritten_size -= len(data) + _OVERHEAD_SIZE
             self._may_read.set()
             if self._credits and self._events.empty():
-                self._keeper.changed.set()
+                self._keeper.changed.set()  # wakes the keeper, which may now claim more tasks
 
     def _capacity(self) -> int:
         """Returns how many tasks may be claimed now, given the credits and the buffer space."""
@@ -285,15 +295,17 @@ class _WorkerStream:
     def _answered(self, holding: Holding, report: Report, answer: Answer) -> Report | None:
         """Passes the cluster's answer to a report on to the worker.
 
-        Returns another report if the keeper must send that one instead.
+        Returns None, or a replacement report that the keeper must send.
         """
+        # If the API key may not send a `PauseRun`, the task is released with a delay instead.
         release = fallback_for_denied_pause(report, answer)
         if release is not None:
             self._unanswered[id(release)] = self._unanswered.pop(id(report))
             return release
         self._answer(report, answer, was_repeated=holding.was_repeated)
         if isinstance(answer, TaskqError) and not isinstance(answer, StaleToken):
-            # After an error such as RESULT_TOO_LARGE, the worker still holds the task.
+            # StaleToken means that the lease has ended. After any other error, such as
+            # RESULT_TOO_LARGE, the worker still holds the task, so its grace period begins.
             self._keeper.resume(report.token)
             self._unless_reported(holding.task, REPORT_AGAIN_SECS, self._stop_renewing)
         return None
@@ -321,7 +333,8 @@ class _WorkerStream:
     def _answer(self, step: Report | ExtendLease, answer: Answer, *, was_repeated: bool) -> None:
         """Queues the `WorkAnswer` for a step.
 
-        If the step `was_repeated`, an earlier attempt may have succeeded despite a refusal.
+        `was_repeated` says that the gateway sent the step more than once. An earlier attempt may
+        then have succeeded, so `doubted` marks an inconclusive refusal as "outcome unknown".
         """
         self._unanswered_size -= self._unanswered.pop(id(step))
         event = class_of("WorkAnswer")(task_id=str(UUID(bytes=step.task_id)), token=step.token)
@@ -342,9 +355,9 @@ class _WorkerStream:
         """Handles the worker's messages until it stops sending and all its steps are answered."""
         while (data := await next_message(self._context)) is not None:
             self._take_request(decode(class_of("WorkRequest"), data), len(data))
-            del data
-            # The size of unsent tasks must not pause the reading. That would deadlock a worker that
-            # sends before it receives.
+            del data  # free the memory before waiting
+            # Pause while too much is buffered. `_unwritten_size` is deliberately ignored: a few
+            # large unsent tasks would deadlock a worker that sends before it receives.
             while self._unanswered_size > WAITING_SIZE_MAX or self._events.qsize() > EVENTS_MAX:
                 self._may_read.clear()
                 await self._may_read.wait()
@@ -389,7 +402,8 @@ class _WorkerStream:
             sent = self._client.send(step)
             self._forwarded.add(sent)
             sent.add_done_callback(partial(self._forward_answer, step))
-        # A new report ends the grace period. So does any step for a lease that is not renewed.
+        # Cancel the timer of an earlier refused report, if the keeper no longer holds the lease
+        # (see `_stop_renewing`), or if this step is a new report.
         if holding is None or (is_held and not isinstance(step, ExtendLease)):
             self._end_grace(step.token)
 
