@@ -5,14 +5,15 @@ headers reveal such a request:
 
 - `Origin` names another site. Only the sites in `api.cors_origins` are allowed.
 - `Sec-Fetch-Site` is `cross-site`. This covers requests without an origin, such as for images.
+  Following a link from another site (`Sec-Fetch-Mode: navigate`) is allowed.
 - `Host` is an unknown public name. An attacker can point such a name at a private address (DNS
   rebinding), so that the browser treats the attacker's page and the node as one site. This is
   harmless if the node requires API keys, because that page has no key.
 
 A proxy may replace `Host`, which makes the node's own web UI look like another origin. The web UI
 is then recognized by `Sec-Fetch-Site: same-origin`. Browsers omit that header over plain HTTP, so
-the web UI also sends its origin in the header `Taskq-Page`. The CORS rules here never allow another
-origin to set `Taskq-Page`.
+the web UI also sends its origin in the header `Taskq-Page`. Another site cannot forge `Taskq-Page`,
+because the CORS rules in this module never allow that header.
 """
 
 from __future__ import annotations
@@ -67,7 +68,8 @@ class OriginCheck:
             is_same_origin = origin in (f"{scheme}://{host}", f"{scheme}://{forwarded_host}")
             if not is_same_origin and not _is_from_web_ui(origin, headers):
                 raise _denied("this origin is not allowed (api.cors_origins)")
-            self._check_name(origin.partition("://")[2])
+            origin_host = origin.partition("://")[2]
+            self._check_name(origin_host)
         elif (
             headers.get("sec-fetch-site") == "cross-site"
             and headers.get("sec-fetch-mode") != "navigate"
@@ -103,7 +105,7 @@ def _is_from_web_ui(origin: str, headers: Headers) -> bool:
 
 
 def _without_port(host: str) -> str:
-    if host.startswith("["):
+    if host.startswith("["):  # an IPv6 address, as in "[::1]:8080"
         return host[1:].partition("]")[0]
     return host.partition(":")[0]
 
@@ -119,8 +121,8 @@ def _is_address(name: str) -> bool:
 def preflight(headers: Headers) -> Response:
     """Returns the response to a CORS preflight request.
 
-    It allows the requested headers, because each tracing library adds its own. The exceptions are
-    the headers that only the web UI or a proxy may set.
+    The response allows whichever headers the browser asks for, because a fixed list could not cover
+    every tracing library. The exceptions are the headers that only the web UI or a proxy may set.
     """
     requested = _HEADER_NAME.findall(headers.get("access-control-request-headers", "").lower())
     names = [

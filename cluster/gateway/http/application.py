@@ -90,7 +90,7 @@ class Application:
             nonlocal has_response_started
             if message["type"] == "http.response.start":
                 has_response_started = True
-                body.release()
+                body.release()  # frees the memory that is reserved for the request's body
                 common_headers = [_NO_SNIFFING, *cors_headers(allowed_origin)]
                 message["headers"] = [*message.get("headers", []), *common_headers]
             await sender.send(message)
@@ -105,7 +105,8 @@ class Application:
                 connection.cut_off()
                 return
             text = "the node is stopping; retry later or use another node"
-            problem = Problem(503, ErrorCode.UNAVAILABLE, text, unknown=scope["method"] != "GET")
+            may_have_taken_effect = scope["method"] != "GET"
+            problem = Problem(503, ErrorCode.UNAVAILABLE, text, unknown=may_have_taken_effect)
             await problem.response()(scope, receive, send_response)
             return
         except Exception as error:
@@ -117,6 +118,7 @@ class Application:
         finally:
             body.release()
             sender.release()
+        # Only `except Exception` gets here. The request's memory has been released by now.
         await _refuse(refusal, body, send_response)
 
     async def _serve(self, scope: Scope, headers: Headers, body: Body, send: Send) -> None:
@@ -124,7 +126,7 @@ class Application:
         self._proxies.apply(scope, headers)
         scope["path"] = _path_of(scope)
         self._origins.check(scope["scheme"], headers, scope["path"], scope.get(HOST_NAME, ""))
-        body.check_announced()
+        body.check_announced()  # refuses a Content-Length above the limit
         if "access-control-request-method" in headers and scope["method"] == "OPTIONS":
             await preflight(headers)(scope, body.receive, send)
         else:
@@ -133,7 +135,7 @@ class Application:
     def _check_size(self, scope: Scope) -> None:
         """Raises Problem if the URL and the headers are too large.
 
-        The parser, h11, applies its own limit only to headers that arrive in several parts.
+        The parser, h11, has the same limit, but does not apply it if all headers arrive at once.
         """
         size = len(scope["raw_path"]) + len(scope["query_string"])
         # Each header has four more bytes: a colon, a space, and CRLF.
@@ -148,8 +150,8 @@ class Application:
 def _path_of(scope: Scope) -> str:
     """Returns the request's path with normalized percent-escapes, for the router.
 
-    An escaped slash stays escaped, because it is part of a name. `Resource` unescapes the names
-    after routing. Raises Problem if the URL is not valid UTF-8.
+    An escaped slash stays escaped, because it belongs to a path parameter, such as a function's
+    name. `Resource` unescapes the parameters after routing. Raises Problem if the URL is not UTF-8.
     """
     path: str = scope["raw_path"].decode("ascii")
     try:
@@ -163,7 +165,10 @@ def _path_of(scope: Scope) -> str:
 
 
 async def _refuse(response: Response, body: Body, send: Send) -> None:
-    """Sends an error response at once, but completes it only after draining the request's body."""
+    """Sends an error response at once, but completes it only after draining the request's body.
+
+    Closing a connection with unread data would reset it, and the client would lose the response.
+    """
     start = {"status": response.status_code, "headers": response.raw_headers}
     await send({"type": "http.response.start", **start})
     await send({"type": "http.response.body", "body": response.body, "more_body": True})

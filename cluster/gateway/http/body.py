@@ -2,9 +2,9 @@
 
     request --> `admit` checks the key --> `read` --> `release`
 
-Until the API key has been checked, a body may only be large enough for a login. A body reserves
-memory as its bytes arrive, and reading pauses while the budget is exhausted. A response keeps its
-memory reserved until the client has read it.
+Until the API key has been checked, a body is limited to a few KiB, which is enough for a login. A
+body reserves memory as its bytes arrive, and reading pauses while the budget is exhausted. A
+response keeps its memory reserved until the client has read the response.
 
 Budgets and CPU time are shared fairly between tenants. A tenant is the group of API keys that are
 restricted to the same queue pattern.
@@ -56,7 +56,7 @@ _PART_SIZE_MIN = 4 * KIB
 PIECE_SIZE = 64 * KIB
 # A client that reads nothing for this long is disconnected if other requests need its memory.
 STALL_SECS = 2.0
-# A budget that counts nothing. It is for responses that need no API key, whose size is fixed.
+# A budget that counts nothing. It is used for fixed-size responses that need no API key.
 _UNCOUNTED = Memory("", 0, sys.maxsize)
 
 
@@ -95,6 +95,7 @@ class Body:
         self._receive = receive
         self._connection = connection
         self._tenant = ""
+        # Until `admit` replaces it, the reservation belongs to no tenant and no API key.
         self._reservation = bodies.memory.reservation("", None)
         self._wait_secs_left = BODY_WAIT_SECS
         content_length = headers.get("content-length", "")
@@ -118,8 +119,9 @@ class Body:
             text = f"{error.message}; send it as Authorization: Bearer KEY, or as X-API-Key: KEY"
             raise Problem(401, ErrorCode.UNAUTHENTICATED, text) from None
         self.is_admitted = True
-        self._tenant = rights.queues
-        self._bodies.pacer.note(self._tenant)
+        self._tenant = rights.queues  # the key's queue pattern
+        self._bodies.pacer.note(self._tenant)  # marks the tenant as active
+        # Replace the anonymous reservations with reservations of this tenant.
         self.release()
         self._reservation = self._bodies.memory.reservation(self._tenant, caller.key)
         self.answer.reservation = self._bodies.answer_memory.reservation(self._tenant, caller.key)
@@ -159,14 +161,14 @@ class Body:
         if self._reservation.take(self._size):
             return
         began = asyncio.get_running_loop().time()
-        with self._connection.held_up():
+        with self._connection.held_up():  # this wait does not count against the client's timeout
             await self._reservation.wait(self._size, self._wait_secs_left)
         self._wait_secs_left -= asyncio.get_running_loop().time() - began
 
     async def _next(self) -> Message:
         if self._has_more and self._received > HEAVY_SIZE:
             await self._bodies.pacer.pause(self._tenant)
-        self._awaits_continue = False
+        self._awaits_continue = False  # `_receive` sends "100 Continue" if the client expects it
         message = await self._receive()
         self._received += len(message.get("body", b""))
         self._has_more = message.get("more_body", False)
@@ -202,8 +204,8 @@ class Body:
     async def paced(self, steps: Steps[Value], size: int = 0) -> Value:
         """Runs the generator `steps` in short time slices, and returns its result.
 
-        The work pauses whenever it has charged more memory than is free. For work on a response,
-        pass the size of the response as `size`.
+        The generator may report its memory use through `hold` or `charge`, and is paused while that
+        memory is not available. For work on a response, pass the size of the response as `size`.
         """
         while True:
             heavy = max(size, self._size) > HEAVY_SIZE
@@ -237,6 +239,7 @@ class Body:
         response.
         """
         size_max = DISCARDED_COUNT * self._bodies.largest
+        # A client that still waits for "100 Continue" sends no body, so there is nothing to read.
         while self._has_more and not self._awaits_continue and self._received < size_max:
             try:
                 async with asyncio.timeout(LINGER_SECS):
@@ -254,8 +257,8 @@ def body_of(request: Request) -> Body:
 class ResponseSender:
     """Sends the response to one request, and disconnects a client that reads too slowly.
 
-    `reservation` holds the memory for the response. The client must read the reserved data within
-    `timeout_secs`.
+    `reservation` accounts for the memory of the response, and stays empty for a small response. The
+    client must read a large response within `timeout_secs`.
     """
 
     def __init__(self, send: Send, connection: ConnectionControl, timeout_secs: float) -> None:
@@ -274,6 +277,7 @@ class ResponseSender:
         if not data or (len(data) <= PIECE_SIZE and not self.reservation.size):
             await self._send(message)
             return
+        # All messages that are sent while memory is reserved share one deadline.
         deadline = self._deadline or asyncio.get_running_loop().time() + self._timeout_secs
         if self.reservation.size:
             self._deadline = deadline
@@ -296,7 +300,7 @@ class ResponseSender:
                 async with asyncio.timeout(min(secs_left, STALL_SECS)):
                     await self._send(piece)
                 return True
-            if self.reservation.is_awaited:
+            if self.reservation.is_awaited:  # other requests need the stalled client's memory
                 break
         return False
 

@@ -28,6 +28,7 @@ _PREFIX = re.compile(r"(/[\w~%@+=:-][\w.~%@+=:-]*)+", re.ASCII)
 _WITH_PORT = re.compile(r"\[(.+)\](?::([0-9]{1,5}))?|([0-9.]+):([0-9]{1,5})")
 # Matches one name=value pair of the header `Forwarded`.
 _PARAMETER = re.compile(r'(\w+)="?([^";]*)')
+# The longest chain of proxies that is read from a forwarding header.
 _HOP_COUNT_MAX = 20
 
 
@@ -76,8 +77,9 @@ class Proxies:
             items = _items_of(headers, f"x-forwarded-{name}")
             return items or [element[name] for element in elements if name in element]
 
-        # Each proxy appends the address of its peer. The client is the last untrusted address,
-        # because that client could have forged all earlier entries.
+        # Each proxy appends the address of its peer, so walk backwards through the trusted proxies.
+        # Stop at the first untrusted address, because its owner could have forged the entries
+        # before it.
         for hop in reversed(forwarded("for") or _items_of(headers, "x-real-ip")):
             endpoint = _address_in(hop)
             if endpoint is None:
@@ -124,5 +126,5 @@ def _address_in(text: str) -> tuple[IPv4Address | IPv6Address, int] | None:
         address = ip_address(text.partition("%")[0])  # without the IPv6 zone
     except ValueError:
         return None
-    mapped_address = getattr(address, "ipv4_mapped", None)
+    mapped_address = getattr(address, "ipv4_mapped", None)  # "::ffff:1.2.3.4" becomes "1.2.3.4"
     return (mapped_address or address), port

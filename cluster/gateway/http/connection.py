@@ -5,7 +5,8 @@
                               +-- too slow: 408        +-- response not read: closed
 
 h11 parses and writes HTTP/1.1. This module decides when to read, how much to parse at a time, and
-when to give up on a client.
+when to give up on a client. In h11, `their_state` is the progress of the client's request, and
+`our_state` is the progress of the response.
 """
 
 from __future__ import annotations
@@ -119,7 +120,7 @@ class HttpConnection(asyncio.Protocol, ConnectionControl):
         self._stop_idling()
         self._request_timer.stop()
         self._end_exchange()
-        self.resume_writing()
+        self.resume_writing()  # wakes an exchange that is waiting for `writable`
 
     # --- called by the port and the application --------------------------------------------------
 
@@ -130,6 +131,7 @@ class HttpConnection(asyncio.Protocol, ConnectionControl):
             self._transport.close()
 
     def held_up(self) -> AbstractContextManager[None]:
+        """Suspends the request's timeout while the application is not reading the body."""
         return self._request_timer.suspended()
 
     def cut_off(self) -> None:
@@ -147,6 +149,7 @@ class HttpConnection(asyncio.Protocol, ConnectionControl):
     def finish_response(self) -> None:
         """Continues with the next request, or closes, now that the response is complete."""
         self._end_exchange()
+        # h11 reaches DONE only if the connection can be reused for another request.
         if self._is_stopping or self._http.our_state is not h11.DONE:
             self._transport.close()
         if self._transport.is_closing():
@@ -158,14 +161,14 @@ class HttpConnection(asyncio.Protocol, ConnectionControl):
 
     def fail_response(self) -> None:
         """Closes the connection, because the application will not complete its response."""
-        if self._http.our_state is h11.SEND_RESPONSE:
+        if self._http.our_state is h11.SEND_RESPONSE:  # the response has not begun yet
             self._refuse(500, "INTERNAL", "the request failed; see the node's log for details")
         else:
             self._end_exchange()
             self._transport.close()
 
     def regulate_reading(self) -> None:
-        """Pauses reading while too much data is buffered, and resumes it afterwards.
+        """Pauses reading while too much data is buffered, or while a call of `_parse` is scheduled.
 
         At all other times the connection keeps reading, so that it notices when the client
         disconnects.
@@ -203,7 +206,8 @@ class HttpConnection(asyncio.Protocol, ConnectionControl):
         self.regulate_reading()
 
     def _take_piece(self) -> bytes:
-        # A body of a known size is cheap to parse, however many lines it has.
+        """Removes and returns the next bytes to parse."""
+        # A body of a known size is cheap to parse, so the limit on lines does not apply to it.
         size = self._body_size_left or _size_of_first_lines(self._unparsed)
         piece = bytes(self._unparsed[:size])
         del self._unparsed[:size]
@@ -258,12 +262,13 @@ class HttpConnection(asyncio.Protocol, ConnectionControl):
 
     def _add_body(self, data: bytes) -> None:
         self._body_size_left = max(0, self._body_size_left - len(data))
-        if self._exchange is not None:  # after an early response, the rest is dropped
+        # If the response was completed before the whole body arrived, the rest is dropped.
+        if self._exchange is not None:
             self._exchange.add_body(data)
 
     def _end_body(self) -> None:
         self._request_timer.stop()
-        if self._exchange is None:
+        if self._exchange is None:  # the response is already complete
             self._begin_next_request()
         else:
             self._exchange.end_body()
@@ -292,6 +297,7 @@ class HttpConnection(asyncio.Protocol, ConnectionControl):
         return bool(self._unparsed or held_by_parser)
 
     def _expect_request(self) -> None:
+        """Starts the timeout for receiving a request, unless it is already running."""
         self._stop_idling()
         self._request_timer.start(self._timeout_secs, self._refuse_slow)
 
@@ -333,6 +339,7 @@ class HttpConnection(asyncio.Protocol, ConnectionControl):
     def _refuse(self, status: int, code: str, text: str) -> None:
         """Sends an error response without involving the application, and closes the connection."""
         if self._exchange is not None and self._exchange.is_started:
+            # Another response is partly sent, so an error response cannot follow.
             self.cut_off()
             return
         self._end_exchange()

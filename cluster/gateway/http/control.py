@@ -14,8 +14,8 @@ class ConnectionControl:
     def held_up(self) -> AbstractContextManager[None]:
         """Returns a context manager that suspends the timeout for receiving the request.
 
-        The application uses it while it is not reading, because that delay is not the client's
-        fault.
+        The application suspends the timeout whenever it pauses reading the body, because that
+        delay is not the client's fault.
         """
         return nullcontext()
 

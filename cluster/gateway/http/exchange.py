@@ -29,7 +29,7 @@ class Exchange:
 
     def __init__(self, connection: HttpConnection, *, is_head: bool, awaits_continue: bool) -> None:
         self._connection = connection
-        self._is_head = is_head
+        self._is_head = is_head  # whether the request's method is HEAD
         # Whether the client waits for "100 Continue" before it sends the body.
         self._awaits_continue = awaits_continue
         # The part of the request's body that the application has not received yet.
@@ -37,7 +37,7 @@ class Exchange:
         self._has_more_body = True
         # Set when `receive` has something new to return.
         self._changed = asyncio.Event()
-        # Whether the head of the response has been written.
+        # Whether the status line and the headers of the response have been written.
         self.is_started = False
         # Whether the response is complete, or can no longer be sent.
         self._is_over = False
@@ -101,7 +101,8 @@ class Exchange:
     async def send(self, message: Message) -> None:
         """Writes a part of the response.
 
-        It waits only before it writes, so a call that was cancelled can be repeated.
+        A cancelled call has written nothing, because the only `await` comes before the write. Such
+        a call can safely be repeated.
         """
         if not self._is_over:
             await self._connection.writable.wait()

@@ -48,6 +48,8 @@ class Pacer:
             return value
 
     async def _give_way(self, tenant: str) -> None:
+        """Waits until the next slice of the tenant's ordinary work may run."""
+        # With the lock, the tenant's requests resume one by one, in separate event loop iterations.
         async with self._tenant_locks[tenant]:
             await asyncio.sleep(0)
 

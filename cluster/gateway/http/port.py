@@ -2,8 +2,8 @@
 
 The server is built on the h11 parser, because existing ASGI servers lack three limits. They do not
 limit how long a request takes to arrive, how long a response takes to be read, or how much data is
-parsed at once. Adding these limits would require a server's private classes. taskq would then have
-to pin the version of a package that users' applications also depend on.
+parsed at once. Adding these limits to such a server would mean using its private classes. taskq
+would then have to pin the version of a package that users' applications also depend on.
 """
 
 from __future__ import annotations
@@ -46,7 +46,8 @@ class HttpInterface:
         """Starts accepting connections, and watches the certificate files for changes."""
         await self._listen()
         if self._certificates is not None:
-            self._certificates.follow(self._files, self._renew)  # the node logs unusable files
+            # Unusable files are ignored here, because the node's process already logs them.
+            self._certificates.follow(self._files, self._renew)
 
     async def _listen(self) -> None:
         """Replaces the asyncio servers with new ones that use the current certificates."""
@@ -54,11 +55,11 @@ class HttpInterface:
         tls: dict[str, Any] = {}
         if self._certificates is not None:
             tls = {"ssl": self._certificates.server, "ssl_handshake_timeout": HANDSHAKE_SECS}
-        # Closing a server closes its socket, so each server gets a duplicate of the listener.
         for server in self._servers:
             server.close()
         self._servers = []
         for listener in self._listeners:
+            # Closing a server closes its socket, so each server gets a duplicate of the listener.
             server = await loop.create_server(
                 partial(HttpConnection, self._state), sock=listener.dup(), backlog=BACKLOG, **tls
             )

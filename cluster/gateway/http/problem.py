@@ -114,7 +114,8 @@ def problem_from(error: TaskqError) -> Problem:
         status = 500
         if code in set(ErrorCode):
             status = STATUSES.get(ErrorCode(code), 500)
-        # Disconnect, so that refused long polls do not use up the connection limit as well.
+        # TOO_MANY_REQUESTS is the error for a long poll beyond the limit of waiting calls. Close
+        # the connection, so that such clients do not also exhaust the limit of connections.
         headers = {"Connection": "close"} if code == ErrorCode.TOO_MANY_REQUESTS else None
         return Problem(status, code, error.message, retry_after=error.retry_after, headers=headers)
     if isinstance(error, OutcomeUnknown):

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 class Timer:
     """Calls a function after a delay.
 
-    A stopped timer drops its reference to the function. This breaks the reference cycle with the
-    connection, so a closed connection is freed without a garbage collection.
+    The function is usually a method of the connection that owns the timer, which forms a reference
+    cycle. `stop` drops the function, so a closed connection is freed without a garbage collection.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
