@@ -1,8 +1,9 @@
 """Carries out the actions that users take in the web UI, such as cancelling a task.
 
 `ACTIONS` lists them. Each action takes an `Asker`, which sends commands with the user's API key,
-and the JSON parameters of the request. It sends the same commands as the REST API, so the cluster
-decides what is allowed. To redrive a task is to make it ready again after it has ended.
+and the JSON parameters of the request. Actions send the same commands as the REST API, so the
+cluster decides what is allowed. A dead task has failed for good. To redrive a task is to make it
+ready again after it has ended.
 
 An action on many tasks handles one page per request, and returns a cursor for the next page. The
 browser can therefore show the progress, and closing the browser stops the action.
@@ -10,8 +11,8 @@ browser can therefore show the progress, and closing the browser stops the actio
 The node writes admin commands to the audit log, but not everyday commands such as a cancellation.
 This module logs those itself when they come from the web UI.
 
-`on_tasks` needs a cluster that has been upgraded to feature level 3. `cancel`, `redrive` and
-`delete` use older commands, which work at every level.
+`on_tasks` needs a cluster whose replicated rules have been upgraded to version 3 ("feature level
+3"). `cancel`, `redrive` and `delete` use older commands, which work at every level.
 """
 
 from __future__ import annotations
@@ -87,8 +88,8 @@ async def on_tasks(asker: Asker, params: Params) -> dict[str, object]:
     - `as_of`: the time at which the user saw the tasks.
     - `task_ids` and `state`: select these tasks, if they have been in that state since `as_of`.
     - `filter` and `after`: alternatively, select the next page of tasks that matched at `as_of`.
-    - `by_id`: true if the user chose a single task. That task is redriven even if its parent
-      workflow has already run its compensations.
+    - `by_id`: true if the user chose a single task. A redrive normally skips a task whose workflow
+      has already rolled back its work (`SkipReason.UNDONE`). With `by_id`, the task is redriven.
     """
     fields = {"action": params.get("action")}
     as_of = params.get("as_of")
@@ -106,12 +107,13 @@ async def on_tasks(asker: Asker, params: Params) -> dict[str, object]:
     acted: Acted = await asker.act(command)
     is_undone = [skipped.reason for skipped in acted.skipped] == [SkipReason.UNDONE]
     if is_undone and params.get("by_id") is True and len(command.task_ids) == 1:
-        # Without a condition on the state, the node treats the task as explicitly chosen.
+        # Repeat the command without `if_state`. The node then treats the task as explicitly chosen,
+        # and no longer skips it.
         acted = await asker.act(command._replace(if_state=None))
     reasons = [(skipped.reason, skipped.message) for skipped in acted.skipped]
     return {
         "done": acted.done,
-        "asked": acted.stopping,
+        "asked": acted.stopping,  # running tasks that were asked to stop
         "repeated": acted.repeated,
         "skipped": _skipped(reasons, single=len(command.task_ids) == 1),
         "after": cursor_text(acted.after),
@@ -158,11 +160,12 @@ async def signal(asker: Asker, params: Params) -> dict[str, object]:
         raise Problem(400, ErrorCode.INVALID_REQUEST, text) from None
     command = command_of(Signal, audit_fields, value=value)
     try:
+        # Validate the value against the type that the workflow has published for this signal.
         await paced(await signal_check(asker.act, command))
     except ValueError as error:
         raise BadRequest(f"the signal was not sent ({error})") from None
     except NotFound:
-        pass  # sending the signal raises the same error, and also records it in the audit log
+        pass  # `_audited` below raises the same error, and also records it in the audit log
     reply = await _audited(asker, command, audit_fields)
     return {"known": reply.known}
 
@@ -173,7 +176,7 @@ async def run_again(asker: Asker, params: Params) -> dict[str, object]:
     The parameters include the fields from `functions.again_form`. `key` is an idempotency key, so a
     repeated request submits no second task.
     """
-    role, _ = await asker.rights()
+    role, _ = await asker.rights()  # the role is empty if authentication is off
     if role and not may_send(role, MESSAGE_OF[Enqueue]):
         raise Problem(403, ErrorCode.PERMISSION_DENIED, "a submit needs the role producer")
     details = await asker.act(DescribeTask(id_of(_text(params, "task"))))
@@ -181,6 +184,7 @@ async def run_again(asker: Asker, params: Params) -> dict[str, object]:
     function = read_function(
         await asker.act(command_of(GetFunction, {"queue": original.queue, "name": original.name}))
     )
+    # The form may also set the options that can depend on the arguments: unique, lane and tags.
     option_names = params.keys() & MADE_OF_ARGUMENTS
     form = {name: _text(params, name) for name in ("kwargs", *option_names)}
     try:
@@ -189,6 +193,7 @@ async def run_again(asker: Asker, params: Params) -> dict[str, object]:
         raise BadRequest(f"the arguments are not valid ({error})") from None
     new_id = id_of_key(original.queue, _text(params, "key"))
     command = Enqueue([task._replace(id=new_id)], atomic=True)
+    # `joined` is true if the id belongs to an existing task with the same unique key.
     task_id, joined = task_in(await _audited(asker, command, {"again": params["task"]}))
     return {"id": str(UUID(bytes=task_id)), "joined": joined}
 
@@ -250,8 +255,8 @@ ACTIONS: dict[str, Action] = {
 
 async def _audited(asker: Asker, command: Any, audit_fields: Params) -> Any:
     """Sends a command and returns its reply, making sure that it appears in the audit log."""
-    row = MESSAGE_OF[type(command)]
-    if row.role is Role.ADMIN:  # the node logs admin commands itself
+    command_info = MESSAGE_OF[type(command)]
+    if command_info.role is Role.ADMIN:  # the node logs admin commands itself
         return await asker.act(command)
     key = asker.caller.key
     who = "anyone" if key is None else f"sha256:{sha256(key.encode()).hexdigest()[:8]}"
@@ -260,9 +265,9 @@ async def _audited(asker: Asker, command: Any, audit_fields: Params) -> Any:
         reply = await asker.act(command)
     except TaskqError as error:
         problem = problem_from(error)
-        audit.info(row.name, **fields, outcome=problem.code, why=problem.detail)
+        audit.info(command_info.name, **fields, outcome=problem.code, why=problem.detail)
         raise
-    audit.info(row.name, **fields, outcome="done")
+    audit.info(command_info.name, **fields, outcome="done")
     return reply
 
 
@@ -291,8 +296,8 @@ async def _on_dead(
 def _skipped(reasons: Sequence[tuple[str, str]], *, single: bool) -> list[tuple[str, int]]:
     """Returns each explanation for skipping tasks, with the number of tasks that it applies to.
 
-    `reasons` has a reason code and the node's message for each task. That message is shown if the
-    action was for a `single` task, or if this version does not know the code.
+    `reasons` has a reason code and the node's message for each task. The explanation normally comes
+    from `_REASONS`. The node's message is used for a `single` task, and for an unknown code.
     """
     texts = (text if single else _REASONS.get(reason, text) for reason, text in reasons)
     return list(Counter(texts).items())

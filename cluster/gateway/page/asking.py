@@ -28,9 +28,9 @@ Params = Mapping[str, str]
 
 # How many rows of a list are shown at once.
 PAGE_COUNT = 50
-# How many of the node's pages are joined at most to fill one page of a view.
+# The node may return fewer rows than requested. At most this many queries fill one page of a view.
 JOINED_COUNT = 5
-# The timeout of a query. After it, the query is repeated against this node's local state.
+# How long a query waits for the leader. It is then repeated against this node's local state.
 VIEW_TIMEOUT_SECS = 1.5
 ACTION_TIMEOUT_SECS = 20.0
 # The cluster records its history once a minute.
@@ -49,10 +49,10 @@ AGE_SECS = 1.5
 # A slow result is cached for this multiple of the time that it took to compute. That limits the
 # share of time spent on recomputing it.
 COST_FACTOR = 10
-# The longest time for which slowness alone keeps a result cached. The cause may be an election.
+# The upper limit for that extended caching. A query may have been slow only because of an election.
 COSTLY_AGE_SECS_MAX = 5.0
 CACHED_COUNT_MAX = 300
-# A larger view is shared by concurrent requests, but is not cached afterwards.
+# A result above this size is shared by concurrent requests, but is not cached afterwards.
 CACHED_SIZE_MAX = 256 * 1024
 # The maximum number of digits in a numeric parameter.
 _DIGIT_COUNT_MAX = 15
@@ -171,7 +171,8 @@ class AnswerCache:
         if answer is None or answer.until < loop.time():
             self._answers.pop(name, None)
             while len(self._answers) >= CACHED_COUNT_MAX:
-                del self._answers[next(iter(self._answers))]
+                oldest_name = next(iter(self._answers))
+                del self._answers[oldest_name]
             answer = _Cached(asyncio.ensure_future(compute()), age_secs)
             self._answers[name] = answer
             answer.value.add_done_callback(partial(self._on_computed, name, answer, loop.time()))
@@ -253,7 +254,7 @@ def cursor_of(text: Any) -> bytes | None:
 def id_of(text: str, what: str = "task") -> bytes:
     """Parses the id of a task or a worker, or raises Problem.
 
-    `what` names the type of the id in the error message.
+    `what` is "task" or "worker", for the error message.
     """
     try:
         return UUID(text).bytes

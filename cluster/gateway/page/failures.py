@@ -76,6 +76,7 @@ async def failure_groups(
     compute = partial(_grouped, asker, queue, seen_max)
     groups, complete = await asker.cached(("failures", queue, seen_max), compute)
     latest = max((wall_ms_of(group.last_at) for group in groups), default=0)
+    # Move the inactive groups to the end. The sort is stable, so it keeps the order by size.
     ordered = sorted(groups, key=lambda group: wall_ms_of(group.last_at) < latest - RECENT_MS)
     return {
         "groups": [_group_row(group) for group in ordered[:shown_count]],
@@ -88,9 +89,9 @@ async def failure_groups(
 async def _grouped(asker: Asker, queue: str | None, seen_max: int) -> Grouped:
     """Groups the failed tasks of one queue, or of all queues if `queue` is None.
 
-    The node examines only the latest failures of the whole cluster, which may not include those of
-    `queue`. The queue's tasks are therefore also listed directly, and the more complete result is
-    used.
+    The node can group failures, but examines only the latest failures of the whole cluster. Those
+    may all belong to other queues. For a single queue, the gateway therefore first lists and groups
+    the tasks itself. If that listing is incomplete, the more complete of the two results is used.
     """
     if queue is None:
         return await _group_latest_failures(asker, None, seen_max)
@@ -119,7 +120,7 @@ async def _group_listed_tasks(asker: Asker, queue: str) -> Grouped:
 def _single_task_group(view: TaskView) -> FailureGroup:
     """Returns a group that contains only this task, in the form that the node would return."""
     cause = _cause(view)
-    last_failed_at = view.ended_wall_ms
+    last_failed_at = view.ended_wall_ms  # 0 for a retrying task, which has not ended
     worker = ("", "")
     if view.attempts:
         last_run = view.attempts[-1]
@@ -154,7 +155,8 @@ async def _group_latest_failures(asker: Asker, queue: str | None, seen_max: int)
         groups += page.groups
         seen += page.seen
         page_count += 1
-        # `seen` omits the tasks that the API key may not read, so count full pages as well.
+        # `seen` omits the tasks that the API key may not read, so it can be far too low. As a
+        # second estimate, assume that each page but one scanned the node's maximum number of tasks.
         examined = max(seen, (page_count - 1) * FAILURE_SCAN_MAX)
         if page.after is None or examined >= seen_max:
             return Grouped(added_up(groups), complete=page.after is None)
@@ -163,15 +165,16 @@ async def _group_latest_failures(asker: Asker, queue: str | None, seen_max: int)
 
 def _group_row(group: Failure) -> dict[str, object]:
     """Returns the JSON object for one group."""
-    # If the error's place in the code is known, the group covers every message from that place.
-    # Tasks that were not examined may have other messages than those seen so far.
+    # If the error's place in the code is known, the group is identified by the pattern "* (PLACE)",
+    # which matches every message from there. A literal message could miss tasks that were not
+    # examined. `wildcard` is empty if the place is unknown.
     wildcard = any_message(group.place)
     return {
         "name": group.name,
         "error": group.error,
         "message": wildcard or group.message,
         "example": group.example,
-        "varied": wildcard != "" and group.message == wildcard,
+        "varied": wildcard != "" and group.message == wildcard,  # the tasks' messages differ
         "workers": group.workers,
         "releases": group.releases,
         "dead": group.dead,
@@ -195,18 +198,18 @@ async def count_group(asker: Asker, params: Params) -> dict[str, object]:
 
     Only tasks that died up to `died_until` count. The default is the cluster's current time.
     """
-    now = number_of(params.get("died_until"), default=0)
-    if not now:
-        now = (await asker.act(GetStats())).wall_ms
+    died_until = number_of(params.get("died_until"), default=0)
+    if not died_until:
+        died_until = (await asker.act(GetStats())).wall_ms
     group = [params.get(name, "") for name in ("name", "error", "message")]
-    page = await _group_page(asker, params, group, now)
-    return {"count": len(page.task_ids), "seen": page.seen, "after": page.after, "now": now}
+    page = await _group_page(asker, params, group, died_until)
+    return {"count": len(page.task_ids), "seen": page.seen, "after": page.after, "now": died_until}
 
 
 async def select_group(asker: Asker, params: Mapping[str, Any]) -> GroupPage:
     """Returns the next page of the tasks in `group` that died up to the time `until`.
 
-    Raises Problem if these parameters are invalid.
+    `group` is the list [name, error, message]. Raises Problem if these parameters are invalid.
     """
     group = params.get("group")
     until = params.get("until")
@@ -220,8 +223,8 @@ async def _group_page(
 ) -> GroupPage:
     """Reads one page of dead tasks in the order of their deaths, and picks the group's members.
 
-    Tasks that died after `until` are ignored. Otherwise a task that fails again immediately would
-    be retried forever. This uses `ListDead`, which clusters of every version support.
+    Tasks that died after `until` are ignored. Otherwise, when a user retries a group, a task that
+    dies again at once would reappear on a later page, and be retried forever.
     """
     page = await asker.act(ListDead(queue_of(params), cursor_of(params.get("after")), PIECE_COUNT))
     views = [view for view in page.tasks if view.ended_wall_ms <= until]

@@ -78,8 +78,9 @@ class Files:
     def file(self, version: str, name: str) -> Response:
         """Responds with the file `name`, or raises Problem if it does not exist.
 
-        During an upgrade, `index.html` may come from a node with a different `version`. The browser
-        then gets this node's file, but must not cache it.
+        `version` comes from the URL. During an upgrade it may differ from this node's version,
+        because another node may have served `index.html`. The browser then gets this node's file,
+        but must not cache it.
         """
         content = self._files.get(name)
         if content is None:

@@ -33,7 +33,7 @@ EDITED_LENGTH_MAX = 65_536
 QUEUE_COUNT = 3
 # How many arguments, signals and values are shown for one function.
 SHOWN_COUNT = 40
-# How many steps `paced` runs before it lets the event loop serve other requests.
+# How many times `paced` advances a generator before it lets the event loop serve other requests.
 _SLICE_COUNT = 200
 # The terms that the new task inherits, each with the function that parses its stored string.
 _KEPT_TERMS: dict[str, Callable[[str], Any]] = {
@@ -135,20 +135,23 @@ async def again_form(function: PublishedFunction, details: TaskDetails) -> dict[
     if view.state not in FINAL_STATES or function.is_encrypted or not is_whole:
         return None
     try:
-        # `dict` stands in for any function that takes decoded arguments rather than raw bytes.
+        # `arguments` decodes a payload for the function in its first parameter. The gateway does
+        # not have the app's function, so it passes `dict` as a stand-in.
         args, kwargs = arguments(dict, payload, view.headers)
-        kwargs = function.by_name(args) | kwargs
+        kwargs = function.by_name(args) | kwargs  # turns positional arguments into keywords
         form = {"kwargs": json.dumps(kwargs, indent=2, ensure_ascii=False, allow_nan=False)}
         form["kwargs"].encode()  # raises for a lone surrogate
     except (PayloadError, TypeError, ValueError, RecursionError):
         return None
-    # Offer a unique key that came from the original caller rather than from the decorator.
+    # If the task's submitter set `unique`, and the function's decorator does not, show that option.
     if "unique" in details.terms and "unique" not in function.options:
         form["unique"] = details.terms["unique"]
     # Do a trial build of the task, to find the options that the user must supply. Invalid
     # arguments are ignored, because the user may want to correct them.
     with suppress(ValueError):
-        for _ in MADE_OF_ARGUMENTS:  # each round adds at least one of these options
+        # Only the options in `MADE_OF_ARGUMENTS` can be missing. Each failed trial adds at least
+        # one of them to the form, which bounds the number of trials.
+        for _ in MADE_OF_ARGUMENTS:
             try:
                 await paced(new_task(function, details, form))
                 break
@@ -162,9 +165,9 @@ def new_task(
 ) -> Steps[NewTask]:
     """Builds the new task from a submitted "run again" form.
 
-    The task inherits the app's own headers, which may identify a tenant. It also inherits the
-    original task's options that the function itself does not set. Raises ValueError if the form is
-    invalid. Run this generator with `paced`.
+    The new task inherits the headers that the app set on the original task, because they may
+    identify a tenant. It also inherits those options that the function itself does not set. Raises
+    ValueError if the form is invalid. Run this generator with `paced`.
     """
     original = details.tasks[0]
     terms = details.terms
@@ -190,7 +193,10 @@ def new_task(
 
 
 def _is_app_header(name: str) -> bool:
-    """Returns whether the app set this header, directly or through a carried context variable."""
+    """Returns whether a header holds the app's data, rather than taskq's own metadata.
+
+    Headers that begin with `HEADER_PREFIX` hold the app's context variables.
+    """
     if name in (CONTENT_TYPE_HEADER, TRACEPARENT, TRACESTATE):
         return False
     return name.startswith(HEADER_PREFIX) or not name.startswith("taskq-")

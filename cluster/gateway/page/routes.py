@@ -104,10 +104,12 @@ class _PageHandlers:
                 (caller.key,), lambda: survey(self._asker(caller))
             )
             asker = self._asker(caller)
+            # `stale` means that no leader has answered, so queries use this node's local state.
             asker.stale = summary.stale
             data = await view(asker, summary, params)
             if asker.stale:
-                self._cache.forget()  # the leader is probably changing
+                # The leader is probably changing, so the cached results may be outdated.
+                self._cache.forget()
             head = {**summary.head(), "login": self._auth_enabled, "files": self._files.version}
             return json.dumps({"head": head, **data}, ensure_ascii=False).encode()
 
@@ -132,7 +134,7 @@ class _PageHandlers:
         try:
             outcome = await act(self._asker(caller), await read_object(request))
         finally:
-            self._cache.forget()
+            self._cache.forget()  # the action may have changed what the views show
         return JSONResponse(outcome, headers=NO_STORE)
 
     def _asker(self, caller: Caller) -> Asker:

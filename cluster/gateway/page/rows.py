@@ -16,12 +16,14 @@ from taskq.text.waiting_text import waiting_text, waiting_words
 LINE_LENGTH_MAX = 500
 _FIELDS = ("id", "state", "queue", "name", "attempt", "submitted", "started", "ended")
 _SEARCH_FIELDS = (*_FIELDS, "tags", "due", "cancel_requested", "suspended")
-# These marks go around the parts of a sentence that users wrote. `files/parts/dom.js` isolates each
-# such part, so that right-to-left text in it cannot reorder the rest of the sentence. They are
-# Unicode noncharacters, and are never displayed.
+# A status sentence may quote text that users wrote, such as an error. These two marks enclose each
+# such text. `files/parts/dom.js` isolates it, so that right-to-left characters cannot reorder the
+# rest of the sentence. The marks are Unicode noncharacters, and are never displayed.
 OPEN = "\ufdd0"
 CLOSE = "\ufdd1"
+# A table for `str.translate`, which escapes any marks in the user's own text.
 _ESCAPED = {ord(mark): f"\\u{ord(mark):04x}" for mark in (OPEN, CLOSE)}
+# The fields of a `Cause` that hold text from users.
 _WRITTEN_BY_USERS = ("worker_name", "error", "held_by", "note", "cancel_note")
 
 

@@ -1,8 +1,8 @@
 """Implements the web UI's search box, and its filtered searches and counts of tasks.
 
 A filtered search or count is called a scan. Each request of a scan reads one bounded page, and the
-browser then requests the next page. Scans are never cached, because a bulk action applies to the
-tasks that matched at the time of the count.
+browser then requests the next page. Scans are never cached. When a user acts on all matches, the
+action applies to the tasks that matched when they were counted, so the count must be current.
 
 A tag marks a task for searching. It may consist of a label and a value, as in `customer:42`.
 """
@@ -54,6 +54,7 @@ async def tasks(asker: Asker, params: Params) -> dict[str, object]:
         SearchTasks(**conditions, after=cursor_of(params.get("after")), limit=limit)
     )
     rows = {row.task_id: search_row(row, page.wall_ms) for row in page.tasks}
+    # A suspended task is a waiting workflow. Add what it waits for, which `cause.note` describes.
     suspended_ids = [row.task_id for row in page.tasks if row.suspended]
     if suspended_ids:
         causes, now = await asker.ask(ExplainTasks(suspended_ids))
@@ -91,6 +92,7 @@ def filter_from(params: Mapping[str, Any]) -> Filter:
     """
     values: dict[str, Any] = {"name": ""} if params.get("unnamed") else {}
     if isinstance(params.get("tag"), str):
+        # Overlong tags are stored in a shortened form, so search for that form.
         params = {**params, "tag": short_tag(params["tag"])}
     for name, field in _FIELDS.items():
         if params.get(name) is not None:
@@ -109,11 +111,12 @@ async def lookup(asker: Asker, survey: Survey, params: Params) -> dict[str, obje
     complete id of a task, the result's `task` is that id. Tasks are found through indexes, so the
     cost does not depend on their number.
     """
+    # The filter is built only to validate the text.
     text = filter_from({"text": params.get("q", "").strip()}).text or ""
     digits = text.replace("-", "").lower()
     ids = await _by_id(asker, digits)
     queues = [queue.name for queue in survey.queues if text and text.lower() in queue.name.lower()]
-    # A cluster that has not been upgraded to this feature level has no search indexes.
+    # `level` is the version of the cluster's replicated rules. Searching needs at least `LEVEL`.
     can_search = bool(text) and survey.status.level >= LEVEL
     is_task_id = ids["tasks"] and len(digits) == ID_DIGITS
     return {
@@ -136,6 +139,7 @@ async def _by_id(asker: Asker, digits: str) -> dict[str, object]:
     rows = []
     for task_id in reversed(matches.task_ids):
         try:
+            # Fetch only the first KiB of the payload.
             rows.append(described_row(await asker.ask(DescribeTask(task_id, KIB))))
         except NotFound:  # the task has just been removed
             continue
@@ -145,8 +149,9 @@ async def _by_id(asker: Asker, digits: str) -> dict[str, object]:
 async def _by_tags(asker: Asker, text: str) -> list[dict[str, object]]:
     """Returns a section of tasks for each tag that equals `text` or has it as its value.
 
-    The matching tags are discovered from the newest tasks. If there may be more tags, a final
-    section covers the value under any label.
+    For example, "42" matches the tags `42`, `customer:42` and `order:42`. These tags are discovered
+    from the newest tasks that match the pattern `*:42`. If there may be more tags than are shown, a
+    final section lists the matches of that pattern.
     """
     any_label_tag = short_tag(ANY_LABEL + text)
     page = await asker.ask(SearchTasks(tag=any_label_tag, payload_size_max=0))

@@ -6,9 +6,9 @@ key again. Every node that has the key can decrypt the cookie, so a login works 
 The cookie has no `Path`, so the browser derives the path from the URL of the login. That also works
 when a proxy adds a path prefix.
 
-Other web sites cannot use the cookie. It is `HttpOnly` and `SameSite=Strict`, but browsers treat
-other ports of the same host as the same site. Each request must therefore also have the header
-`Taskq-Page`, which the gateway's CORS rules never allow another origin to set.
+The cookie is `HttpOnly` and `SameSite=Strict`, to keep other web sites from using it. That alone is
+not enough, because browsers treat all ports of a host as one site. Each request must therefore also
+have the header `Taskq-Page`, which the gateway's CORS rules never allow another origin to set.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class Logins:
         caller = self.caller(request)
         body = body_of(request)
         await body.admit(caller)
-        if request.method != "POST":
+        if request.method != "POST":  # a view or a search, rather than an action
             await body.answer.reservation.wait(VIEW_SIZE, ROOM_WAIT_SECS)
         return caller
 
@@ -107,8 +107,8 @@ class Logins:
     def _cookies(self, request: Request) -> dict[str, bytes]:
         """Returns the request's login cookies for this node's keys, as a map from name to secret.
 
-        Other login cookies may belong to another cluster, because browsers share cookies between
-        all ports of a host.
+        Other login cookies are ignored. They may belong to another cluster, because browsers share
+        cookies between all ports of a host.
         """
         cookies = request.cookies
         if not cookies:

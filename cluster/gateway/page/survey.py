@@ -18,11 +18,12 @@ from taskq.limits import EXPLAIN_COUNT_MAX, LIST_LIMIT_MAX
 from taskq.membership.quorum import relied_on, voters
 from taskq.results import Cause, ClusterStatus, History, QueueView, Stats, WaitCode
 
-# How many stuck queues the headline names. The rest are only counted.
+# How many of the queues that need attention ("stuck" queues) the summary names. The rest are only
+# counted.
 NAMED_COUNT = 3
 # How many hours of history the charts show.
 PAST_HOURS = 6
-# How long the headline mentions failed attempts, even if their tasks have recovered or are gone.
+# How long the summary mentions failed attempts, even if their tasks have recovered or are gone.
 FAILED_MINUTES = 5
 # A queue needs attention if its oldest ready task has waited this long. The alert TaskqQueueBehind
 # uses the same threshold.
@@ -32,7 +33,8 @@ BEHIND_MS = 300_000
 GOOD = "good"
 WARN = "warn"
 BAD = "bad"
-# Matches the upper-case prefix with which the command line begins an alarming status.
+# The cluster's status text is shared with the command line, where an alarming status begins with an
+# upper-case prefix. This matches the prefix, so that the web UI can show it in normal case.
 _UPPER_CASE_PREFIX = re.compile("^[A-Z ]+:")
 
 
@@ -80,12 +82,14 @@ class Survey:
             "workers": stats.workers,
             "node": status.node_id,
             "leader": status.leader,
+            # True if the unreachable members are a majority, and so may have elected a leader.
             "leader_unknown": bool(hiding_a_leader(status)),
             "stale": self.stale,
             "role": role,
             "scope": queue_pattern,
             "cluster": _UPPER_CASE_PREFIX.sub(lambda match: match[0].capitalize(), status_text),
             "level": level,
+            # These queues are known to be stuck. Passing `BEHIND_MS` gives each at least WARN.
             "needs": [
                 {"queue": name, "level": level_of(cause, BEHIND_MS), "code": cause.code}
                 for name, cause in list(self.stuck.items())[:NAMED_COUNT]
@@ -93,7 +97,8 @@ class Survey:
             "need_count": len(self.stuck),
             "needs_complete": self.complete,
             "feature_level": status.level,
-            # A key that is restricted to some queues gets no totals, so workflows may exist.
+            # The totals include "steps" once workflows have been used. A key that is restricted to
+            # some queues gets no totals at all, and so cannot rule workflows out.
             "may_have_workflows": not self.stats.totals or "steps" in self.stats.totals,
         }
 
@@ -102,6 +107,8 @@ class Survey:
         past = self.past
         if not past.times:
             return 0
+        # There is one sample per minute, but samples are missing for times when the node was down.
+        # The last samples may therefore be old. Check their age, with one minute of tolerance.
         since = self.stats.wall_ms - (minutes + 1) * past.step_ms
         values = getattr(past.series[0], name)
         samples = list(zip(past.times, values, strict=True))
@@ -141,7 +148,7 @@ async def survey(asker: Asker) -> Survey:
     past = await asker.history([], stats.wall_ms, PAST_HOURS)
     if suspects:
         # Waiting times must be measured up to now. The time in `stats` is that of the last log
-        # entry, which may be days old, so take the current time from another reply.
+        # entry, which may be days old. This query about an arbitrary queue only fetches the time.
         explained = await asker.ask(ExplainQueues([min(suspects)]))
         stats = stats._replace(wall_ms=explained.wall_ms)
     stuck = {

@@ -1,7 +1,8 @@
 """Builds the web UI's view of a single task.
 
 The view shows the task's attempts, arguments, result and log, and why the task is waiting. For a
-workflow, it also shows the recorded steps as a timeline and as a graph.
+workflow, it also shows the recorded steps as a timeline and as a graph. A step is a unit of the
+workflow's work whose result is stored. A signal is a message that a workflow can wait for.
 
 The timeline consists of `Entry` objects. An entry may have parts, such as the child tasks that were
 awaited together. A long timeline is abridged, and a `Gap` replaces each range of omitted entries.
@@ -62,13 +63,13 @@ LATEST_COUNT = 20
 LATEST_VALUE_SIZE = 16 * KIB
 # A value above this size may not fit into the two lines of its row.
 SHORT_SIZE = 60
-# How many steps one query reads. The timeline of a task with more steps is cached for longer.
+# How many steps one query reads. A timeline that needs several queries is expensive, and is cached.
 READ_COUNT = 500
 # How many entries an abridged timeline shows.
 ROW_COUNT = 30
 # How many parts it shows for one entry.
 PART_COUNT = 4
-# Only this many of the latest entries with parts are expanded.
+# Parts are shown for only this many entries. The latest entries that have parts are chosen.
 OPEN_COUNT = 5
 
 
@@ -86,6 +87,7 @@ async def task(asker: Asker, _survey: Survey, params: Params) -> dict[str, objec
     arguments_cut = False
     if details.payload is not None:
         arguments = shown_arguments(details.payload, view.size, view.headers, None)
+        # `sealed.is_shown` recognizes the placeholder, which does not count as truncated.
         arguments_cut = len(details.payload) < view.size and not sealed.is_shown(arguments)
     result = None
     if view.has_result:
@@ -114,6 +116,7 @@ async def task(asker: Asker, _survey: Survey, params: Params) -> dict[str, objec
         "has_output": details.has_output,
         "log": await _log(asker, view) if details.has_log else None,
     }
+    # A step that is being retried is not stored yet. Only the errors of the attempts name it.
     has_retried_step = view.retries and any(failed_step(run.error) for run in view.attempts)
     has_timeline = details.has_steps or (has_retried_step and view.state not in FINAL_STATES)
     steps = await _workflow(asker, details, params) if has_timeline else None
@@ -149,16 +152,16 @@ def _result_text(result: bytes | None, size_max: int) -> str | None:
 async def _log(asker: Asker, view: TaskView) -> dict[str, object]:
     """Returns the task's stored log, grouped by attempt.
 
-    `others` holds the lines of the attempts that the task no longer lists.
+    The task's record may omit some attempts. Their lines are returned together, under `others`.
     """
     client = SimpleNamespace(call=asker.ask)  # `read_log` needs only this method of a client
     log = await read_log(client, view.task_id, None)
     listed = {run.number for run in view.attempts}
-    runs: dict[int, list[str]] = {}
+    lines_by_attempt: dict[int, list[str]] = {}
     for line in log.lines:
         number = line.attempt if line.attempt in listed else 0  # 0 collects the others
-        runs.setdefault(number, []).append(line.text)
-    shown = {number: _log_lines(lines) for number, lines in runs.items()}
+        lines_by_attempt.setdefault(number, []).append(line.text)
+    shown = {number: _log_lines(lines) for number, lines in lines_by_attempt.items()}
     others = shown.pop(0, None)
     return {"attempts": shown, "others": others, "dropped": log.dropped, "hidden": log.hidden}
 
@@ -180,14 +183,14 @@ async def _workflow(asker: Asker, details: TaskDetails, params: Params) -> dict[
     # This small query only fetches the number of steps and other metadata.
     summary: StepPage = await asker.ask(ReadSteps(view.task_id, limit=1, value_size_max=0))
     cause = details.causes[0]
-    note = cause.note if cause.code == WaitCode.SUSPENDED else ""
+    wait_description = cause.note if cause.code == WaitCode.SUSPENDED else ""
 
     async def build() -> dict[str, object]:
         query = ReadSteps(view.task_id, limit=READ_COUNT, value_size_max=VALUE_SIZE)
         task = await read_pages(asker.ask, query)
-        entries = outline(task, datetime_of(view.submitted_wall_ms), note)
+        entries = outline(task, datetime_of(view.submitted_wall_ms), wait_description)
         entries = with_retries(task_status(view), entries)
-        values = await _latest_values(asker, task) if awaited_signals(note) else {}
+        values = await _latest_values(asker, task) if awaited_signals(wait_description) else {}
         timeline = await _timeline(asker, entries, params, values)
         graph = None if "page" in params else await _graph(asker, task, entries)
         return timeline | {"graph": graph}
@@ -195,11 +198,15 @@ async def _workflow(asker: Asker, details: TaskDetails, params: Params) -> dict[
     if summary.count <= READ_COUNT:
         shown = await build()
     else:
+        # `origin` and `generation` identify this set of steps. They keep a cached timeline from
+        # being used after its steps have been discarded.
         cache_key = view.task_id, summary.origin, summary.generation, view.state in FINAL_STATES
         shown = await asker.cached((*cache_key, params.get("page")), build)
     metadata = {"step_count": summary.count, "size": summary.size, "hidden": summary.hidden}
     # The signal that the URL names comes first.
-    signals = sorted(awaited_signals(note), key=lambda name: name != params.get("signal"))
+    signals = sorted(
+        awaited_signals(wait_description), key=lambda name: name != params.get("signal")
+    )
     return {**shown, **metadata, "signals": signals}
 
 
@@ -212,13 +219,16 @@ async def _latest_values(asker: Asker, task: TaskSteps) -> dict[int, str]:
     truncated = {step.number: step for step in latest if step.value and step.size > SHORT_SIZE}
     if not truncated:
         return {}
-    after = latest[0].made - 1  # `made` is the step's position in the order of creation
+    # `made` is a step's position in the order of creation. The query starts after the position
+    # `after`, so subtract 1 to include the first of the latest steps.
+    after = latest[0].made - 1
     page: StepPage = await asker.ask(
         ReadSteps(task.id.bytes, after, LATEST_COUNT, LATEST_VALUE_SIZE)
     )
     values = {}
     for step in page.steps:
         original = truncated.get(step.number)
+        # Compare the names, because the steps may have changed between the two queries.
         if original is not None and original.name == step.name:
             values[step.number] = value_text(replace(original, value=step.value, size=step.size))
     return values
@@ -300,14 +310,14 @@ def _row(entry: Entry, depth: int, index: int, values: dict[int, str]) -> dict[s
 def _child_of(entry: Entry) -> str | None:
     """Returns the id of the task that an entry links to, or None.
 
-    That task is either a child that the user can view, or the task that the step asked for an
-    answer.
+    That task is either a child of the workflow or, for an `ASK` entry, another workflow to which
+    the step sent a question.
     """
     step = entry.step
     if step is None or step.child_id is None:
         return None
     if step.child_state is None and entry.kind != ASK:
-        return None
+        return None  # the child has no state to show, for example because it was removed
     return str(step.child_id)
 
 
@@ -331,14 +341,15 @@ async def _explain(
 async def _graph(asker: Asker, task: TaskSteps, entries: Sequence[Entry]) -> dict[str, object]:
     """Returns the boxes of the workflow's graph.
 
-    The graph follows the workflow's declared plan if it has one, and otherwise the order of its
-    steps.
+    Some workflows declare their tasks and dependencies in advance, in a plan. The graph follows
+    that plan if there is one, and otherwise the order of the steps.
     """
     query = picture.plan_question(task)
     plan = None if query is None else picture.plan_in(await asker.ask(query))
     graph = picture.of_order(entries) if plan is None else picture.of_plan(plan, entries)
     boxes = []
     for box in graph.boxes:
+        # A box stands either for several entries, or for one entry that may have parts.
         members = box.entries if len(box.entries) > 1 else box.entries[0].parts
         boxes.append(
             {

@@ -6,10 +6,11 @@
 - `survey` is the cached summary of the cluster, which includes all queues.
 - `params` are the query parameters of the view's URL.
 
-Explanations come from the same functions as those of the command line. Times are Unix milliseconds,
-which the browser shows in its own time zone. A result that may cover only a part of the data has a
-field `complete`. Some queries need a minimum feature level, which is the version of the cluster's
-replicated rules.
+Times are Unix milliseconds, which the browser shows in its own time zone. A result that may cover
+only a part of the data has a field `complete`. A dead task is a task that has failed for good.
+
+`survey.status.level` is the feature level, which is the version of the cluster's replicated rules.
+`LEVEL`, `CATALOGUE` and `WAIT_INDEX` are the feature levels that certain queries require.
 """
 
 from __future__ import annotations
@@ -132,15 +133,15 @@ async def _waits(asker: Asker, survey: Survey, params: Params, count: int) -> di
     """
     waits: list[WaitCount] = []
     query = ListWaits(limit=LIST_LIMIT_MAX)
-    complete = not survey.stats.suspended
+    complete = not survey.stats.suspended  # without suspended workflows, an empty list is complete
     page_count_max = SEARCHED_PAGES_MAX
     if complete or survey.status.level < WAIT_INDEX:
         page_count_max = 0  # there is nothing to list, or the cluster cannot list it
     for _ in range(page_count_max):
-        rows, after, has_all = await asker.ask(query)
+        rows, after, is_index_complete = await asker.ask(query)
         waits += [row for row in rows if _contains_text(row, params.get("find", "").lower())]
         if after is None:
-            complete = has_all
+            complete = is_index_complete
             break
         query = query._replace(after=after)
     waits.sort(key=lambda wait: (not wait.waits_for.startswith("signal:"), -wait.workflows, wait))
@@ -238,7 +239,8 @@ async def _queue_rows(
 
 
 def _queue_row(queue: QueueView, cause: Cause, last_hour: HistorySeries) -> dict[str, object]:
-    # The counts are slightly older than the cause, so the ready tasks may all be running by now.
+    # `queue` comes from the cached survey, so it is slightly older than `cause`. The three codes
+    # below show that the queue has no ready task any more.
     is_waiting = ready(queue) > 0 and cause.code not in (
         WaitCode.NONE,
         WaitCode.SCHEDULED,
@@ -280,7 +282,7 @@ async def names(asker: Asker, survey: Survey, params: Params) -> dict[str, objec
     query = ListTaskNames(queue_of(params), limit=LIST_LIMIT_MAX)
     page = await asker.ask(query)
     views: list[TaskNameView] = list(page.names)
-    for _ in range(JOINED_COUNT - 1):
+    for _ in range(JOINED_COUNT - 1):  # read up to `JOINED_COUNT` pages, including the first
         if page.after is None:
             break
         page = await asker.ask(query._replace(after=page.after))
@@ -288,11 +290,13 @@ async def names(asker: Asker, survey: Survey, params: Params) -> dict[str, objec
     published: dict[str, list[str]] = {}  # function name -> its queues
     if survey.status.level >= CATALOGUE:
         published = await queues_by_name(asker, query.queue)
+    # A function that is missing from the listing has no tasks, but only if the listing is complete.
+    # The node omits names if there are too many (`unlisted`), or after an upgrade (`counting`).
     has_all_names = page.after is None and not (page.unlisted or page.counting)
     if has_all_names:
         names_without_tasks = published.keys() - {view.name for view in views}
         views += [_NO_TASKS._replace(name=name) for name in names_without_tasks]
-        views.sort()
+        views.sort()  # by name
     search_text = params.get("find", "").lower()
     matches = [view for view in views if search_text in view.name.lower()]
     _sort_names(matches, params.get("by", ""))
@@ -374,10 +378,10 @@ def _contains_text(row: tuple[object, ...], search_text: str) -> bool:
 async def workers(asker: Asker, survey: Survey, params: Params) -> dict[str, object]:
     """Returns a page of the workers.
 
-    Each worker's `failed` count is only a lower bound unless `complete` is true.
+    Each worker's `failed` count is exact if `complete` is true, and is otherwise a lower bound.
     """
     views, after = await asker.read_page(ListWorkers(cursor_of(params.get("after")), PAGE_COUNT))
-    # At feature level 1 the leader may run a version that cannot list the newest first.
+    # At feature level 1, the leader may run an old version that cannot list tasks newest first.
     count_failures = partial(_failed_runs, asker, newest=survey.status.level > 1)
     failed, complete = await asker.cached("failed runs", count_failures)
     return {
