@@ -8,8 +8,9 @@ do not identify themselves, so the gateway chooses the stand-in in this order:
 2. A stand-in with the same API key, host and queue, whose last task is no longer running.
 3. A new stand-in.
 
-A stand-in sends no heartbeats, so each of its leases lasts until it expires. The cluster forgets a
-stand-in soon after its last task and claim (see `taskq/machine/live/worker.py`).
+A claimed task is leased to its worker for a limited time. A stand-in sends no heartbeats, so its
+leases are not renewed automatically. The cluster forgets a stand-in soon after its last task and
+its last claim have ended (see `taskq/machine/live/worker.py`).
 """
 
 from __future__ import annotations
@@ -37,7 +38,8 @@ from taskq.results import Claimed, TaskState
 RENEW_SECS = HEARTBEAT_INTERVAL_MS_DEFAULT / 1000
 # How many idle stand-ins are remembered. The least recently used is forgotten first.
 IDLE_COUNT_MAX = 10_000
-# When one key, host and queue has this many idle stand-ins, its scripts start sharing them.
+# A stand-in is idle while it has no claim in progress, even if its last task is still running. Once
+# this many idle stand-ins have the same key, host and queue, they are reused despite running tasks.
 SAME_KIND_COUNT_MAX = 200
 # How many matching stand-ins are examined for a claim on a new connection.
 CANDIDATE_COUNT_MAX = 3
@@ -61,8 +63,8 @@ class _ScriptWorker:
         self.last_number = 0  # the number of the latest claim
         self.last_task: tuple[bytes, int] | None = None  # the task's id and its lease's token
         self.registered_at = float("-inf")
-        # The number of the oldest claim that the script abandoned, and until when the cluster
-        # must remember that claim.
+        # A claim is abandoned if the script disconnects before the reply. These are the number of
+        # the oldest such claim, and the time until which the cluster must remember its reply.
         self._abandoned = 0
         self._abandoned_until = float("-inf")
 
@@ -72,6 +74,8 @@ class _ScriptWorker:
         number = self.last_number
         lowest = number  # the cluster may forget all claims below this number
         if asyncio.get_running_loop().time() < self._abandoned_until:
+            # Keep the abandoned claim, but stay well below the number of remembered claims at which
+            # the cluster refuses new claims.
             lowest = max(self._abandoned, number - CLAIMS_REMEMBERED_MAX // 2)
         return command._replace(worker_id=self.id, claim_number=number, lowest_unanswered=lowest)
 
@@ -108,19 +112,22 @@ class Claims:
         worker.kind = kind
         worker.caller = caller
         command = worker.numbered(command)
-        is_kept = True
+        keeps_stand_in = True
         try:
             reply = await self._claim(worker, command, reservation)
         except asyncio.CancelledError:
             worker.abandon(command)
             raise
         except RequestRefused as error:
-            # Drop a stopped stand-in, so that the script can be started again. Also drop the
-            # stand-in of an invalid key, which must not occupy memory.
-            is_kept = error.code not in (ErrorCode.WORKER_STOPPING, ErrorCode.UNAUTHENTICATED)
+            # Drop a stand-in that an operator has stopped, or it would stop a restarted script too.
+            # The stand-in of an invalid key is dropped too, so that it occupies no memory.
+            keeps_stand_in = error.code not in (
+                ErrorCode.WORKER_STOPPING,
+                ErrorCode.UNAUTHENTICATED,
+            )
             raise
         finally:
-            if is_kept:
+            if keeps_stand_in:
                 self._put_back(worker)
         if reply.tasks:
             worker.last_task = reply.tasks[-1].task_id, reply.tasks[-1].token
@@ -149,7 +156,10 @@ class Claims:
         worker.registered_at = began
 
     async def _renew(self, worker: _ScriptWorker) -> None:
-        """Keeps renewing the registration, because a waiting claim is not a heartbeat."""
+        """Keeps the stand-in registered while its claim waits for a task.
+
+        The cluster does not count a waiting claim as a sign that the worker is alive.
+        """
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(max(1.0, worker.registered_at + RENEW_SECS - loop.time()))
@@ -170,7 +180,7 @@ class Claims:
                 continue  # another claim has taken it meanwhile
             if not is_busy or len(same_kind) >= SAME_KIND_COUNT_MAX:
                 return self._remove(worker)
-            same_kind.move_to_end(worker)
+            same_kind.move_to_end(worker)  # the next claim examines other candidates first
         return None
 
     async def _is_busy(self, worker: _ScriptWorker) -> bool:
@@ -186,7 +196,9 @@ class Claims:
             task = await self._broker.call(GATEWAY, query)
         except NotFound:
             return False
-        is_node_behind = task.token < token  # this node has not applied the claim yet
+        # Tokens increase with each claim. A lower token means that this node has not applied the
+        # stand-in's claim yet.
+        is_node_behind = task.token < token
         is_still_leased = task.state == TaskState.LEASED and task.token == token
         return bool(is_node_behind or is_still_leased)
 

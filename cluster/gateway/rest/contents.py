@@ -3,8 +3,8 @@
 Payloads and results are together called contents. The task's `content-type` header says how they
 are encoded, and the default is JSON. Content that can be shown as JSON appears as a value under
 `payload` or `result`. Any other content appears as Base64 under `payload_base64` or
-`result_base64`. That includes values that are nested too deeply, which could otherwise make the
-whole response unparsable.
+`result_base64`. Base64 is also used for very deeply nested values, because a client might fail to
+parse a response that contained them as JSON.
 
 Functions that return `Steps` are generators, which yield wherever the work may be paused.
 """
@@ -46,7 +46,7 @@ _MSGPACK_ARRAYS = bytes([*range(0x90, 0xA0), 0xDC, 0xDD])
 def content_text(
     name: str, data: bytes | None, headers: Mapping[str, str], *, as_bytes: bool
 ) -> Steps[tuple[str, bytes]]:
-    """Returns the property name and the JSON text for the content `name`.
+    """Returns the property name and the JSON text for `data`. `name` is, for example, "payload".
 
     If `as_bytes` is true, the content is always shown as Base64.
     """
@@ -82,6 +82,7 @@ def _from_msgpack(data: bytes) -> Steps[bytes]:
         return unpacker.tell() < len(data) and data[unpacker.tell()] in first_bytes
 
     def copy(depth: int) -> Steps[None]:
+        """Appends the next MessagePack value to `output`, as JSON."""
         is_map = next_is(_MSGPACK_MAPS)
         if not is_map and not next_is(_MSGPACK_ARRAYS):
             value = unpacker.unpack()
@@ -97,6 +98,7 @@ def _from_msgpack(data: bytes) -> Steps[bytes]:
             if index:
                 output.extend(b",")
             if is_map:
+                # Copy the key, and check that it came out as a JSON string.
                 start = len(output)
                 yield from copy(depth + 1)
                 if not output.startswith(b'"', start):
@@ -135,13 +137,13 @@ def read_content(name: str, properties: dict[str, object]) -> bytes | None:
         return bytes(_as_json(properties.pop(name)))
     if properties.pop(name, None) is not None:
         raise ValueError(f"{name}, {name}{BASE64_SUFFIX}: give only one of them")
-    if isinstance(encoded, bytes):  # the parser has already decoded it
+    if isinstance(encoded, bytes):  # in a long request, `JsonParser` has already decoded the Base64
         return encoded
     return read_base64(name + BASE64_SUFFIX, encoded)
 
 
 def _as_json(value: object) -> bytes:
-    """Returns a value as JSON text, unless the parser has already left it as text."""
+    """Returns a value as JSON text. A `Written` value from `JsonParser` already is JSON text."""
     return value if isinstance(value, Written) else write_json(value)
 
 

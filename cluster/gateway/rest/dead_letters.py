@@ -28,8 +28,9 @@ def place_at(moment: int) -> bytes:
 def place_for(task: TaskView, place: bytes) -> bytes:
     """Returns a form of `place` that is safe to send to a client together with `task`.
 
-    The client must not learn the id of another task, so any other id is removed. A client that
-    resumes from there receives the tasks that died at the same moment again.
+    `place` may contain the id of a task in another queue, which the client must not learn. Unless
+    the id is that of `task`, it is replaced with zeros. A client that resumes from such a place may
+    get duplicates of the tasks that died at that moment.
     """
     if place.endswith(task.task_id):
         return place
@@ -63,7 +64,8 @@ async def next_dead(
     """
     page = await _list_dead(broker, place, PAGE_COUNT, reservation)
     if page.tasks and page.after is None:
-        # Only a full page has a cursor, so request exactly this many tasks again.
+        # The node returns a cursor only with a full page. To get the cursor, repeat the query with
+        # a limit that these tasks fill exactly.
         count = len(page.tasks)
         del page  # free this page, because the next query may have to wait for memory
         page = await _list_dead(broker, place, count, reservation)

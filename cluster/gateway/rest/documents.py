@@ -102,13 +102,14 @@ def reply_text(reply: Any, *, as_bytes: bool = False, **extra: Any) -> Steps[byt
     for name, kind in _special_fields(reply.__class__):
         value = document.pop(name)
         if isinstance(kind, Content):
-            # A workflow step that records a compensation has a JSON form of its own.
+            # A workflow stores its rollback actions ("undos") in special steps, whose values have
+            # their own JSON form. `entry_document` returns None for all other steps.
             if type(reply) is Step and not as_bytes:
                 undo_entry = entry_document(reply.kind, reply.name, value)
                 if undo_entry is not None:
                     document[name] = undo_entry
                     continue
-            if sealed.key_id_of(value):
+            if sealed.key_id_of(value):  # only an encrypted value has a key id
                 document[ENCRYPTED] = True
             elif type(reply) in _TEXTS and not as_bytes:
                 document[name] = value.decode("utf-8", "replace")
@@ -117,11 +118,11 @@ def reply_text(reply: Any, *, as_bytes: bool = False, **extra: Any) -> Steps[byt
                 name, value, _headers(reply), as_bytes=as_bytes
             )
             document[property_name] = msgspec.Raw(text)
-        elif isinstance(kind, Record):
+        elif isinstance(kind, Record):  # in a reply, such a field is a list of records
             document[name] = []
             for record in value:
                 explanation = {}
-                if kind.shape is Cause:
+                if kind.shape is Cause:  # the reason why a task waits
                     explanation["text"] = waiting_text(record, reply.wall_ms)
                 text = yield from reply_text(record, as_bytes=as_bytes, **explanation)
                 document[name].append(msgspec.Raw(text))
@@ -129,6 +130,7 @@ def reply_text(reply: Any, *, as_bytes: bool = False, **extra: Any) -> Steps[byt
         else:
             document[name] = shown_terms(value)
     if type(reply) is ClaimedTask:
+        # The worker puts this value into the URLs with which it reports on the task.
         document["claim"] = f"{document['task_id']}.{reply.token}"
     return msgspec.json.encode(document | extra)
 
@@ -136,7 +138,7 @@ def reply_text(reply: Any, *, as_bytes: bool = False, **extra: Any) -> Steps[byt
 def _headers(reply: Any) -> Mapping[str, str]:
     """Returns the headers that say how the contents of a reply are encoded."""
     if type(reply) is Step:
-        # Show a truncated value as bytes, because it could parse as a different, valid value.
+        # Show a truncated value as bytes. As JSON, 12345 cut to 123 would look valid but be wrong.
         is_cut = len(reply.value or b"") < reply.size
         content_type = CONTENT_TYPE_BYTES if is_cut else reply.content_type
         return {CONTENT_TYPE_HEADER: content_type} if content_type else {}
@@ -168,6 +170,7 @@ def answers_text(reply: BatchReply, member: Any) -> Steps[bytes]:
     answers = []
     for accepted, fields in reply.answers:
         if accepted:
+            # Ignore any trailing fields that `member` does not have.
             answer = member(*fields[: len(member._fields)])
             answers.append({"ok": True, **converted(answer, REST)})
         else:
@@ -236,6 +239,7 @@ def command_of(shape: type, properties: Mapping[str, Any], fixed: Mapping[str, A
         if not isinstance(kind, Maybe):
             raise ValueError(f"{name_in(REST, shape, name)}: is required")
         values[name] = None
+    # In a schedule, the task's name is in the field `task`. In other commands, it is in `name`.
     task_name = values.get("task", values.get("name"))
     if task_name == GRAPH_NAME and makes_task(shape):
         yield from _check_graph(values)
@@ -245,7 +249,8 @@ def command_of(shape: type, properties: Mapping[str, Any], fixed: Mapping[str, A
 def _check_graph(values: dict[str, Any]) -> Steps[None]:
     """Validates the payload of a task that runs a graph of other tasks.
 
-    If any task in the graph hides its arguments, this adds the header that hides the whole payload.
+    A task can have a header that hides its arguments from viewers. The graph's payload contains the
+    arguments of all its tasks. So if any of them has that header, the graph gets the header too.
     """
     codec = codec_of(values["headers"].get(CONTENT_TYPE_HEADER))
     yield from reading(values["payload"], codec, values["queue"])  # raises for an invalid graph
@@ -256,7 +261,8 @@ def _check_graph(values: dict[str, Any]) -> Steps[None]:
 def _is_unset(field: Field | None, value: object) -> bool:
     """Returns whether a value is a null that stands for an omitted field.
 
-    A null has a meaning of its own only in a nullable field whose default is not None.
+    A null counts as omitted, with one exception. If the field is nullable (`Maybe`) and has a
+    default other than None, a null overrides that default.
     """
     if value is not None or field is None:
         return False

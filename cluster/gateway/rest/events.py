@@ -38,8 +38,7 @@ log = structlog.get_logger(__name__)
 
 # How often the node is polled.
 POLL_SECS = 1.0
-# The maximum number of events and bytes that are buffered for one subscriber. Subscribers of the
-# same queue share the memory of their events.
+# The maximum number of events and bytes that are buffered for one subscriber.
 EVENT_COUNT_MAX = 1000
 WAITING_SIZE_MAX = 8 * MIB
 
@@ -110,11 +109,12 @@ class Events:
     ) -> AsyncGenerator[bytes, None]:
         """Yields the dead tasks that the client has missed since `cursor`, and then live events."""
         queue = subscriber.queue
-        yield RETRY + b"\n"
+        yield RETRY + b"\n"  # tells the client how soon to reconnect
         try:
             live_cursor = await self._join(subscriber)
             if cursor is None:
-                # Clients do not dispatch an event without data, but they remember its id.
+                # Give a new client a cursor to resume from. An event without data is invisible to
+                # the client's application, but its id is remembered.
                 yield f"id: {live_cursor.hex()}\n\n".encode()
             while cursor is not None and cursor < live_cursor:
                 tasks, cursor = await next_dead(self._broker, cursor, subscriber.answer.reservation)
@@ -122,9 +122,10 @@ class Events:
                     break
                 for event in _dead_events(queue, tasks, cursor):
                     yield event
+                # Free this page, and the memory that `next_dead` reserved for it.
                 del tasks
                 subscriber.answer.release()
-            subscriber.answer.release()
+            subscriber.answer.release()  # in case the loop ended with `break`
             while (live_event := await subscriber.get()) is not None:
                 yield live_event
         except TaskqError as error:
@@ -202,7 +203,7 @@ def _cursor_of(request: Request) -> bytes | None:
     try:
         cursor = bytes.fromhex(text)
     except ValueError:
-        cursor = b""
+        cursor = b""  # fails the length check below
     if len(cursor) != PLACE_SIZE:
         raise BadRequest("Last-Event-ID: must be the id of an event")
     return cursor
@@ -227,7 +228,8 @@ def _event(kind: str, view: QueueView | TaskView, cursor: bytes | None = None) -
 
 async def _view_of(broker: Broker, queue: str) -> QueueView | None:
     """Returns the counts of a queue, or None if the queue does not exist."""
-    # A listing starts after its cursor, so build a cursor that sorts just before the name.
+    # A listing starts after its cursor, so build a cursor that sorts just before the name. For
+    # "mail", that is "maik~~". "~" sorts after every character that a queue name may contain.
     previous_character = chr(ord(queue[-1]) - 1)
     before = f"{queue[:-1]}{previous_character}~~".encode()
     page = await broker.call(GATEWAY, ListQueues(before, limit=1, stale=True))

@@ -102,7 +102,8 @@ def _json_type_of(kind: Kind) -> JsonType:
         case Maybe(inner):
             return _nullable(_json_type_of(inner))
         case kinds.Selection():
-            # An empty selection is refused: it is read as None, which fails validation.
+            # A selection is a list for which the node treats [] as "not specified". A client could
+            # mean "no items", so [] is turned into None here, which `Field.read` then refuses.
             as_list = _list(kinds.ListOf(kind.inner, kind.count_max, 1))
             return JsonType(as_list.schema, as_list.allowed, lambda ids: as_list.read(ids or None))
         case kinds.ListOf():
@@ -120,7 +121,7 @@ def _json_type_of(kind: Kind) -> JsonType:
         case kinds.Id():
             return JsonType({"type": "string", "format": "uuid"}, "a UUID", _read_id)
         case kinds.Bytes():
-            base64_length_max = (kind.size_max + 2) // 3 * 4
+            base64_length_max = (kind.size_max + 2) // 3 * 4  # four characters per three bytes
             schema = {"type": "string", "maxLength": base64_length_max}
             is_cursor = isinstance(kind, kinds.Position)
             allowed = "a valid cursor, from the previous page" if is_cursor else "base64url"
@@ -144,7 +145,7 @@ def _nullable(inner: JsonType) -> JsonType:
         schema["type"] = [schema["type"], "null"]
         if "enum" in schema:
             schema["enum"] = [*schema["enum"], None]
-    elif schema:
+    elif schema:  # an empty schema already accepts null
         schema = {"anyOf": [inner.schema, {"type": "null"}]}
     return JsonType(
         schema, inner.allowed, lambda value: None if value is None else inner.read(value)
@@ -195,6 +196,7 @@ def _number(kind: kinds.Int) -> JsonType:
             schema = {"type": ["string", "null"], "format": "date-time"}
             return JsonType(schema, "a time from 1970 on, such as 2027-01-31T08:00:00Z", _read_time)
         case kinds.Duration():
+            # Durations are milliseconds in commands, and seconds in JSON.
             low = kind.low / 1000
             high = kind.high / 1000
             text = f"a number of seconds from {low:.10g} to {high:.10g}"
@@ -254,10 +256,10 @@ def _aliases() -> dict[str, str]:
     """Maps the Python name of each option to its JSON name, where the two differ."""
     aliases = {}
     for name, option in OPTIONS.items():
-        wire_name = OPTIONS[option.alias_of or name].wire
-        if wire_name not in SubmitTask._fields:
+        protocol_name = OPTIONS[option.alias_of or name].wire
+        if protocol_name not in SubmitTask._fields:
             continue
-        json_name = name_in(REST, SubmitTask, wire_name)
+        json_name = name_in(REST, SubmitTask, protocol_name)
         if json_name != name:
             aliases[name] = json_name
     return aliases
@@ -307,12 +309,13 @@ def take_terms(properties: dict[str, object]) -> dict[str, str]:
     values = {
         field.field: field.read(properties.pop(name, None)) for name, field in TERM_FIELDS.items()
     }
+    # Every list is stored as one string, in the same format as a list of tags.
     values |= {term: write_tags(values[term] or ()) for term in _LIST_TERMS}
     encoded = write_terms(Terms(**values))
     try:
-        read_terms(encoded)
+        read_terms(encoded)  # only validates the terms
     except ValueError as error:
-        # The message uses the protocol's names, whose unit suffixes do not exist in JSON.
+        # Turn the protocol's names in the message into JSON names: "debounce_ms" -> "debounce".
         raise ValueError(re.sub(r"(_wall)?_ms\b", "", str(error))) from None
     return encoded
 

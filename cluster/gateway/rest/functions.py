@@ -100,14 +100,17 @@ class FunctionCalls:
         if wait_ms is not None:
             del task  # free the payload before the long wait
             body.release()
-            # The task exists now. Reporting an error would make the client submit it again.
+            # The task exists now, so ignore an error during the wait. An error response would make
+            # the client submit the task again.
             with suppress(TaskqError):
                 document |= await self._outcome(request, caller, document["task_id"], wait_ms)
         headers = location_of(request, document)
         return Response(msgspec.json.encode(document), status, headers, JSON_TYPE)
 
     async def start_of(self, request: Request, caller: Caller, start: dict[str, Any]) -> NewTask:
-        """Builds the task that a signal starts, by treating `start` as a function call.
+        """Builds the task for the `start` property of a signal request.
+
+        `start` is a function call, which starts the receiving workflow if it is not running.
 
         Raises ValueError if the call is invalid.
         """
@@ -173,9 +176,10 @@ def _task_of(
             raise ValueError(f"task_id: {repeats.KEY_AND_ID}")
         return task
     if key is None:
-        return task._replace(id=None)
-    # The fingerprint identifies a repeat of this call. It leaves out the decorator's options,
-    # because a deployment may change them between two attempts.
+        return task._replace(id=None)  # `Submits.send` generates the id
+    # `with_key` derives the task's id from the key. It also adds a fingerprint, which is a hash
+    # that must be equal when the call is repeated. A deployment may change the decorator's options
+    # between two attempts, so hash a copy of the task that has only the caller's options.
     compared_options = {name: str(options[name]) for name in options.keys() & _COMPARED}
     call = NewTask(
         None, task.queue, task.name, task.payload, headers=task.headers, terms=compared_options
@@ -187,8 +191,9 @@ def _task_of(
 def _options_of(properties: dict[str, Any], function: PublishedFunction) -> dict[str, Any]:
     """Converts the options of a call from JSON to their Python values.
 
-    A null is ignored, because some clients send null for every unset property. The exception is an
-    option that only the app can compute, for which null or "" means "no value".
+    A null is ignored, because some clients send null for every unset property. The exceptions are
+    the options in `function.computed`. The app computes these in Python, so a REST client must
+    supply them itself, and null or "" explicitly means "no value".
     """
     rename_aliases(properties, OPTION_FIELDS)
     options: dict[str, Any] = {}
@@ -204,6 +209,7 @@ def _options_of(properties: dict[str, Any], function: PublishedFunction) -> dict
             if name == "run_at":
                 options[name] = datetime_of(validated)
             else:
+                # Convert back from the protocol's form. Python options use the same units as JSON.
                 options[name] = field.write(validated)
     return options
 
@@ -225,6 +231,7 @@ async def signal_check(ask: Ask, signal: Signal | Deliver) -> Steps[None]:
     `ask` sends a query to the node. The generator raises ValueError if the value does not match.
     Encrypted values, and signals to unpublished workflows, are not validated.
     """
+    # The receiver is the task that the signal would start, or else the task that it addresses.
     receiver = signal.start if isinstance(signal, Deliver) else None
     if receiver is None and signal.task_id is not None:
         receiver = await ask(QueryStatus(signal.task_id, with_result=False))

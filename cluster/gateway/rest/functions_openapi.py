@@ -2,11 +2,11 @@
 
 An app publishes a function by storing its options and types in the cluster. The document has one
 path for each function that the API key may call, and one for each signal that these functions
-receive. The names of a function's schemas begin with the function's name, as in
-`ShopCharge_Result`.
+receive. A signal is a message to a running workflow. The names of a function's schemas begin with
+the function's queue and name, as in `ShopCharge_Result`.
 
 The "general" document is the OpenAPI document of the whole REST API (see `openapi.py`). It supplies
-the templates for these paths, and the paths with which a caller follows a task.
+the templates for these paths. Its paths for querying and cancelling a task are copied unchanged.
 
 Methods that return `Steps` are generators, which `Body.paced` runs in short time slices.
 """
@@ -137,7 +137,7 @@ class Document:
             title = f"{owner}_{camel_case}"
         elif camel_case[:1].isalpha():
             title = camel_case
-        else:
+        else:  # a title must begin with a letter
             title = f"Call{camel_case}"
         while _normalized(title) in self._titles:
             title += str(len(self._titles))
@@ -147,15 +147,16 @@ class Document:
     def _add(self, function: PublishedFunction) -> Steps[None]:
         """Adds the path, the signals and the schemas of one function."""
         # The title includes the queue, because other queues may have a function of the same name.
+        # Avoid naming the queue twice, as for the function "shop.charge" in the queue "shop".
         name = function.name.removeprefix(f"{function.queue}.")
         title = self._title("", f"{function.queue} {name}")
-        pending: deque[tuple[str, JsonSchema]] = deque()
+        queued_schemas: deque[tuple[str, JsonSchema]] = deque()
         references: dict[str, JsonSchema] = {}
 
         def add_schema(name: str, schema: JsonSchema) -> JsonSchema:
             """Queues a schema for the document's components, and returns a reference to it."""
             schema_title = self._title(title, name)
-            pending.append((schema_title, schema))
+            queued_schemas.append((schema_title, schema))
             return {"$ref": _SCHEMAS + schema_title}
 
         def refer(name: str) -> JsonSchema:
@@ -165,7 +166,7 @@ class Document:
             return references.get(name, {})
 
         def clean(schema: JsonSchema) -> JsonSchema:
-            """Converts a published schema to the form in which this document shows it."""
+            """Returns a schema without unsupported keywords, and without taskq's own `ACCEPTS`."""
             return cleaned(schema, refer, without=ACCEPTS)
 
         arguments = add_schema("Arguments", _arguments_of(function))
@@ -179,8 +180,8 @@ class Document:
             if parts:
                 add_schema(name, record(parts, []))
         # Cleaning a schema can queue further schemas that it refers to.
-        while pending:
-            name, schema = pending.popleft()
+        while queued_schemas:
+            name, schema = queued_schemas.popleft()
             self._schemas[name] = self._encode_part(clean(schema))
             yield
 
@@ -188,9 +189,10 @@ class Document:
         self, function: PublishedFunction, title: str, arguments: JsonSchema, result: JsonSchema
     ) -> dict[str, Any]:
         """Returns the OpenAPI operation that calls a function."""
-        general: dict[str, Any] = self._general["paths"][CALL_PATH]["post"]
+        template: dict[str, Any] = self._general["paths"][CALL_PATH]["post"]
         options = self._general["components"]["schemas"]["CallOptions"]["properties"]
-        # The caller must supply the options that the app would normally compute.
+        # The app computes some options with Python code, which the gateway cannot run. A REST
+        # client must therefore supply those options.
         computed_options = {name: options[name] for name in function.computed}
         body_properties = {"kwargs": arguments} | computed_options
         if function.carried:  # context variables that the app passes to its tasks in headers
@@ -200,20 +202,20 @@ class Document:
         if any(argument.required for argument in function.arguments.values()):
             required.insert(0, "kwargs")
         body = {"allOf": [{"$ref": _SCHEMAS + "CallOptions"}, record(body_properties, required)]}
-        responses = dict(general["responses"])
+        responses = dict(template["responses"])
         name = self._title(title, "Task")
         answer = responses["201"]["content"][JSON_TYPE]["schema"]
         properties = answer["properties"] | {"result": result}
         self._schemas[name] = self._encode_part(answer | {"properties": properties})
         for status in ("200", "201"):
             responses[status] = responses[status] | _json({"$ref": _SCHEMAS + name})
-        return general | {
+        return template | {
             "operationId": title[0].lower() + title[1:],
             "summary": function.name,
             "description": function.summary,
             "tags": [function.queue],
             "parameters": [
-                parameter for parameter in general["parameters"] if parameter["in"] != "path"
+                parameter for parameter in template["parameters"] if parameter["in"] != "path"
             ],
             "requestBody": {"required": bool(required), **_json(body)},
             "responses": responses,
@@ -221,16 +223,16 @@ class Document:
 
     def _signal(self, name: str, schemas: list[JsonSchema]) -> dict[str, Any]:
         """Returns the operation that sends a signal whose value matches any of `schemas`."""
-        general: dict[str, Any] = self._general["paths"][_SIGNAL]["post"]
-        fields = general["requestBody"]["content"][JSON_TYPE]["schema"]["properties"]
+        template: dict[str, Any] = self._general["paths"][_SIGNAL]["post"]
+        fields = template["requestBody"]["content"][JSON_TYPE]["schema"]["properties"]
         distinct = list({repr(schema): schema for schema in schemas}.values())
         value = distinct[0] if len(distinct) == 1 else {"anyOf": distinct}
         body = record({"value": value, "key": fields["key"], CHECK: fields[CHECK]}, ["value"])
-        return general | {
+        return template | {
             "operationId": self._title("signal", name),
             "summary": f"Send the signal {name}",
             "parameters": [
-                parameter for parameter in general["parameters"] if parameter["name"] != "name"
+                parameter for parameter in template["parameters"] if parameter["name"] != "name"
             ],
             "requestBody": {"required": True, **_json(body)},
         }
@@ -255,7 +257,7 @@ def _arguments_of(function: PublishedFunction) -> JsonSchema:
     required = [name for name, argument in function.arguments.items() if argument.required]
     further: JsonSchema | bool = False
     if function.further is not None:  # the function takes **kwargs
-        further = function.further.schema or True
+        further = function.further.schema or True  # True allows values of any type
     return record(fields, required) | {"additionalProperties": further}
 
 

@@ -3,10 +3,10 @@
 Strict means that names are unique, numbers are finite, strings have no lone surrogates, and nesting
 is limited.
 
-`json.loads` needs up to 40 times the size of its input, and blocks the event loop until it is done.
-`JsonParser` therefore feeds a long text to the standard decoder in short windows. It never turns a
-whole payload into Python objects, but rewrites it as compact JSON while reading it. Its methods
-return `Steps`, which are generators that yield wherever the work may be paused.
+`json.loads` needs up to 40 times as much memory as its input, and blocks the event loop until it is
+done. `JsonParser` therefore feeds a long text to the standard decoder in short windows. A task's
+payload inside that text is never turned into Python objects as a whole, but is copied as compact
+JSON. The parser's methods return `Steps`, which are generators that yield wherever they may pause.
 
 `msgspec.Raw` would skip over a payload much faster, but cannot replace this parser:
 
@@ -31,8 +31,9 @@ from taskq.primitives.slices import Steps
 
 # How deeply arrays and objects may be nested in a payload, a result or a stored value.
 DEPTH_MAX = 200
-# The maximum number of values that the parser keeps in memory. This counts all values outside of
-# payloads, and the property names of a payload's objects that are still open.
+# The maximum number of values that the parser keeps in memory. Outside of payloads, every value
+# counts. Inside a payload, only property names count. They are kept until the end of their object,
+# to detect duplicates.
 VALUE_COUNT_MAX = 200_000
 # How many characters the decoder sees at a time. A window must fit the longest integer that Python
 # parses, which has 4,300 digits.
@@ -41,9 +42,9 @@ BASE64_SUFFIX = "_base64"
 
 # A text up to this many bytes may be parsed in one go.
 _SHORT_SIZE = 8192
-# In the memory budget, each parsed value counts as this many bytes of text.
+# The parser reports ("charges") its memory use to its caller. Each value counts as this many bytes.
 _VALUE_SIZE = 16
-# Values are charged to the memory budget in groups of this size.
+# Values are charged in groups of this size.
 _CHARGE_COUNT = 256
 _TOO_DEEP = f"nested more than {DEPTH_MAX} levels deep"
 _SPACE = re.compile(r"[ \t\n\r]*")
@@ -56,10 +57,11 @@ _CHARACTERS = re.compile(
 _ENDINGS = {"{": "},", "[": "],", '"': '",'}
 # Tables for `bytes.translate`: turn braces into square brackets, and delete all other bytes.
 _AS_SQUARE = bytes.maketrans(b"{}", b"[]")
-_NO_BRACKETS = bytes(set(range(256)) - set(b"[]{}"))
+_ALL_BUT_BRACKETS = bytes(set(range(256)) - set(b"[]{}"))
 # `_scan` returns this for a value that it cannot decode from the current window.
 _INCOMPLETE = object()
-# The depth of a record in a request, as in {"tasks": [RECORD]}.
+# A record is an object in a request that may have its own payload. This is its nesting depth, as in
+# {"tasks": [RECORD]}.
 _RECORD_DEPTH = 2
 
 
@@ -159,8 +161,8 @@ def _check_depth(written: bytes, depth_max: int) -> None:
         return
     # Reduce the text to the brackets that are outside of strings.
     without_escapes = written.replace(b"\\\\", b"").replace(b'\\"', b"")
-    outside_strings = without_escapes.split(b'"')[::2]
-    brackets = b"".join(outside_strings).translate(_AS_SQUARE, _NO_BRACKETS)
+    outside_strings = without_escapes.split(b'"')[::2]  # every other part is inside a string
+    brackets = b"".join(outside_strings).translate(_AS_SQUARE, _ALL_BUT_BRACKETS)
     for _ in range(depth_max):
         brackets = brackets.replace(b"[]", b"")  # removes the innermost level
         if not brackets:
@@ -228,6 +230,7 @@ class JsonParser:
         while True:
             has_more = self._fill()
             self._position = _SPACE.match(self._text, self._position).end()  # type: ignore[union-attr]
+            # Return only with a full window ahead, so that `_scan` never sees half of a number.
             if not has_more or len(self._text) - self._position >= WINDOW_SIZE:
                 return self._text[self._position : self._position + 1]
             yield
@@ -270,7 +273,8 @@ class JsonParser:
             if self._text.startswith(('"', "[", "{"), self._position):
                 return _INCOMPLETE
             raise self._invalid("expected a value") from None
-        # A number that fills the window may continue beyond it.
+        # A number that fills the window may continue beyond it. The margin of 2 covers a cut-off
+        # exponent, such as "e+", which the decoder leaves unread.
         if isinstance(value, int | float) and end - self._position >= WINDOW_SIZE - 2:
             raise ValueError("a number is too long")
         self._position = end
@@ -278,16 +282,18 @@ class JsonParser:
 
     def _string_pieces(self) -> Iterator[str]:
         """Consumes the string at the current position, and yields it in decoded pieces."""
-        self._position += 1
+        self._position += 1  # the opening quote
         while True:
             self._fill()
             rest = self._text[self._position :]
             if "\\" in rest:
                 rest = _CHARACTERS.match(rest)[0]  # type: ignore[index]
+            # Put the buffered text in quotes. The decoder stops at the string's real closing quote
+            # if that is in the buffer, and otherwise at the added quote.
             try:
                 piece, end = _decoder.raw_decode(f'"{rest}"')
             except json.JSONDecodeError as error:
-                self._position += error.pos - 1
+                self._position += error.pos - 1  # without the added opening quote
                 raise self._invalid("invalid character in a string") from None
             self._position += end - 2  # without the two quotes
             yield piece
@@ -305,7 +311,7 @@ class JsonParser:
             return str(value)
         pieces = []
         for piece in self._string_pieces():
-            write_json(piece)
+            write_json(piece)  # raises for a lone surrogate
             pieces.append(piece)
             yield
         return "".join(pieces)
@@ -331,7 +337,7 @@ class JsonParser:
             self._position += 1
         return not is_empty
 
-    # --- values that become objects ---------------------------------------------------------------
+    # --- values that become Python objects --------------------------------------------------------
 
     def _value(self, contents: Container[str], depth: int) -> Steps[Any]:
         self._count(1)
@@ -363,10 +369,11 @@ class JsonParser:
             is_null = first == "n"
             if is_content and name in contents and not is_null:
                 properties[name] = yield from self._content(DEPTH_MAX)
-            elif is_content and first == '"':
+            elif is_content and first == '"':  # the name ends with `BASE64_SUFFIX`
                 properties[name] = yield from self._base64(name)
             elif depth == 0 and name == "start":
-                # The `start` of a signal is a record too, although it is not in a list.
+                # A request that sends a signal may contain a task, as in {"start": RECORD}. That
+                # record is not in a list, so pass the depth at which records are recognized.
                 properties[name] = yield from self._value(contents, _RECORD_DEPTH)
             else:
                 properties[name] = yield from self._value(contents, depth + 1)
@@ -426,7 +433,8 @@ class JsonParser:
         names: set[str] = set()
         self._write(opening.encode())
         has_more = yield from self._open(closing)
-        # After the fast path fails, members are copied one by one up to this input position.
+        # `_copy_many` is the fast path. After it fails, members are copied one by one up to this
+        # position in the input.
         slow_path_end = 0
         while has_more:
             if self._text_start + self._position >= slow_path_end:
@@ -455,11 +463,13 @@ class JsonParser:
         """
         self._fill()
         # The items of an array usually have the same type, so the first item predicts the ending.
+        # Two characters are examined, because a space may precede the item.
         first = self._text[self._position : self._position + 2].lstrip()[:1]
         ending = _ENDINGS.get(first, ",") if opening == "[" else ","
         comma_index = self._text.rfind(ending, self._position, self._position + WINDOW_SIZE)
         if comma_index >= 0:
-            comma_index += len(ending) - 1
+            comma_index += len(ending) - 1  # the comma is the last character of `ending`
+        # If no ending was found, the slice below is empty, and so is `members`.
         try:
             members = _decoder.decode(
                 opening + self._text[self._position : max(comma_index, 0)] + closing
@@ -471,6 +481,7 @@ class JsonParser:
         if opening == "{":
             names.update(members)
             self._count(len(members))
+        # Write the members without the brackets that were added for decoding.
         self._write(_encode_within_depth(members, depth_max)[1:-1] + b",")
         self._position = comma_index + 1
         return True

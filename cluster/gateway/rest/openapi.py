@@ -1,8 +1,11 @@
 """Generates the OpenAPI 3.1 document of the REST API from the routes in `taskq.registry`.
 
-Each route exposes one command. Its `way` says how the request is handled, for routes that do more
-than convert the command. Commands and replies are named tuples, and the class of such a tuple is
-called its shape. Each field has a kind, which describes its type and limits.
+Each route exposes one command. The route's `way` says how a request is translated to that command.
+For example, `Way.ONE_OF_MANY` sends a batch for a single task, and `Way.ONE_KEY` reads a single key
+of a stored map.
+
+Commands and replies are named tuples, and the class of such a tuple is called its shape. Each field
+has a kind, which describes its type and limits.
 
 Many functions take `schemas`, the document's named schemas. They add the schemas that their result
 refers to.
@@ -115,7 +118,7 @@ def openapi(version: str) -> dict[str, Any]:
             "responses": errors,
             "securitySchemes": {"key": key},
         },
-        "security": [{}, {"key": []}],
+        "security": [{}, {"key": []}],  # the empty alternative makes the key optional
     }
 
 
@@ -154,12 +157,14 @@ def _events() -> dict[str, object]:
 def _call(paths: dict[str, Any], schemas: dict[str, Schema]) -> dict[str, Any]:
     """Returns the generic operation that calls a published function.
 
-    `functions_openapi.py` uses it as the template for each function's own operation.
+    An app publishes a function by storing its options and types in the cluster.
+    `functions_openapi.py` uses this operation as the template for each function's own operation.
     """
     submit = schemas["Submit"]["properties"]
     view = schemas["TaskView"]["properties"]
     description = "How long to wait for the end of the task, to answer with its state and result"
     wait = WAIT.json_type.schema | {"description": description}
+    # The schema "Submit" lacks `queue`, because a submit request has the queue in its path.
     submit = {"queue": OPTION_FIELDS["queue"].json_type.schema} | submit
     options = {name: submit[name] for name in OPTION_FIELDS} | {"wait": wait}
     schemas["CallOptions"] = {"type": "object", "properties": options}
@@ -341,10 +346,10 @@ def _query_parameters(route: Route) -> list[dict[str, object]]:
 
 def _without_null(schema: Schema) -> Schema:
     """Returns the schema without null, which cannot be written in a path or query."""
-    kinds = schema.get("type")
-    if isinstance(kinds, list):
-        (kind,) = (value for value in kinds if value != "null")
-        schema = {**schema, "type": kind}
+    type_names = schema.get("type")
+    if isinstance(type_names, list):
+        (type_name,) = (value for value in type_names if value != "null")
+        schema = {**schema, "type": type_name}
     if "enum" in schema:
         schema = {**schema, "enum": [value for value in schema["enum"] if value is not None]}
     return schema
@@ -359,7 +364,7 @@ def fixed_fields(route: Route) -> set[str]:
     fixed = {
         field.field for field in fields_by_name(route.command).values() if field.name in in_path
     }
-    if route.way is Way.LEASE:
+    if route.way is Way.LEASE:  # the path parameter `claim` contains both fields
         fixed |= {"task_id", "token"}
     if route.way is Way.CLAIM:
         fixed |= {"queues"}
@@ -391,8 +396,8 @@ def _body(route: Route, schemas: dict[str, Schema]) -> dict[str, object]:
             description += ", and take `start` as the call of a function, with its options"
         schema["properties"][CHECK] = {"type": "boolean", "description": description}
     if route.way is Way.CLAIM:
-        # A registered worker sends all three fields. Other clients send none of them, and the
-        # gateway fills them in.
+        # A registered worker sends all three of the following fields. Other clients send none of
+        # them, and the gateway fills them in.
         names = ["worker_id", "claim_number", "lowest_unanswered"]
         schema = {key: value for key, value in schema.items() if key != "required"}
         schema["dependentRequired"] = {
@@ -404,16 +409,20 @@ def _body(route: Route, schemas: dict[str, Schema]) -> dict[str, object]:
 
 def _success_responses(route: Route, schemas: dict[str, Schema]) -> dict[str, object]:
     """Describes the successful responses of a route, by status."""
-    row = MESSAGE_OF[route.command]
-    if row.reply is Done or route.way in (Way.ONE_OF_MANY, Way.WRITE):
+    command_info = MESSAGE_OF[route.command]
+    if command_info.reply is Done or route.way in (Way.ONE_OF_MANY, Way.WRITE):
         return {"204": {"description": "Done"}}
-    assert row.reply is not None, f"{row.name} in {file_of(row.shape)} needs `reply`"
-    if row.reply is BatchReply:
-        assert row.member is not None, "a batch has members"
+    assert command_info.reply is not None, (
+        f"{command_info.name} in {file_of(command_info.shape)} needs `reply`"
+    )
+    if command_info.reply is BatchReply:
+        assert command_info.member is not None, "a batch has members"
         return {
-            "200": _json_response("One reply per item", _schema_of_answers(row.member, schemas))
+            "200": _json_response(
+                "One reply per item", _schema_of_answers(command_info.member, schemas)
+            )
         }
-    schema = _schema_of_reply(Pair if route.way is Way.ONE_KEY else row.reply, schemas)
+    schema = _schema_of_reply(Pair if route.way is Way.ONE_KEY else command_info.reply, schemas)
     if route.way is Way.SUBMIT:
         description = "true if an earlier task with the same `unique` key was returned"
         schemas["Submitted"]["properties"]["joined"] = {
@@ -421,7 +430,7 @@ def _success_responses(route: Route, schemas: dict[str, Schema]) -> dict[str, ob
             "description": description,
         }
         headers = {"Location": {"schema": {"type": "string"}, "description": "The task's URL"}}
-        batch = _schema_of_answers(row.reply, schemas)
+        batch = _schema_of_answers(command_info.reply, schemas)
         existing = _json_response(
             "The task already existed, or one reply per item of `tasks`", schema
         )
@@ -443,8 +452,8 @@ def _success_responses(route: Route, schemas: dict[str, Schema]) -> dict[str, ob
             "200": answered,
             "202": {**_json_response("There is no answer yet", answer_schema), "headers": headers},
         }
-    answer = _json_response(_description_of(row.reply), schema)
-    if route.method == "GET" and "after" in kinds_of(row.reply):
+    answer = _json_response(_description_of(command_info.reply), schema)
+    if route.method == "GET" and "after" in kinds_of(command_info.reply):  # a paginated listing
         description = 'The next page, as rel="next"'
         answer["headers"] = {"Link": {"schema": {"type": "string"}, "description": description}}
     return {"200": answer}
@@ -456,16 +465,16 @@ def _json_response(description: str, schema: Schema) -> dict[str, Any]:
 
 def _has_contents(route: Route) -> bool:
     """Returns whether the route's response can contain payloads or results, at any depth."""
-    pending = [Answer if route.way is Way.SIGNAL else MESSAGE_OF[route.command].reply]
-    while pending:
-        shape = pending.pop()
+    shapes_to_visit = [Answer if route.way is Way.SIGNAL else MESSAGE_OF[route.command].reply]
+    while shapes_to_visit:
+        shape = shapes_to_visit.pop()
         if shape is None:
             continue
         for kind in kinds_of(shape).values():
             if is_content(kind):
                 return True
             if inner := record_in(kind):
-                pending.append(inner)
+                shapes_to_visit.append(inner)
     return False
 
 
@@ -479,6 +488,7 @@ def _description_of(shape: type, field: str | None = None) -> str:
     else:
         text = meaning_of(shape, field)
         if isinstance(kinds_of(shape)[field], Time):
+            # The protocol uses 0 for a missing time, but JSON does not.
             text = text.replace("; 0:", "; not set:")
     for name in kinds_of(shape):
         text = text.replace(f"`{name}`", f"`{name_in(REST, shape, name)}`")
@@ -548,6 +558,7 @@ def _input_schema(field: Field) -> Schema:
     """Returns the schema of a field as a client sends it, including the default."""
     schema = dict(field.json_type.schema)
     if schema.get("format") == "date-time" and not isinstance(field.kind, Maybe):
+        # The schema of a time allows null, for replies. In a request, only a `Maybe` field does.
         schema["type"] = "string"
     if field.default not in (None, {}):
         default = field.write(field.default)

@@ -52,7 +52,8 @@ from taskq.results import ProgressDone, ProgressOf
 # How long each long poll for new output waits at the node.
 WAIT_MS = 20_000
 
-# The length limit is in characters, and a character takes up to four bytes.
+# A list of output pieces or log lines. `Text` counts characters, each of up to four bytes. Every
+# item counts at least `PIECE_WEIGHT` against the size limit of a write, which bounds their number.
 _Texts = Annotated[list[str], ListOf(Text(PIECE_SIZE_MAX // 4), WRITE_WEIGHT_MAX // PIECE_WEIGHT)]
 
 
@@ -91,7 +92,8 @@ def write_command(task_id: bytes, token: int, request: RunWrite) -> WriteOutput 
         task_id, token, request.sequence, parts, lines, request.progress, request.progress_of
     )
     if not request.values:
-        return WriteOutput([write])  # older clusters (feature level 3) accept this command too
+        # Prefer `WriteOutput`, because older clusters do not support `WriteValues`.
+        return WriteOutput([write])
     return WriteValues([ValueWrite(*write, [NewValue(*value) for value in request.values])])
 
 
@@ -113,6 +115,7 @@ class Output:
         task_id, cursor = _task_and_cursor_of(request)
         if cursor.endswith(END_SUFFIX):
             return Response(status_code=204, headers=HEADERS)  # stops an EventSource reconnecting
+        # The follower tracks the position in the output, and builds the query for each page.
         follower = Follower(task_id, cursor, progress=True, decode=_lossless)
         # Some clients forget their last id unless a new stream repeats it.
         initial_events = RETRY + f"id: {cursor}\n\n".encode()
@@ -136,6 +139,7 @@ class Output:
         while True:
             if data:
                 yield data
+            # Free the sent page, and its reserved memory, before waiting for the next page.
             data = b""
             body.answer.release()
             if follower.is_over:
@@ -154,7 +158,7 @@ class Output:
     ) -> bytes:
         """Fetches the next page of output, and returns it as encoded events.
 
-        Their memory stays reserved until `body.answer.release()` is called.
+        The events' memory stays reserved until `body.answer.release()` is called.
         """
         reservation = body.answer.reservation
         page = await self._broker.call_in_stream(caller, follower.request(wait_ms), reservation)

@@ -15,8 +15,8 @@ A fingerprint has two forms:
   because those may identify a tenant.
 - The form of version 0.3.0 includes times, durations and headers.
 
-Clusters may store either form, so a task that is refused with one form is sent again with the
-other.
+The earlier task may have been stored with either form. A task that is refused with one form is
+therefore sent again with the other form.
 """
 
 from __future__ import annotations
@@ -80,34 +80,37 @@ def id_of_key(scope: str, key: str) -> bytes:
 
 
 def repeatable(request: Request, scope: str, command: Any) -> Any:
-    """Returns the command with the id that identifies its repeats, if it has such a field.
+    """Returns the command with the id that identifies its repeats, if it has a field for that id.
 
     The id is derived from the request's idempotency key, or is random if there is no key.
     """
     key = key_of(request) if is_repeatable(command.__class__) else None
     if key is None:
         return with_ids(command)
-    name = id_field_of(command.__class__) or "key"
-    if getattr(command, name):
-        raise ValueError(f"{name_in(REST, type(command), name)}: {KEY_AND_ID}")
+    # A signal (a message to a workflow) has no id field, and is identified by its field `key`.
+    id_field = id_field_of(command.__class__) or "key"
+    if getattr(command, id_field):
+        raise ValueError(f"{name_in(REST, type(command), id_field)}: {KEY_AND_ID}")
     derived_id = id_of_key(scope, key)
     if type(command) in SIGNALS:  # the key of a signal is a string
-        return command._replace(**{name: derived_id.hex()})
-    return command._replace(**{name: derived_id})
+        return command._replace(**{id_field: derived_id.hex()})
+    return command._replace(**{id_field: derived_id})
 
 
 def with_key(task: NewTask, key: str) -> Steps[NewTask]:
     """Returns the task with the id and the fingerprint for an idempotency key.
 
-    The fingerprint term holds the current form and then, if it differs, the form of 0.3.0,
-    separated by a space. `Repeats` chooses between them. The order of properties affects neither
-    form, except inside a long payload.
+    `terms[FINGERPRINT]` gets both forms, separated by a space: first the current form, then that of
+    0.3.0. Equal forms are written only once. `Repeats` later chooses which form to send. The order
+    of JSON properties affects neither form, except inside a long payload.
 
     This is a generator, which yields wherever the work may be paused.
     """
     headers = {
         name: value for name, value in task.headers.items() if name not in (TRACEPARENT, TRACESTATE)
     }
+    # `all_fields` gives the form of 0.3.0, and `stable_fields` gives the current form. The payload
+    # is hashed separately below.
     all_fields = task._replace(payload=b"", headers=headers)._asdict()
     stable_fields = _without_times(all_fields)
     stable_fields["headers"] = {
@@ -178,7 +181,8 @@ class Repeats:
             status = await self._broker.call(GATEWAY, GetCluster())
             versions = {MemberView(*member).version for member in status.members} - {""}
             self._level = max(self._level, status.level)
-            self._has_0_3_nodes = "0.3.0" in versions and len(versions) > 1
+            is_mixed_cluster = len(versions) > 1
+            self._has_0_3_nodes = "0.3.0" in versions and is_mixed_cluster
         if self._level >= KEYED_IDS:
             return tasks
         keyed = []
@@ -202,6 +206,7 @@ class Repeats:
             return list(reply.answers)
 
         prefers_0_3 = self._has_0_3_nodes
+        # `ANOTHER_BODY` is the node's error message for a fingerprint that does not match.
         try:
             answers = await send(batch.tasks, prefers_0_3)
         except RequestRefused as error:  # an atomic batch is refused as a whole
@@ -231,6 +236,7 @@ class Repeats:
             text = "Idempotency-Key: its id is taken; use another key, or run taskq cluster upgrade"
             raise Problem(409, ErrorCode.ALREADY_EXISTS, text)
         is_same = (earlier.name, earlier.size) == (task.name, len(task.payload))
+        # `details.payload` has only the first `_COMPARED_SIZE` bytes.
         is_same = is_same and task.payload.startswith(details.payload or b"")
         # A debounced task cannot be compared, because later submissions replace its payload.
         if not is_same and "debounce_ms" not in details.terms:

@@ -120,6 +120,7 @@ def value_of(field: Field, text: str) -> Any:
     kind = core_of(field.kind)
     if isinstance(kind, Bool):
         return {"true": True, "false": False}.get(text, text)
+    # States and times are integers in commands, but strings in JSON.
     if isinstance(kind, Int) and not isinstance(kind, StateNumber | Time):
         try:
             return read_json(text.encode("utf-8", "replace"))
@@ -148,14 +149,14 @@ def check_accept(request: Request, kind: str = JSON_TYPE) -> None:
             if ranges[name]:
                 return
             break
-    if accepted.strip():
+    if accepted.strip():  # an empty header excludes nothing
         raise Problem(406, ErrorCode.INVALID_REQUEST, f"the response is only available as {kind}")
 
 
 async def read_body(request: Request) -> dict[str, Any]:
     """Returns the properties in a REST request's body, which may be empty.
 
-    Raises Problem if the request is invalid, or has its parameters in the query instead.
+    Raises Problem if the request is invalid, or has any query parameter other than `bytes`.
     """
     check_accept(request)
     for name, text in _query_of(request):
@@ -250,7 +251,7 @@ def inflated(parts: deque[bytes], hold: Callable[[int], None]) -> Steps[deque[by
             data = inflater.unused_data if inflater.eof else inflater.unconsumed_tail
             size += len(part)
             hold(size)
-            if len(output[-1]) < WINDOW_SIZE:
+            if len(output[-1]) < WINDOW_SIZE:  # merge small parts
                 output[-1] += part
             else:
                 output.append(part)

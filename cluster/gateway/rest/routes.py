@@ -103,17 +103,21 @@ def rest_routes(context: Context, streams: Streams) -> list[routing.BaseRoute]:
     for route in ROUTES:
         methods.setdefault(route.pattern, {})[route.method] = partial(handlers.answer, route)
     methods[CALL_PATTERN]["POST"] = FunctionCalls(context.broker).answer
-    parts = openapi(context.settings.version)
-    document = {name: msgspec.Raw(msgspec.json.encode(part)) for name, part in parts.items()}
+    document = openapi(context.settings.version)
+    encoded_document = {
+        name: msgspec.Raw(msgspec.json.encode(part)) for name, part in document.items()
+    }
 
     async def serve_openapi(request: Request) -> Response:
         prefix = prefix_of(request)
         servers = {"servers": [{"url": prefix}]} if prefix else {}
-        return Response(msgspec.json.encode({**document, **servers}), media_type=JSON_TYPE)
+        return Response(msgspec.json.encode({**encoded_document, **servers}), media_type=JSON_TYPE)
 
     return [
         routing.Route("/openapi.json", Resource({"GET": serve_openapi})),
-        routing.Route(DOCUMENT_PATH, Resource({"GET": partial(describe, context.broker, parts)})),
+        routing.Route(
+            DOCUMENT_PATH, Resource({"GET": partial(describe, context.broker, document)})
+        ),
         routing.Route("/try", Resource({"GET": _try_page()})),
         routing.Route("/v1/events", Resource({"GET": Events(context, streams).answer})),
         *(routing.Route(path, Resource(by_method)) for path, by_method in methods.items()),
@@ -181,16 +185,20 @@ class _Handlers:
         self, route: Route, request: Request, caller: Caller, properties: dict[str, Any]
     ) -> Response:
         """Handles a route that maps directly to one command."""
-        rate = properties.get("rate")
+        rate = properties.get("rate")  # kept in its unparsed form for `_warning_headers`
+        # A signal is a message to a workflow. With `check`, the client asks to have it validated.
         wants_check = route.command is Signal and take_check(properties)
         names = names_in_path(request)
         command = await body_of(request).paced(
             command_of(route.command, properties, _fixed(route, names))
         )
         if route.method == "PUT" and type(command) is SetKey and command.key is None:
-            raise ValueError("key: is required")  # without a key, the value would be appended
+            # `SetKey` without a key appends a new entry to a stored map, which a PUT must not do.
+            raise ValueError("key: is required")
         if wants_check:
             await self._check(request, caller, command)
+        # `repeatable` derives the command's id from the header Idempotency-Key. `scope` makes the
+        # same header value give different ids for different resources.
         scope = f"{request.method} {route.path.format_map(names)}"
         reply = await self._call(request, caller, repeatable(request, scope, command))
         response = await _response(request, route, reply)
@@ -207,6 +215,7 @@ class _Handlers:
         fixed = _fixed(route, names_in_path(request))
         wants_check = take_check(properties)
         if wants_check and isinstance(properties.get("start"), dict):
+            # With `check`, `start` is a call of a published function, and is validated as well.
             calls = FunctionCalls(self._broker)
             fixed["start"] = await calls.start_of(request, caller, properties.pop("start"))
         # `NewSignal` has the leading fields of the command `Deliver`, followed by `wait_ms`.
@@ -214,7 +223,9 @@ class _Handlers:
         command = repeatable(request, route.path, Deliver(*fields))
         if wants_check:
             await self._check(request, caller, command)
-        command = carrying(command, context_of(request.headers.items()))
+        trace_context = context_of(request.headers.items())
+        command = carrying(command, trace_context)
+        # `ask` tells the cluster that the sender will read the workflow's answer.
         sent = await self._broker.call(caller, command._replace(ask=wait_ms is not None))
         if wait_ms is None:
             return await _response(request, route, sent)
@@ -225,8 +236,9 @@ class _Handlers:
             # Report "no answer yet", because an error would make the client resend the signal.
             answer = Answer(sent.task_id)
         if not answer.outcome and is_generated(command.key):
-            # The response tells the client the generated key, for fetching the answer later.
-            # Repeating the signal makes the cluster keep that key.
+            # The answer is pending, and the client will fetch it later by the signal's key. The
+            # cluster may soon forget a key that taskq generated, unless the signal was sent twice.
+            # So send it again. The workflow still receives it only once.
             with suppress(TaskqError):
                 await self._broker.call(caller, command._replace(ask=True))
         return await _answer_response(request, route, query, answer)
@@ -281,7 +293,7 @@ class _Handlers:
             raise ValueError(
                 f"{next(iter(properties))[:60]}: unknown field; this request has no fields"
             )
-        (field,) = fields_by_name(route.command).values()
+        (field,) = fields_by_name(route.command).values()  # the list of task ids
         command = route.command(field.read([request.path_params["task_id"]]))
         only_answer(await self._broker.call(caller, command))  # raises if the command was refused
         return Response(status_code=204)
@@ -300,7 +312,8 @@ class _Handlers:
         fixed: dict[str, Any] = {"queues": [queue]}
         is_registered = properties.get("worker_id") is not None
         if not is_registered:
-            # These are placeholders. `Claims` replaces them with the values of a stand-in worker.
+            # These are placeholders. `Claims` registers a worker on the client's behalf, and fills
+            # in that worker's values.
             fixed |= {"worker_id": bytes(16), "claim_number": 1, "lowest_unanswered": 1}
         command: ClaimTask = read_command(ClaimTask, properties, fixed)
         claim = self._broker.call if is_registered else self._claims.claim
@@ -372,7 +385,7 @@ async def _response(request: Request, route: Route, reply: Any) -> Response:
     if type(reply) is BatchReply:
         text = await body.paced(answers_text(reply, MESSAGE_OF[route.command].member))
         return Response(text, media_type=JSON_TYPE)
-    # Estimate the size of the reply from the memory that was reserved for it.
+    # The broker has reserved `WEIGHT` times the size of the reply, so dividing gives that size.
     size = body.answer.reservation.size // WEIGHT
     text = await body.paced(reply_text(reply, as_bytes=bytes_wanted(request)), size)
     if route.method == "GET" and getattr(reply, "after", None) is not None:

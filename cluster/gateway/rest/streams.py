@@ -1,8 +1,8 @@
 """Sends streams of server-sent events, for queue events and for the output of tasks.
 
-The gateway limits the number of open long polls and streams, and each stream occupies one of these
-slots. A stream ends early when its client disconnects, when its API key is revoked or gets
-different rights, or when the node stops.
+The gateway has a limited number of slots for long polls and streams, and each stream occupies one
+slot. A stream ends early when its client disconnects, when its API key is revoked or gets different
+rights, or when the node stops.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from cluster.gateway.upstream.keys import KeyCheck, Rights
 Result = TypeVar("Result")
 
 EVENT_STREAM = "text/event-stream"
-# How often a comment is sent, so that proxies do not close a quiet connection.
+# How often an empty comment line is sent, so that proxies do not close a quiet connection.
 QUIET_SECS = 15.0
 # The first line of a stream. It tells a browser how many milliseconds to wait before reconnecting.
 RETRY = b"retry: 1000\n"
@@ -71,7 +71,10 @@ class Streams:
 
 
 class _EventResponse(Response):
-    """Streams events until they run out, the client disconnects, or an end condition returns."""
+    """Streams events until they run out, or until the client disconnects.
+
+    `end_conditions` are async functions. The stream also ends as soon as one of them returns.
+    """
 
     media_type = EVENT_STREAM
 
@@ -105,7 +108,7 @@ class _EventResponse(Response):
                     task.cancel()
                 await asyncio.wait(tasks)
             for task in done:
-                task.result()
+                task.result()  # raises the task's exception, if any
             await send({"type": "http.response.body"})
 
     async def _send_events(self, send: Send) -> None:

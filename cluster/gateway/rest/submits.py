@@ -82,24 +82,29 @@ class Submits:
 
         If `key` is set, the task must already have the id that `repeats.with_key` assigns.
         """
-        has_terms = _has_terms(task)
+        has_client_terms = _has_terms(task)
         queue = task.queue
         if key is not None:
+            # On an older cluster, this compares the task with its earlier submission, and removes
+            # the fingerprint.
             (task,) = await self._repeats.checked([task])
-        # The id under which the cluster will store the task, if it is known in advance.
-        new_id = task.id
+        # The id under which the cluster will store the task, or None if the task has no id yet. For
+        # a task with a fingerprint, the cluster derives a new id from the queue and the task's id.
+        expected_id = task.id
         if task.id and FINGERPRINT in task.terms:
-            new_id = keyed_id(queue, task.id)
-        already_existed = new_id is not None and await self._is_known(caller, new_id)
+            expected_id = keyed_id(queue, task.id)
+        already_existed = expected_id is not None and await self._is_known(caller, expected_id)
+        # Generate the id if it is missing, and attach the request's trace context.
         task = carrying(with_ids(task), context_of(request.headers.items()))
         if task.terms:
             batch_reply = await self._repeats.enqueue(caller, Enqueue([task]))
             reply = Enqueued(*only_answer(batch_reply))
-            # A different id means that an existing task took the place of this one.
-            already_existed = already_existed or reply.task_id != (new_id or task.id)
+            # The reply has a different id if an existing task has the same `unique` option.
+            already_existed = already_existed or reply.task_id != (expected_id or task.id)
         else:
             reply = await self._broker.call(caller, _without_terms(task))
-        document = write_reply(reply if has_terms else Submitted(reply.task_id))
+        # `Enqueued` has the additional field `joined`, which is shown only if the client set terms.
+        document = write_reply(reply if has_client_terms else Submitted(reply.task_id))
         status = 200 if already_existed else 201
         return document, status
 
@@ -188,4 +193,5 @@ def _has_terms(task: NewTask) -> bool:
 
 def _without_terms(task: NewTask) -> SubmitTask:
     """Converts a task to a `SubmitTask`, which is cheaper and works on older clusters too."""
+    # `NewTask` begins with the same fields as `SubmitTask`.
     return SubmitTask._make(task[: len(SubmitTask._fields)])

@@ -2,6 +2,9 @@
 
 A signal is a named message to a workflow. The request can start the workflow if it is not running,
 and can wait for the workflow to answer. `routes.py` contains the handlers.
+
+The request's `start` describes the workflow's task. Its unique key is the option `unique`, by which
+an existing task is found. This is unrelated to the signal's own `key`.
 """
 
 from __future__ import annotations
@@ -50,10 +53,12 @@ class NewSignal(NamedTuple):
 def status_of(answer: Answer, signal: str) -> int:
     """Returns 200 if the workflow has answered the signal, or 202 if the answer is pending.
 
-    Raises Problem if the workflow is dead, or has ended or moved on without answering.
+    `answer.outcome` is empty while the answer is pending. Raises Problem if the workflow is dead
+    (has failed for good), or has ended or moved on without answering.
     """
     if answer.outcome == RECEIVER_DEAD:
         text = f"task {UUID(bytes=answer.task_id)} has the signal {signal!r}, but {answer.error}"
+        # The outcome is unknown, because a dead workflow can be retried and may then still answer.
         raise Problem(409, ErrorCode.WRONG_STATE, text, unknown=True)
     if answer.outcome and answer.outcome != StepOutcome.OK:
         raise Problem(409, NOT_ANSWERED, str(not_answered(answer.task_id, signal, answer.error)))
