@@ -5,7 +5,8 @@ following terms:
 
 - A waiting call is a long poll (a command with `wait_ms`) or a stream. Each waiting call occupies a
   slot, and the number of slots is limited.
-- A claim is a worker's request for tasks. A repeated claim gets the same tasks again.
+- A claim is a worker's request for tasks. A repeated claim gets the same tasks again. The command
+  `Nack` releases a claimed task, which returns the task to its queue.
 - A tenant is the group of API keys that are restricted to the same queue pattern.
 
 When a client disconnects, its call is cancelled. A long poll is then withdrawn from the node, and
@@ -42,7 +43,7 @@ TIMEOUT_SECS = 30.0
 # Event streams have a low limit, because each event is written once for each stream.
 EVENT_STREAM_COUNT_MAX = 100
 _RETRY_AFTER_SECS = 1.0
-# Only a key that occupies fewer slots than this may use the last tenth of all slots.
+# The last tenth of all slots is reserved for API keys that occupy fewer slots than this.
 FEW = 20
 
 
@@ -93,7 +94,8 @@ class Broker:
         self._releasing: dict[_ClaimName, asyncio.Task[None]] = {}
         self._tasks: set[asyncio.Task[None]] = set()  # keeps background tasks alive
         self._large = LargeCommands(bounds.pacing_factor)
-        self._tenants: dict[str | None, str] = {}  # API key -> tenant, from the latest ping
+        # API key -> tenant. The node's reply to a `Ping` names the key's queue pattern.
+        self._tenants: dict[str | None, str] = {}
         self.refused_count = 0  # waiting calls that were refused for lack of a slot
 
     @property
@@ -118,8 +120,9 @@ class Broker:
         slot is free.
         """
         tenant = self._tenants.get(caller.key)
-        # Pings and registrations do not count as activity of the tenant. The gateway sends them on
-        # its own, even for a client that is only waiting.
+        # A tenant's large commands are throttled while another tenant is active. Pings and
+        # registrations do not count as activity, because the gateway sends them even for a client
+        # that is only waiting.
         if tenant is not None and type(command) not in (Ping, RegisterWorker):
             self._large.activity.note(tenant)
             if self._large.concerns(tenant, command):
@@ -136,7 +139,10 @@ class Broker:
         return await fitting_reply(partial(self._call, caller, secs=secs), command, reservation)
 
     async def _pause(self, caller: Caller, command: PauseRun, secs: float) -> Any:
-        """Sends a `PauseRun`, and falls back to a delayed release if the key may not send it."""
+        """Sends a `PauseRun`, which delays a task and suspends a limit that other tasks share.
+
+        If the API key may not suspend the limit, only the task is delayed.
+        """
         try:
             return await self._call(caller, command, secs)
         except PermissionDenied as error:
@@ -152,11 +158,12 @@ class Broker:
         name = self._claim_name(caller, command)
         if name in self._releasing:  # a repeat must not get tasks that are being released
             await asyncio.wait({self._releasing[name]})
-        granted: list[Nack] = []  # the commands that would release the granted tasks
+        # After the node has granted tasks, `fitting_reply` can still fail while waiting for memory.
+        releases_on_failure: list[Nack] = []
 
         async def ask(claim: ClaimTask) -> Claimed:
             reply: Claimed = await self._call(caller, claim, secs)
-            granted[:] = _nacks(reply)
+            releases_on_failure[:] = _nacks(reply)
             return reply
 
         self._claiming[name] += 1
@@ -165,14 +172,14 @@ class Broker:
                 reply = await ask(command)
             else:
                 reply = await fitting_reply(ask, command, reservation)
-            granted.clear()
+            releases_on_failure.clear()
             return reply
         finally:
             self._claiming[name] -= 1
             if not self._claiming[name]:
                 del self._claiming[name]
-            if granted:
-                self._abandon(caller, name, granted)
+            if releases_on_failure:
+                self._abandon(caller, name, releases_on_failure)
 
     async def _call(self, caller: Caller, command: Any, secs: float) -> Any:
         """Sends a command, and occupies a slot while a long poll waits.
@@ -183,7 +190,9 @@ class Broker:
         if not getattr(command, "wait_ms", 0):
             return await self._send(caller, command, secs)
         if not self._links.is_accepted(self._name_of(caller, command)):
-            await self._send(caller, Ping(), secs)  # an invalid key must not occupy a slot
+            # The node has not accepted this key yet. The ping raises for an invalid key, before the
+            # call can occupy a slot.
+            await self._send(caller, Ping(), secs)
         key = self.key_of(caller)
         limit_error = self._waiting.why_full(key)
         if limit_error is not None:
@@ -200,10 +209,10 @@ class Broker:
 
     async def _send(self, caller: Caller, command: Any, secs: float) -> Any:
         """Sends a command over a pooled connection, and returns the reply."""
-        name = self._name_of(caller, command)
+        link_name = self._name_of(caller, command)
         wait_secs = getattr(command, "wait_ms", 0) / 1000
         take = self._links.take_to_wait if wait_secs else self._links.take
-        pooled = take(name, _address_of(caller))
+        pooled = take(link_name, _address_of(caller))
         try:
             try:
                 if wait_secs or type(command) is ClaimTask:
@@ -214,9 +223,9 @@ class Broker:
                 pooled.leave()
         except PermissionDenied as error:
             if error.code == ErrorCode.UNAUTHENTICATED:
-                self._links.refused(name)
+                self._links.refused(link_name)
             raise
-        pooled.accepted = True
+        pooled.accepted = True  # the reply proves that the node accepts the connection's key
         if type(reply) is PingReply and reply.queues:
             self._tenants[caller.key] = reply.queues
         return reply
@@ -246,7 +255,8 @@ class Broker:
     def _abandon(self, caller: Caller, name: _ClaimName, nacks: list[Nack]) -> None:
         """Starts releasing the tasks of a claim whose client will not receive the reply."""
         if name in self._claiming or name in self._releasing:
-            return  # the client has sent the claim again, and gets its tasks that way
+            # A repeat of the claim will deliver the tasks, or they are already being released.
+            return
         task = self._spawn(self._release(caller, nacks))
         self._releasing[name] = task
         task.add_done_callback(lambda _: self._releasing.pop(name))
@@ -327,7 +337,7 @@ class Broker:
         return self.key_of(caller), command.worker_id, command.claim_number
 
     def _name_of(self, caller: Caller, command: object) -> LinkName:
-        """Returns the name of the pooled connection that must carry a command.
+        """Returns the (API key, address) pair that selects the pooled connection for a command.
 
         Admin commands get one connection per client, because the audit log records the address of
         the connection.
@@ -409,6 +419,7 @@ def _waiting_limits(
     connections = bounds.connection_count_max
     return (
         limit("waiting calls", in_all, per_key),
+        # The fixed limit applies to each API key. Without keys, it applies to all streams together.
         limit("event streams", in_all if keyed else events, events),
         limit(
             "worker streams",
@@ -443,7 +454,9 @@ def _ends_the_wait(command: Any, reply: Any) -> bool:
     if type(reply) is ValuePage:
         return reply.version != command.version or reply.state in FINAL_STATES
     if type(reply) is StepPage:
-        event_count = reply.ended + reply.told  # ended children, signals, timers and cancellations
+        # A running workflow waits for a new event: an ended child (`ended`), or a signal, timer or
+        # cancellation (`told`). If `may_linger` is false, the node does not allow it to wait.
+        event_count = reply.ended + reply.told
         return not reply.may_linger or event_count != command.known_count
     if type(reply) is OutputPage:
         return bool(reply.entries) or reply.state in FINAL_STATES
