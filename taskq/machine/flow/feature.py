@@ -80,7 +80,7 @@ def _ended(state: State, task: Task) -> None:
         traffic.quit_line(state, task)
     terms = task.terms
     if terms is not None:
-        # A workflow that has died with compensations pending keeps its key until an operator acts.
+        # A workflow that has died with compensations pending keeps its key.
         if terms.unique and not task.is_dead_with_undos:
             unique.free_key(state, task, terms)
         if terms.notify:

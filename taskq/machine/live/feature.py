@@ -138,8 +138,8 @@ class FlowHooks(NamedTuple):
     enter: Callable[[State, Task], None]  # adds a ready task to its line
     take: Callable[[State, Task], object]  # removes a task from its line because it was claimed
     leave: Callable[[State, Task], None]  # removes a task from its line for any other reason
-    # Before a claim, reopens the rate limits whose waiting time is over, up to the given number.
-    # Returns how many it reopened.
+    # Before a claim, reopens the limits and rates whose waiting time is over. Does at most the
+    # given amount of work, and returns the work done.
     open_due: Callable[[State, int], int]
     # Returns whether a claim from the queue must call `wants` and `next_in_turn`.
     concerns: Callable[[State, str], bool]

@@ -152,8 +152,8 @@ def trigger_schedule(state: State, command: TriggerSchedule) -> Triggered | Refu
     schedule = state.memory(Schedules).by_name.get(command.name)
     if schedule is None:
         return not_found(command.name)
-    # The id of a due time is derived from the schedule's name alone. Names contain no spaces, so
-    # adding a space and a number gives an id that no due time has.
+    # A regular run's id is derived from the schedule's name and the due time. Names contain no
+    # spaces, so adding a space and a number to the name gives an id that no regular run has.
     task_id = command.id or run_id(f"{schedule.name} {state.sequence}", state.wall)
     task_id = _available_id(state, schedule, task_id)
     answer = _submit(state, schedule, task_id, state.wall)

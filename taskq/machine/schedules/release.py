@@ -174,7 +174,7 @@ class _Declaration:
         self._overruled: set[int] = set()
         if state.runs(levels.RUNNING_CODE) and is_from_worker(command):
             self._join()
-        # If the development command `taskq up` started this worker, these are the releases that it
+        # If the command `taskq up` started this worker, these are the releases that the command
         # has run so far. They all belong to the sender's program.
         self._replaced_releases = self._roster.replaced_releases(command.worker_id)
         # `_others` are unrelated programs that happen to have the same app name.

@@ -7,7 +7,7 @@ When a worker starts, it sends a *declaration* with the schedules in its code. T
 A roster does not store the definitions of schedules. When a group appears or disappears, the
 cluster instead asks each remaining group to declare again (`Roster.wants`).
 
-A *local* worker is started by the development commands `taskq up` and `taskq dev`.
+A *local* worker is started by the commands `taskq up` and `taskq dev`.
 
 Rosters exist from feature level 5 on.
 """

@@ -16,7 +16,7 @@ A *dead* task has failed permanently, and a *redrive* runs it again. An asking w
 waiting while the receiver is dead. If the asker gave up and ran its compensation, a redrive of the
 receiver could still perform the request afterwards.
 
-A signal may carry `start`, a task to submit if the signal has no receiver. If a workflow ends
+A signal may carry `start`, a task to submit if the signal has no receiver. If a workflow completes
 without reading such a signal, it *hands on* the signal to the next task with the same unique key.
 
 A *head* is the summary record of a workflow's steps. An `Answer` without an outcome means that the

@@ -264,7 +264,7 @@ def give_up(state: State, task: Task) -> bool:
     """
     if not (task.parent and awaits_redrive(state, task)):
         return False
-    # The parent waits only while the child expects signals, which is what `has_mailbox` says.
+    # `has_mailbox` says that the child expects signals, which would keep its parent waiting.
     state.memory(Workflows).head_of(state, task).has_mailbox = False
     note_end(state, task, result=None)
     return True

@@ -199,7 +199,7 @@ def _receiver(
             return refusal
     if new_task.id and state.tasks.knows(new_task.id):
         return refuse(ErrorCode.ALREADY_EXISTS, f"id: there is a task {shown(new_task.id)} already")
-    # Both options only control the original submit, which may be long past if the signal is moving.
+    # Ignore these two options of the sender. Only `exceeds_caps` can exempt the task from caps.
     terms = {
         name: value for name, value in new_task.terms.items() if name not in (PAST_CAPS, SUBMITTER)
     }

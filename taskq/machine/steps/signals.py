@@ -85,8 +85,8 @@ def mark_read(state: State, head: StepsHead, result: StoredStep) -> None:
         if result.name == read_name(name, position):
             head.has_mailbox = True
     if head.start_count:
-        # A signal may carry a task (`start`) to submit if this workflow ends without reading the
-        # signal. That task is no longer needed.
+        # A signal may carry a task (`start`) to submit if this workflow completes without reading
+        # the signal. That task is no longer needed.
         memory = state.memory(Workflows)
         signal = memory.step_at(head.id, position)
         if signal and signal.start:

@@ -163,8 +163,7 @@ class StateCounts:
     """The number of tasks in each state, for one queue or for the whole cluster.
 
     The counts are attributes, because updating a list makes compiled code allocate an object.
-    `new` is only a placeholder. Tasks leave the state NEW without having been added to it, so that
-    count is negative and is never reported.
+    Tasks leave the state NEW without having been added to it, so each submit decrements `new`.
     """
 
     __slots__ = (

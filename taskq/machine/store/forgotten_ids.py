@@ -4,7 +4,7 @@
     Z <millisecond>    the ids of tasks that were stored together in a bundle (`bundles.py`)
     y <time> <id>      an expiry record, which says when to drop the id
 
-A *note* is data that the caller attaches to an id. An id begins with the millisecond of its
+A *note* is data that the caller attaches to an id. A UUIDv7 begins with the millisecond of its
 creation, its *moment*, which selects the `Z` record.
 
 A busy cluster deletes a task for each new task. To save writes, the value of an expiry record may
