@@ -200,8 +200,7 @@ class _Resizing:
         if plan.cancel:  # An unwanted node is being added. Removing it cancels the addition.
             self._change(RemoveMember(plan.cancel[0]))
         elif plan.add:
-            # Wait until all new nodes are running. Stopping half-way could leave an even number of
-            # members, which needs a larger majority but tolerates no more failures.
+            # Add no node until all the new nodes are running.
             absent = _describe_absent_nodes(self.client, status, plan.add)
             if absent:
                 self._wait(absent)

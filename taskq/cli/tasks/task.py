@@ -280,7 +280,7 @@ def _show_status(
     parts += log
     if not status.finished or status.state.name == "DEAD":
         last_error = status.attempts[-1].error.strip() if status.attempts else ""
-        if "\n" in last_error:  # The table of attempts shows only an error's first line.
+        if "\n" in last_error:  # The table of attempts shows only a one-line summary.
             from rich.text import Text
 
             parts += [Text("Last error", style="bold"), last_error]
