@@ -55,8 +55,8 @@ class StepStatus:
     - `value`: the beginning of the encoded value, or None if it is hidden.
     - `size`: the value's full size in bytes.
     - `due_at`: when an open timer fires.
-    - `dropped`: whether the step's result was discarded because it made the workflow fail
-      permanently. Such a step runs again after a redrive.
+    - `dropped`: whether the step made the workflow fail permanently. Its result is then kept
+      only for display, and the step runs again after a redrive.
     - `child_state`: the child's current state, or None if the child is no longer stored.
     - `content_type`: the encoding of `value`. It is empty for JSON.
     - `asked`: whether this is a signal whose sender waits for an answer.

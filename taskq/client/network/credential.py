@@ -24,8 +24,8 @@ KEY_VARIABLE = "TASKQ_API_KEY"
 RELAY_KEY_VARIABLE = "TASKQ_UP_RELAY_KEY"
 # The longest key that the protocol allows, in characters.
 KEY_LENGTH_MAX = 500
-# At most this many bytes of a key file are read. A character takes up to 4 bytes, and twice that
-# leaves space for surrounding whitespace.
+# At most this many bytes of a key file are read. That is twice the size of the longest key, at up
+# to 4 bytes per character.
 FILE_SIZE_MAX = 8 * KEY_LENGTH_MAX
 
 
