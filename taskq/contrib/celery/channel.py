@@ -2,8 +2,8 @@
 
 A message in a queue is a taskq task. A consumer claims the task, and then holds a lease on it. The
 lease's token serves as the AMQP delivery tag. If a message is not acknowledged, its lease ends and
-the message returns to its old position in the queue. Unlike kombu's other transports, this one
-therefore never has to publish a message again.
+the message returns to its old position in the queue. This transport therefore never has to publish
+such a message again.
 
 Events, broadcasts and remote control use streams instead of queues. A stream is a short-lived log
 of messages that many listeners can read (see `streams.py`).
