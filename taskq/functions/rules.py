@@ -5,7 +5,7 @@ The exception that a task's function raises determines what happens next:
     NoRetry()             The task fails permanently.
     Retry()               The task uses up a retry, and runs again after its backoff.
     Retry(after=30)       The task runs again in 30 seconds, without using up a retry.
-    Pause("api", 30)      Like Retry(after=30), and also pauses the rate limit named "api".
+    Pause("api", 30)      Like Retry(after=30), and also pauses the tasks with the limit "api".
     any other exception   The task's `retry_on` and `give_up_on` options decide.
 """
 
