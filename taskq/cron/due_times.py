@@ -3,8 +3,8 @@
 `Timing` uses Unix time in milliseconds. The private functions use Unix time in seconds, and naive
 datetimes for local times.
 
-The results depend on the time zone database, which may differ between the nodes of a cluster. Only
-the leader therefore calculates due times. The other nodes receive them through the replicated log.
+The results depend on the time zone database, which may differ between the nodes of a cluster. The
+leader therefore decides when a schedule fires, and writes those times into the replicated log.
 
 Daylight saving time follows the rules of Debian's cron. An expression with a fixed hour and minute
 is due exactly once on the day of a clock change. If the change skips that time, the expression is
