@@ -335,7 +335,8 @@ class DataDirectory:
             if not (self.path / IDENTITY_NAME).exists():
                 self.update_identity(self.identity)
             last = self._last_synced()
-            # After a switch of folders, `last` describes the old folder's log, so it is not used.
+            # `_switch_folder` sets `_required_batch`. While that is set, `last` describes the old
+            # folder's log, and must not be written to a witness in the new folder.
             if last is not None and self._required_batch is None and not self.witness.exists():
                 create_witness(self.witness, last.log_id, last.number)
         except (OSError, FolderRefused) as error:

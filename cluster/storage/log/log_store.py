@@ -73,9 +73,10 @@ class CheckedLog:
 
 
 class MembersNote(Protocol):
-    """Records the index and term of the newest membership entry outside the log.
+    """Remembers the index and term of the newest log entry that lists the cluster's members.
 
-    The node can then notice if the log loses that entry. `DataDirectory` implements this interface.
+    The two numbers are stored in a separate file, so the node can notice if the log loses that
+    entry. `DataDirectory` implements this interface.
     """
 
     @property
