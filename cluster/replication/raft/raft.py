@@ -11,8 +11,10 @@ An entry starts with a type byte. It holds a batch of commands (`taskq.machine.r
 member list (`members/voters.py`), or nothing. The newest member list in the log is always in force
 (rule A10). The *state* is the database that results from applying the entries.
 
-A node that is new or has lost its log stores a non-voting *flag* with a random number, until it has
-caught up (rule A8). A node that may have lost only the end of its log is flagged as *uncertain*.
+A *flag* is a named marker that is stored with the log. A node that is new or has lost its log has
+the *non-voting* flag until it has caught up (rule A8). A node that may have lost only the end of
+its log has the *uncertain* flag. Each time a flag is set, it gets a random number. A message that
+clears the flag must name that number, so a late message cannot clear the flag of a later data loss.
 """
 
 from __future__ import annotations
@@ -230,13 +232,19 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
 
     # --- flags ------------------------------------------------------------------------------------
 
+    # `journal.flags` maps the name of each stored flag to its number. `journal.flag` is the number
+    # of the non-voting flag, or else of the uncertain flag, or 0 if neither is set.
+
     @property
     def loss(self) -> int:
-        """The number of the flag that keeps this node from voting, or 0 if it may vote.
+        """The number of the flag that restricts this node's vote, or 0 if it may vote normally.
 
-        The member list records the flag with which each node was added. That flag identifies the
-        node's disk, and does not keep it from voting. If the node now runs on an older disk, it may
-        not vote, and the recorded flag is returned (rule A10).
+        Every node is added to the cluster with a non-voting flag, because its log is new. The
+        member list records that flag's number. It marks no data loss, so the result for it is 0.
+
+        The node also keeps the number on its disk. Suppose that a node is removed, is added again
+        with a new disk, and is then started with the old disk. The old disk lacks the recorded
+        number, so the node must not vote. The result is then the recorded number (rule A10).
         """
         if not self.is_member:
             return self.journal.flag
@@ -244,9 +252,10 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
 
     @property
     def flag(self) -> int:
-        """The flag number that this node sends in its messages.
+        """The flag number that this node sends to its peers, from which they compute its `loss`.
 
-        It is the current flag, or else the flag that the node had when it was added, or else 0.
+        If `journal.flag` is 0, this is the number with which the node was added to the cluster, if
+        any. That number is stored under the name `MEMBER_FLAG`.
         """
         return self.journal.flag or self.journal.flags.get(MEMBER_FLAG, 0)
 
@@ -258,6 +267,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
         its newest member list, the result is false, and the node has no vote at all.
         """
         flags = self.journal.flags
+        # The vote is restricted, and the uncertain flag is set without the non-voting flag.
         unsure = bool(self.loss) and UNCERTAIN_FLAG in flags and NON_VOTING_FLAG not in flags
         return unsure and self._has_newest_members()
 
@@ -285,7 +295,9 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
     def is_leaving(self) -> bool:
         """Whether the log has an entry that removes this node but is not known to be committed."""
         roster = self.roster
-        # `dismissed_index` is a committed removal of this node, which this log may still lack.
+        # `newest.entry` is the log index of the newest member list. `dismissed_index` is the index
+        # of a committed removal of this node that a peer has reported, or 0. That report can
+        # arrive before this node's own `commit_index` reaches the removal.
         is_pending = roster.newest.entry > max(self.commit_index, roster.dismissed_index)
         return is_pending and self.node_id in roster.left()
 
