@@ -18,8 +18,9 @@ from cluster.gateway.grpc.statuses import CallContext
 from taskq.errors import ErrorCode, InvalidRequest, RequestRefused
 from taskq.limits import BATCH_COUNT_MAX, HEADER_COUNT_MAX, TERM_COUNT_MAX
 
-# The maximum number of values in one message. This allows a full batch of tasks that use every
-# header, every further option ("term"), and up to 32 ordinary fields.
+# The maximum number of values in one message. It is enough for the largest batch of tasks. Each
+# task may have 32 fields, plus the maximum number of headers and of terms. A term is an additional
+# option of a task, such as a webhook URL.
 VALUE_COUNT_MAX = BATCH_COUNT_MAX * (32 + HEADER_COUNT_MAX + TERM_COUNT_MAX)
 
 # Protobuf's wire types.
@@ -61,8 +62,9 @@ def decode(message_class: Any, data: bytes) -> Any:
     """
     try:
         budget = VALUE_COUNT_MAX
-        # Each value takes at least one byte, so a message whose size is well below the budget
-        # need not be counted.
+        # Small messages are not counted. Each value takes at least one byte, so a message of up to
+        # `VALUE_COUNT_MAX` bytes cannot have too many. Any threshold up to that size is correct,
+        # and nothing depends on the divisor being 4.
         if len(data) > VALUE_COUNT_MAX // 4:
             budget = _subtract_values(message_class.DESCRIPTOR, memoryview(data), budget)
         if budget < 0:

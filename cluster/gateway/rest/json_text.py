@@ -192,9 +192,10 @@ class JsonParser:
     def document(self, contents: Container[str]) -> Steps[Any]:
         """Parses the text as a request, and returns its value.
 
-        `contents` names the properties that hold payloads or results, in the request itself or in a
-        nested record. Their values are returned as `Written`. If such a name has the suffix
-        `_base64`, the value is returned as decoded bytes.
+        `contents` lists the names of the properties that hold payloads or results. For example, if
+        it includes "payload", the value of "payload" is returned as compact JSON (`Written`), and
+        the value of "payload_base64" as decoded bytes. This applies to the properties of the
+        request itself, and of each record in it, as in {"tasks": [RECORD]}.
         """
         value = yield from self._value(contents, 0)
         yield from self._expect_end()
@@ -365,6 +366,8 @@ class JsonParser:
             name = yield from self._name(properties)
             first = yield from self._peek()
             is_in_record = depth in (0, _RECORD_DEPTH)
+            # If `contents` has "payload", this matches both "payload" and "payload_base64". The
+            # first branch below handles the plain name, and the second the name with the suffix.
             is_content = is_in_record and name.removesuffix(BASE64_SUFFIX) in contents
             is_null = first == "n"
             if is_content and name in contents and not is_null:
