@@ -88,9 +88,12 @@ class _Publisher:
     def choose(self, names: list[str], releases: list[bytes], *, force: bool) -> Program:
         """Returns the program that is publishing the functions `names`, creating it if necessary.
 
-        A program matches if it has similar functions, or one of the `releases`. If no program does,
-        a program with exactly the same queues matches. With `force`, one shared queue is always
-        enough. All matching programs are merged.
+        The result is made by merging all stored programs that match one of these rules:
+
+        1. The program's function names are similar to `names`, or it includes one of `releases`.
+        2. No program matches rule 1, and this one uses exactly the same queues as the functions.
+           At least one of these queues must be outside `_COMMON_QUEUES`.
+        3. `force` is set, and the program shares at least one queue with the functions.
         """
         marks = list(map(mark, names))  # Programs store short hashes of the names.
         queues = set(map(_queue_of, names))
@@ -136,7 +139,9 @@ def publish_functions(state: State, command: PublishFunctions) -> Published | Re
         return _confirm(state, publisher, command, roster)
     published = (Function(*fields) for fields in command.functions)
     functions = {full_name(function.queue, function.name): function for function in published}
-    # These releases are known to belong to the worker's app, even if all their functions differ.
+    # `taskq up` restarts its workers when the code changes. For such a worker, this lists the
+    # releases that `taskq up` has run. They are all the same app, even if their functions differ.
+    # The same applies to `taskq dev`. For any other worker, the list is empty.
     replaced_releases = roster.replaced_releases(command.worker_id)
     program = publisher.choose(list(functions), replaced_releases, force=command.force)
     standing = program.standing(state, command, roster)
@@ -209,7 +214,9 @@ def _dropped(
             return False
         if owner.release in replaced_releases:
             return True
-        # The function may be missing only because another service of the same app provides it.
+        # An app may be split into services that each load different modules. `is_part` is true if
+        # this worker seems to be a different service from the one that published the function. In
+        # that case, the function is kept.
         return not process.is_part(owner.module, _queue_of(name), program.release(owner.release))
 
     missing = sorted(program.owners.keys() - functions)

@@ -38,9 +38,12 @@ def _watches_all(state: State) -> bool:
     Such tasks matter once they compete with lanes, can be held back, or wait for other tasks.
     """
     memory = state.memory(Flow)
-    # In order: lines exist, an operator has blocked tasks, a running task waits for another task,
-    # or workflow storage is full.
-    return bool(memory.bands or memory.blocks or memory.waits.count or memory.name_share)
+    return bool(
+        memory.bands  # Lines exist.
+        or memory.blocks  # An operator has blocked tasks.
+        or memory.waits.count  # A running task waits for another task.
+        or memory.name_share  # Workflow storage is full.
+    )
 
 
 def _admitted(state: State, task: Task) -> None:
@@ -204,8 +207,10 @@ FLOW = Feature(
         flow.ListLanes: questions.list_lanes,
         flow.ListBlocks: questions.list_blocks,
     },
-    # The node checks `Enqueue` and `RetryAfter` like other submits and outcomes. The commands for
-    # weights and blocks affect all queues. They have no entry, which forbids them to limited keys.
+    # The permission checks for API keys that have a scope. `WeighLane`, `BlockTasks` and
+    # `UnblockTasks` affect all queues. They are left out here, so a key with a scope cannot send
+    # them. `Enqueue` and `RetryAfter` need no rule here, because the node checks them together with
+    # the other commands that submit tasks or report outcomes.
     scope_rules={
         flow.PauseRun: _check_pause_run,
         flow.NoteWait: _check_note_wait,

@@ -17,8 +17,9 @@ special cases, such as a permanent failure, a workflow receives the whole backlo
 
 Workflows and stores are represented here by their *heads*, the summary records of their steps.
 
-A sender can attach a task that is submitted if the signal has no receiver (`StoredStep.start`).
-Only such signals can move. A head counts them in `start_count`, and by name in `start_counts`.
+A sender can attach a task to a signal (`StoredStep.start`). That task is submitted if the signal
+has no receiver. Only signals with an attached task can move to the next workflow. A head counts
+these signals in `start_count`, and by name in `start_counts`.
 """
 
 from __future__ import annotations
@@ -98,6 +99,7 @@ def request_all(state: State, head: StepsHead) -> None:
 def _request(state: State, head: StepsHead, wanted: int) -> None:
     """Records how many signals are wanted, and activates the store with the oldest signals."""
     head.backlog_wanted = max(head.backlog_wanted, wanted)
+    # `head.backlog` lists the stores from newest to oldest.
     resume(state, head.backlog[-1])
 
 
