@@ -4,8 +4,9 @@ This is called lingering (see `taskq/workflows/runs/linger.py`). The workflow se
 read, and keeps occupying one of the worker's slots. The worker interrupts the read if a claimed
 task needs the slot, or if a shutdown begins.
 
-A worker without a free slot may not be claiming, and so would not notice new tasks. It therefore
-asks the node to end the read when a task becomes ready in one of the worker's queues.
+When all its slots are occupied, a worker might stop asking the node for tasks. It would then not
+notice that a new task needs a slot. So a read sent at such a time asks the node to answer as soon
+as a task becomes ready in one of the worker's queues.
 """
 
 from __future__ import annotations
