@@ -56,7 +56,8 @@ class TaskMaker:
         # avoid collisions there, the last bytes of the workflow's id select a range of 2**16
         # hashes.
         self._serials = itertools.count(int.from_bytes(task_id[-4:]) << 16)
-        # The tasks that `as_completed` has yet to ask for, by their coroutines.
+        # When a workflow calls `asyncio.as_completed`, `make` creates the tasks for all of its
+        # coroutines at once. Each task is kept here until asyncio requests it.
         self._made_early: dict[AnyCoroutine, Task] = {}
 
     def make(

@@ -58,8 +58,8 @@ class Waitable:
     name: str
     # Identifies the wait within its run. One step may have several waits.
     place: str
-    # Whether the wait is shielded. A cancellation that an earlier run raised at this wait is raised
-    # again even so.
+    # Whether the wait is shielded. If an earlier run raised a cancellation at this wait, later runs
+    # raise it here too, regardless of this attribute.
     is_shielded: bool
     # The name of the timer that ends the wait at the latest, if any.
     timer = ""
@@ -69,8 +69,8 @@ class Waitable:
     pause_ms = 0
     # Whether it waits for a signal, and not for any child.
     is_listening = False
-    # Orders the waits that the same result ends. The lowest rank ends first, and among waits of
-    # rank 0, the oldest ends first.
+    # If several waits have the same result number, they end in order of rank, lowest first. Waits
+    # with the default rank end in the order in which they began.
     rank = 0
 
     def would_be_shielded(self, run: Run) -> bool:
@@ -336,6 +336,8 @@ class Choice(_Timed):
         """Stores the winner, and returns its kind and its name."""
         winner = self._winner(run)
         assert winner is not None, "a wait was taken before its turn"
+        # If the wait has no timer, this condition is true as well. `self.timer` is then "", so no
+        # timer is stopped.
         is_timer_running = self._unstarted is None and winner.kind != TIMER
         timer_to_stop = self.timer if is_timer_running else ""
         if winner.kind == SIGNAL and self._signal is not None:
@@ -444,9 +446,10 @@ def awaited_by(waitables: Sequence[Waitable]) -> list[Awaited]:
 def joined_notes(notes: list[str]) -> str:
     """Returns one description for several waits.
 
-    With three or more waits, the text has the form "A and B and 5 more". The search filter
-    `waits_for` finds tasks by this text. So a further wait is spelled out only if it adds something
-    that the filter can match.
+    Each note describes one wait. Three or more different notes are shortened to a text such as
+    "A and B and 5 more". The search filter `waits_for` finds tasks by values that `waits_in`
+    extracts from this text, such as "signal:paid". A note after the first is therefore included
+    only if it adds a new value and fits within the size limit. The other notes are only counted.
     """
     first, *others = dict.fromkeys(notes)
     if len(others) < 2:
