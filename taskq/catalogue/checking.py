@@ -28,7 +28,8 @@ from taskq.typed.shape import Mismatch
 # limits is accepted without validation.
 WORK_MAX = 200_000
 DEPTH_MAX = 60
-# Each comparison counts as one unit of work, plus one unit for every this many levels of nesting.
+# Deeply nested comparisons count more towards `WORK_MAX`. A comparison counts once at depths 0 to
+# 7, twice at depths 8 to 15, and so on.
 _LEVELS_PER_COMPARISON = 8
 # Only this many characters of a string are parsed. That is more than any date, id or duration has.
 _PARSED_LENGTH_MAX = 100
