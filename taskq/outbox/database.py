@@ -51,8 +51,12 @@ _TIME_LIMITS = {
     "tcp_user_timeout": 30_000,
 }
 _FORMS = "postgresql://USER@HOST/NAME, sqlite:///PATH or django:ALIAS"
-# An IPv6 address in brackets or a host name, with an optional port.
-_HOST = r"(?:\[[^\]@/]*\]|[^\[:,/?@]*)(?::\d*)?"
+# One host in a URL, such as "db.example.com" or "[::1]:5432".
+_HOST = (
+    r"(?:\[[^\]@/]*\]"  # either an IPv6 address in brackets
+    r"|[^\[:,/?@]*)"  # or a name or IPv4 address, up to the next delimiter
+    r"(?::\d*)?"  # an optional colon and port
+)
 # The part of a URL after "postgresql:". It is validated here to protect the password. If the
 # password contains an unencoded @, / or %, libpq misparses it, and quotes parts of it in errors.
 _POSTGRESQL_URL = re.compile(
