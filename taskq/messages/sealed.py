@@ -43,8 +43,9 @@ CONTENT_TYPE: Final = "application/vnd.taskq.encrypted"
 # Appended to an encrypted task's name when a worker claims the task. Workers up to version 0.2.0
 # cannot decrypt. They do not recognize the changed name, so they return the task to its queue.
 NAME_SUFFIX: Final = "+encrypted"
-# A workflow can restart itself with a new payload, which may use another key. From this feature
-# level (version of the cluster's rules) on, the restart writes that key's id to the task's header.
+# A workflow can restart itself with a new payload, which may be encrypted with a different key. The
+# restart writes the new key's id to the task's header only if the cluster has at least this feature
+# level. A feature level is a version of the cluster's rules.
 RESTART_LEVEL: Final = 4
 
 _HEADER: Final = "content-type"
