@@ -18,6 +18,7 @@ from click.testing import CliRunner
 
 from chaos.live.cluster import LiveCluster
 from chaos.live.node import LiveNode
+from chaos.ports import free_port
 from taskq import Client, TaskqError
 from taskq.cli.main import cli
 from tests.integration.tls.cluster import running
@@ -154,7 +155,7 @@ def test_a_cloned_machine_is_named_and_harms_nobody(cluster: LiveCluster, tmp_pa
     cluster.start([cloned])
     asyncio.run(cluster.whole())
     lines = {name: len(one.log_lines()) for name, one in cluster.nodes.items()}
-    raft_port = cluster.raft_ports[cloned] + 1
+    raft_port = free_port()
     peers = ",".join(
         f"{name}=127.0.0.1:{raft_port if name == cloned else port}"
         for name, port in cluster.raft_ports.items()
