@@ -199,7 +199,9 @@ class PublishedFunction:
             if options:
                 settings.check(self.name, self._key_serializer)
             yield
-            spec = settings.spec(self.name, self._payload(named), self._payload_serializer.headers)
+            spec = settings.spec(
+                self.name, self._encode_payload(named), self._payload_serializer.headers
+            )
             yield
             self._add_keys(spec, settings, named, has_tags="tags" in options)
         except (TypeError, RecursionError) as error:
@@ -222,7 +224,7 @@ class PublishedFunction:
             if argument.required and name not in named:
                 raise ValueError(f"{name}: is a required argument of {self.name}")
 
-    def _payload(self, named: Mapping[str, Any]) -> bytes:
+    def _encode_payload(self, named: Mapping[str, Any]) -> bytes:
         """Returns the payload of a call. Arguments of type bytes are decoded from base64."""
         named = dict(named)
         for name, value in named.items():

@@ -220,7 +220,7 @@ class PipeOutlet:
         self._parent = parent
         self._numbers = itertools.count()
         # The callbacks of `when_stored`, by request number.
-        self._callbacks: dict[int, Callable[[], None]] = {}
+        self._stored_callbacks: dict[int, Callable[[], None]] = {}
 
     def put(self, token: int, kind: int, step: str, value: object) -> None:
         """Sends one item of a run's output."""
@@ -229,12 +229,12 @@ class PipeOutlet:
     def when_stored(self, token: int, done: Callable[[], None]) -> None:
         """Calls `done` once the run's output so far has been stored or dropped."""
         number = next(self._numbers)
-        self._callbacks[number] = done
+        self._stored_callbacks[number] = done
         self._parent.send([pipe.MARK, token, number])
 
     def stored(self, number: int) -> None:
         """Handles the parent's answer to a `when_stored` request."""
-        done = self._callbacks.pop(number)
+        done = self._stored_callbacks.pop(number)
         done()
 
 
