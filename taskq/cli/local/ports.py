@@ -189,7 +189,7 @@ def _ports_from_environment(path: str, count: int = 1) -> list[int] | None:
     setting = _environment_setting(path)
     if setting is None:
         return None
-    text = setting.value.strip()
+    text = str(setting.value).strip()
     if not text:
         return None
     if not text.isdecimal() or int(text) + count - 1 > _PORT_MAX:
@@ -214,8 +214,8 @@ def note_overridden(data: os.PathLike[str] | None, log_level: str) -> None:
         if setting and setting.value != LOCAL_HOST:
             note(f"The {setting.source} has no effect: this command listens only on {LOCAL_HOST}.")
     setting = _environment_setting("persistence.data_dir")
-    if setting and (data is None or os.path.realpath(setting.value) != os.path.realpath(data)):
+    if setting and (data is None or os.path.realpath(str(setting.value)) != os.path.realpath(data)):
         note(f"The {setting.source} has no effect: choose the folder with --data.")
     setting = _environment_setting("monitoring.log_level")
-    if setting and setting.value.lower() != log_level:
+    if setting and str(setting.value).lower() != log_level:
         note(f"The {setting.source} has no effect: the level is {log_level}.")
