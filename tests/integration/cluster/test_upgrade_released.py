@@ -40,7 +40,10 @@ def rolled(old: str, home: Path) -> Run:
     if level < LEVEL_MAX:
         assert f"stays at {level}: n2 is taskq {old}" in why
         verb = "runs" if level < 3 else "supports"
-        assert f"start a version that {verb} level {LEVEL_MAX}" in run.old_said
+        names_level = f"start a version that {verb} level {LEVEL_MAX}" in run.old_said
+        # A node checks its log first, which has the new format if it holds a large entry.
+        names_format = "format 3, and this version reads formats up to 2" in run.old_said
+        assert names_level or names_format, run.old_said
     return run
 
 
