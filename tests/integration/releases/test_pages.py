@@ -268,7 +268,7 @@ def test_a_break_is_noticed(tmp_path: Path) -> None:
         shutil.copytree(ROOT / name, broken / name)
     shutil.copy(ROOT / "pyproject.toml", broken)
     with (broken / "taskq/__init__.py").open("a") as file:
-        file.write("del App\n")
+        file.write("_loading.load_all()\ndel App\n")  # or its first use would load it again
     _, failed = compare("0.1.0", tmp_path, broken, "test_howto and retries")
     (report,) = failed.values()
     assert "has no attribute 'App'" in report
