@@ -23,7 +23,6 @@ from taskq.client.submitting.keywords import LIST_HEADING, options_of
 from taskq.client.submitting.options import OPTIONS, flag_of
 from taskq.errors import MEANINGS, ErrorCode
 from taskq.fields import meaning_of
-from taskq.public import core, deferred
 
 BEGINNING = """\
 # Public names
@@ -85,7 +84,8 @@ COMMON = {
     "add hooks": ["App.on_process_start", "App.on_failure"],
     "run a worker from Python": ["App.worker"],
 }
-PUBLIC_NAMES = sorted([*core.__all__, *deferred.__all__])
+# Type checkers do not see `taskq.__all__`, which is computed at its first use.
+PACKAGE: Any = taskq
 OUTBOX = [f"outbox.{name}" for name in sorted(outbox.__all__, key=str.lower)]
 # A class for asyncio, whose name begins with Async, follows the class that it mirrors.
 CHAPTERS = {
@@ -140,7 +140,7 @@ CHAPTERS = {
         "TaskNames",
         "TaskNameStatus",
     ],
-    "Errors": [name for name in vars(errors) if name in PUBLIC_NAMES],
+    "Errors": [name for name in vars(errors) if name in PACKAGE.__all__],
 }
 # Methods that only other modules of this package call.
 INSIDE = {
@@ -186,7 +186,7 @@ def render() -> str:
     """The whole page, as Markdown. Raises KeyError for a public name without a place, and
     ValueError for one without a docstring."""
     placed = [name for names in CHAPTERS.values() for name in _with_twins(names)]
-    if odd := set(placed) ^ {*PUBLIC_NAMES, *OUTBOX}:
+    if odd := set(placed) ^ {*PACKAGE.__all__, *OUTBOX}:
         raise KeyError(f"docs/generate/reference.py: CHAPTERS and __all__ differ in {sorted(odd)}")
     chapters = [
         f"## {title}\n\n" + "\n".join(_entry(name) for name in _with_twins(names))
@@ -202,7 +202,7 @@ def _link(name: str) -> str:
 
 
 def _with_twins(names: list[str]) -> list[str]:
-    twins = {f"Async{name}" for name in names} & set(PUBLIC_NAMES)
+    twins = {f"Async{name}" for name in names} & set(PACKAGE.__all__)
     return [one for name in names for one in (name, f"Async{name}") if one == name or one in twins]
 
 
@@ -291,7 +291,7 @@ def _public(name: str, thing: type) -> dict[str, Any]:
 
 def _linked_base(thing: type) -> type | None:
     """The nearest base class that has an entry with its members."""
-    entries = [getattr(taskq, name) for name in PUBLIC_NAMES if not name.startswith("Async")]
+    entries = [getattr(taskq, name) for name in PACKAGE.__all__ if not name.startswith("Async")]
     return next((base for base in thing.__mro__[1:] if base in entries), None)
 
 
