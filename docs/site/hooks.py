@@ -22,7 +22,7 @@ from mkdocs.utils import write_file
 
 from docs.site import contents, redirects, rendering, sources
 from docs.site.contents import INDEX, ROOT
-from docs.site.search import model, phrasings
+from docs.site.search import model, phrasings, tables
 
 log = logging.getLogger("mkdocs.hooks")
 
@@ -95,11 +95,12 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
 
 
 def on_page_content(html: str, page: Page, **_: object) -> str:
-    """Checks that the page looks as it does on a git host."""
+    """Checks that the page looks as it does on a git host, and adjusts its HTML for the site."""
     # In a table a git host needs `\|` even inside code, where Python-Markdown keeps the backslash.
     html = re.sub(r"<td.*?</td>", lambda cell: cell[0].replace(r"\|", "|"), html)
     for fault in rendering.faults(page.markdown, html):
         log.warning("%s: %s", page.file.src_uri, fault)
+    html = tables.with_hidden_punctuation(html)
     # Otherwise a line may end inside a short name, for example after the dashes of a flag.
     return re.sub(r"<code>(?=[^<\n]{1,28}</code>)", '<code class="short">', html)
 
