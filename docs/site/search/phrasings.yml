@@ -638,6 +638,7 @@ docs/faq/schedules.md#how-do-i-update-or-delete-an-existing-schedule-without-a-r
 
 docs/faq/schedules.md#how-do-i-make-a-periodic-task-run-immediately-for-the-first-time:
   - Run a schedule at startup, and then at its interval
+  - Beat should run a periodic task once when it starts
 
 docs/faq/schedules.md#how-do-i-start-or-stop-a-recurring-task-on-a-certain-date:
   - Start time and end time of a schedule
@@ -838,6 +839,7 @@ docs/faq/tasks.md#can-i-submit-a-task-from-the-command-line:
 
 docs/faq/tasks.md#why-does-a-submit-block-or-hang:
   - delay or apply_async freezes when the broker is down
+  - Set a timeout for sending or publishing a task
 
 docs/faq/timeouts.md#is-there-a-default-time-limit-and-how-do-i-kill-a-task-that-runs-too-long:
   - Hard or soft time limit exceeded
@@ -1348,6 +1350,7 @@ docs/operations/workflows.md#cancel-or-terminate-a-workflow:
 
 docs/reference/app.md#task-names:
   - Give a task or workflow type a custom name
+  - Decorated functions all get the name of the wrapper
 
 docs/reference/app.md#combining-tasks-with-other-decorators:
   - Wrap a task in a custom decorator
