@@ -251,7 +251,7 @@ def _upgrade(scene: Scene) -> None:
 # It begins with the previous version, so it has an installation of its own.
 UPGRADE = Exercise(
     "upgrade",
-    "from the overlay of 0.2.0, or the chart of 0.3.0; then the feature level is raised",
+    "from 0.2.0 (kustomize), 0.3.0 (Argo) or 0.4.0 (Helm); then the feature level is raised",
     _upgrade,
     ("feature level is being raised",),
     forms=("kustomize", "helm", "argo-pruning"),

@@ -80,6 +80,7 @@ class Pruned(Synced):
     """The same, and it deletes what is no longer rendered."""
 
     form = "argo-pruning"
+    previous = "0.3.0"
     prunes = True
 
 
