@@ -27,6 +27,7 @@ from taskq.messages.actions import ActOnTasks
 
 NAMES = ("mail", "sync")
 LANES = ("acme", "bolt", "core")
+PRODUCER_COUNT = 2
 LIMITS = ("api", "pool")
 BLOCKS = (("mail", ""), ("", "acme"), ("sync", "bolt"))
 KEYS = (
@@ -48,6 +49,10 @@ class FlowActors(Crowd):
         super().__init__(world, make_caller)
         self._ledger = ledger
         self._map = MapUsers(world)
+        # The producers that have not ended. Their last submits may still be on the way.
+        self._producer_count = PRODUCER_COUNT
+        # Set by the operator once the producers and all tasks have ended. The workers then leave.
+        self._is_over = False
 
     @property
     def unfinished(self) -> list[Any]:
@@ -55,7 +60,8 @@ class FlowActors(Crowd):
         return list(self._ledger.unfinished.values())
 
     def _actors(self) -> list[Actor]:
-        return [self._operator, *[self._producer, self._map_user] * 2, *[self._worker] * 5]
+        users = [self._producer, self._map_user] * PRODUCER_COUNT
+        return [self._operator, *users, *[self._worker] * 5]
 
     async def _operator(self, caller: Caller, chance: random.Random) -> None:
         rules = [_limit(name, chance) for name in LIMITS]
@@ -68,10 +74,11 @@ class FlowActors(Crowd):
         while await self._go_on(chance, 0.8):
             for request in self._change(chance):
                 await caller.attempt(request)
-        while not self._ledger.is_drained:  # a block that was given up on may still arrive
-            for block in BLOCKS:
+        while self._producer_count or not self._ledger.is_drained:
+            for block in BLOCKS:  # A block that was given up on may still arrive.
                 await caller.attempt(flow.UnblockTasks(*block))
             await asyncio.sleep(5.0)
+        self._is_over = True
 
     def _change(self, chance: random.Random) -> list[Any]:
         limit, block, ledger = chance.choice(LIMITS), chance.choice(BLOCKS), self._ledger
@@ -107,6 +114,7 @@ class FlowActors(Crowd):
             for task, (done, answer) in zip(tasks, reply.answers if reply else (), strict=False):
                 if done and self._ledger.answers.get(task.id or b"") != tuple(answer):
                     self._world.violate(f"P1: {answer} was acknowledged, and not committed")
+        self._producer_count -= 1
 
     def _new_task(self, chance: random.Random) -> flow.NewTask:
         terms = dict(chance.choice(KEYS)) if chance.random() < 0.5 else {}
@@ -132,7 +140,7 @@ class FlowActors(Crowd):
 
     async def _worker(self, caller: Caller, chance: random.Random) -> None:
         worker_id, numbers = chance.randbytes(16), itertools.count(1)
-        while await self._go_on(chance, 0.3) or not self._ledger.is_drained:
+        while await self._go_on(chance, 0.3) or not self._is_over:
             number, queues = next(numbers), chance.sample([*QUEUES, QUEUE], len(QUEUES) + 1)
             claimed = await caller.attempt(
                 commands.ClaimTask(worker_id, number, number, queues, max_tasks=3, wait_ms=500)
