@@ -125,26 +125,28 @@ class Weights:
         # The main source of tasks is the first busy queue, or the first queue if all are idle.
         source_index = next((index for index, queue in enumerate(order) if not queue.is_idle), 0)
         source = order[source_index]
-        # The idle queues before the source may supply tasks too, if they have received new ones.
-        likely = [*order[:source_index], source]
         if source.shortfall(slots(source)) <= 0:
             return ClaimPlan([], 0)
+        # The idle queues before the source may supply tasks too, if they have received new ones.
         # A claim that waits for new tasks must watch every queue.
-        included = order if wait_secs else likely
+        included = order if wait_secs else [*order[:source_index], source]
         shortfalls = [queue.shortfall(slots(queue)) for queue in included]
         # All the tasks could come from a single queue, so the smallest shortfall limits the claim.
         count = max(1, min(count, *shortfalls))
-        for queue in likely:
+        for queue in included:
             queue.asked += count
-        answered = partial(self._answered, included, likely, count)
+        answered = partial(self._answered, included, count)
         return ClaimPlan([queue.name for queue in included], count, answered)
 
-    def _answered(
-        self, order: list[_Queue], likely: list[_Queue], count: int, tasks: list[ClaimedTask]
-    ) -> None:
-        """Updates the queues after a claim for `count` tasks has returned `tasks`."""
-        for queue in likely:
+    def _answered(self, order: list[_Queue], count: int, tasks: list[ClaimedTask] | None) -> None:
+        """Updates the queues after a claim for `count` tasks has returned `tasks`.
+
+        `tasks` is None if the claim was cancelled or failed. Its queues may still have tasks then.
+        """
+        for queue in order:
             queue.asked -= count
+        if tasks is None:
+            return
         if not tasks:
             for queue in order:
                 queue.is_idle = True

@@ -46,8 +46,8 @@ class ClaimPlan(NamedTuple):
 
     queues: list[str]
     max_tasks: int
-    # Called once with the claimed tasks. The list is empty if the claim was cancelled or failed.
-    answered: Callable[[list[ClaimedTask]], None] = lambda _: None
+    # Called once with the claimed tasks, or with None if the claim was cancelled or failed.
+    answered: Callable[[list[ClaimedTask] | None], None] = lambda _: None
 
 
 class Claims:
@@ -170,7 +170,7 @@ class Claims:
         plan = self._in_progress.pop(claim, None)
         if plan is not None:
             self._requested_count -= plan.max_tasks
-            plan.answered(tasks or [])
+            plan.answered(tasks)
             self._changed.set()
 
     async def _run_claim(self, plan: ClaimPlan, wait_secs: float) -> None:

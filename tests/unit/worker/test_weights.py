@@ -85,3 +85,44 @@ def test_a_light_queue_does_not_get_the_room_for_tasks_that_are_claimed_ahead():
         runs[line[0].queue] += 1
         weights.ended(line.pop(0), 0.06)
     assert runs["b"] == pytest.approx(10, abs=1)
+
+
+class ThreeQueues:
+    """A worker with 8 slots. `a` and `b` have a backlog of endless tasks, and `c` has run empty."""
+
+    def __init__(self):
+        self.weights = Weights({"a": 3, "b": 1, "c": 4}, 8, lambda name: 1)
+        self.running = Counter()
+        self.start(["a", "a", "a", "b"])
+
+    def start(self, queues):
+        for queue in queues:
+            self.weights.taken(SimpleNamespace(queue=queue, name=""))
+            self.running[queue] += 1
+
+    def answer(self, plan):
+        with_tasks = [queue for queue in plan.queues if queue != "c"]
+        queues = with_tasks[:1] * plan.max_tasks
+        plan.answered([SimpleNamespace(queue=queue, name="") for queue in queues])
+        self.start(queues)
+
+    def fill(self):
+        while free := 8 - self.running.total():
+            self.answer(self.weights.plan(free, wait_secs=0))
+
+
+def test_a_cancelled_claim_does_not_make_queues_idle():
+    worker = ThreeQueues()
+    worker.weights.plan(4, wait_secs=20).answered(None)
+    worker.answer(worker.weights.plan(4, wait_secs=20))
+    worker.fill()
+    assert worker.running == {"a": 6, "b": 2}
+
+
+def test_concurrent_claims_that_wait_do_not_all_favor_one_queue():
+    worker = ThreeQueues()
+    plans = [worker.weights.plan(4, wait_secs=20) for _ in range(3)]
+    for plan in plans:
+        worker.answer(plan)
+    worker.fill()
+    assert worker.running == {"a": 6, "b": 2}
