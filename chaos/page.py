@@ -277,12 +277,14 @@ def _goal(goal: Goal | None, gaps: Sequence[float]) -> str:
 
 def _soak(row: Row) -> tuple[str, str]:
     rate = row["rate"]
+    outcome = f"{row['acknowledged']:,} tasks"
+    if not row["violations"]:
+        outcome += f"; memory, files, log and disk stay bounded ([plots](results/{PLOTS}))"
     return (
         f"{row['load_secs'] / 60:.0f} minutes at {rate['wanted']:,} tasks/s"
         f" ({rate['wanted'] / rate['peak']:.0%} of the peak with a backlog) with full retention,"
         f" {sum(row['strikes'].values())} faults",
-        f"{row['acknowledged']:,} tasks; memory, files, log and disk"
-        f" {'were checked' if row['violations'] else 'stay bounded'} ([plots](results/{PLOTS}))",
+        outcome,
     )
 
 

@@ -272,7 +272,9 @@ async def _end(
 @click.option("--form", type=click.Choice(["processes", "namespaces"]), default="processes")
 @click.option("--nemesis", multiple=True, type=click.Choice(list(ALL_NEMESES)), help="Only these.")
 @click.option(
-    "--keep/--no-keep", default=True, help="Keep a run that was long enough in chaos/results."
+    "--keep/--no-keep",
+    default=True,
+    help="Record the run in chaos/results, if it was long enough or has failed.",
 )
 def main(
     minutes: float,
@@ -306,7 +308,7 @@ def main(
     _carried_out(soak, console)
     row = row_of(soak)
     report = write(soak, row, REPORTS)
-    if keep and soak.load_secs >= JUDGED_SECS_MIN:
+    if keep and (soak.violations or soak.load_secs >= JUDGED_SECS_MIN):
         append("soak", row)
         shutil.copyfile(report, RESULTS / PLOTS)
     print(json.dumps(row, sort_keys=True))
