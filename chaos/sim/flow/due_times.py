@@ -15,7 +15,7 @@ from chaos.sim.clocks import WALL_START_SECS
 from chaos.sim.flow.task import Known
 from chaos.sim.world import World
 from taskq.machine.machine import Machine
-from taskq.machine.schedules.planner import JUMP_MS
+from taskq.machine.schedules.planner import JUMP_MS, LOOK_MS
 from taskq.messages.schedules import DUE_HEADER, SCHEDULE_HEADER, GetSchedule, PutSchedule
 
 QUEUE = "timed"
@@ -59,12 +59,23 @@ class DueTimes:
         self._served: dict[str, set[int]] = defaultdict(set)
 
     def begin(self, elapsed: int, wall: int) -> None:
-        """Before each entry. If wall time jumps forward, a schedule that has not run yet may have
-        been put while wall time lagged behind the clocks: it was put that much later."""
-        jump, self._offset = wall - elapsed - self._offset, wall - elapsed
-        if jump + CLOCK_WAIT_MS > JUMP_MS:
-            for name in self._put_at:
-                self._put_at[name] += 0 if self._served[name] else jump
+        """Adjusts the creation times for a forward jump of wall time. Call it before each entry.
+
+        A schedule that has not run yet may have been put while wall time lagged behind the clocks.
+        It was really put that much later. If it has waited for the clocks for over a minute, it
+        starts at the jump.
+        """
+        jump = wall - elapsed - self._offset
+        self._offset = wall - elapsed
+        if jump + CLOCK_WAIT_MS <= JUMP_MS:
+            return
+        for name, put_at in self._put_at.items():
+            if self._served[name]:
+                continue
+            waited_ms = wall - jump - put_at
+            # The planner may overestimate the wait by the time between two polls.
+            has_waited_long = waited_ms + LOOK_MS > JUMP_MS
+            self._put_at[name] = wall + LOOK_MS if has_waited_long else put_at + jump
 
     def put(self, name: str, wall: int) -> None:
         """A schedule was put, perhaps again."""
