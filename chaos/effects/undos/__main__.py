@@ -70,7 +70,11 @@ def sweep(seeds: range, fault: str | None, *, keep: bool) -> int:
     broken: dict[int, str] = {}
     for seed in seeds:
         for program in variants(seed, fault):
-            outcome = play(program)
+            try:
+                outcome = play(program)
+            except Exception as error:
+                error.add_note(f"This happened in seed {seed}.")
+                raise
             counts["play"] += 1
             counts.update(line.kind for line in outcome.trace)
             violations = problems(program, outcome)

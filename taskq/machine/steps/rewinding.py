@@ -91,9 +91,12 @@ def _why_undos_forbid(state: State, task: Task, first: int) -> Refusal | None:
         return refuse(ErrorCode.WRONG_STATE, text)
     if undo_state in RUNNING_STATES or undo_state in FINISHED_STATES:
         entry = undo_log.last_entry(state, task)
-        latest_allowed_step = entry.redrive_limit or entry.redrive_from
-        # If that step is not found, allow only a redrive from step 1, which keeps no results.
-        latest_allowed_number = max(_first_made(state, task, latest_allowed_step), 1)
+        # Both steps are allowed. `redrive_limit` has ended later, but one of its attempts may have
+        # failed before the other step began.
+        allowed_steps = (entry.redrive_from, entry.redrive_limit)
+        allowed_numbers = [_first_made(state, task, name) for name in allowed_steps if name]
+        # If neither step is found, allow only a redrive from step 1, which keeps no results.
+        latest_allowed_number = max([1, *allowed_numbers])
         if first > latest_allowed_number:
             return undo_log.work_was_undone(state, task)
     return None

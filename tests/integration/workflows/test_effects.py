@@ -16,7 +16,8 @@ def test_an_order_keeps_the_promises(seed: int) -> None:
     assert problems(program, play(program)) == []
 
 
-@pytest.mark.parametrize("seed", range(8))
+# In seed 1445, the first step to redrive from began after a retry of the last such step.
+@pytest.mark.parametrize("seed", [*range(8), 1445])
 def test_declared_undos_keep_the_promises(seed: int) -> None:
     """`python -m chaos.effects.undos --seed N` shows the program and its trace."""
     program = undo_programs.draw(seed)
