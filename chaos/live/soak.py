@@ -308,7 +308,9 @@ def main(
     _carried_out(soak, console)
     row = row_of(soak)
     report = write(soak, row, REPORTS)
-    if keep and (soak.violations or soak.load_secs >= JUDGED_SECS_MIN):
+    # The page states the load as a share of the peak, so it cannot show a run without a peak.
+    has_failed_under_load = soak.peak > 0 and bool(soak.violations)
+    if keep and (has_failed_under_load or soak.load_secs >= JUDGED_SECS_MIN):
         append("soak", row)
         shutil.copyfile(report, RESULTS / PLOTS)
     print(json.dumps(row, sort_keys=True))
