@@ -23,6 +23,7 @@ from chaos.attack.samples import publication
 from cluster.gateway.rest.functions import _task_of, signal_check
 from cluster.gateway.rest.functions_openapi import Document
 from cluster.gateway.rest.openapi import openapi
+from taskq.app.publishing import SUMMARY_LENGTH_MAX
 from taskq.catalogue import checking
 from taskq.catalogue.function import read_function
 from taskq.errors import RequestRefused
@@ -108,7 +109,8 @@ def test_generated_arguments_give_the_same_unique_key_lane_and_tags(data):
     )(function)
     values["extra"] = values.pop("more")
     parts = default if isinstance(default, list | tuple) else []
-    for name in pick([], ["extra"]) if hidden else pick([], ["c"], ["c", "extra"]):
+    is_withheld = hidden or len(json.dumps(default, default=str)) > SUMMARY_LENGTH_MAX
+    for name in pick([], ["extra"]) if is_withheld else pick([], ["c"], ["c", "extra"]):
         del values[name]
     # A default is published only if the function's file has its text.
     with patch("linecache.getlines", return_value=list(map(str, [default, *parts]))):
@@ -178,6 +180,17 @@ def test_a_default_that_is_not_in_the_source_is_withheld(unique):
     task = (app := taskq.App()).task(name="f", unique=unique)(mail)
     assert secret not in repr(published(app))
     assert called(task, {"token": secret}).unique == task.spec().unique
+
+
+def test_an_argument_with_a_long_default_must_be_passed():
+    long_text = "x" * SUMMARY_LENGTH_MAX
+
+    def mail(body: str = long_text): ...
+
+    task = taskq.App().task(name="f", unique="body")(mail)
+    with pytest.raises(ValueError, match="body, whose default is not published"):
+        called(task, {})
+    assert called(task, {"body": long_text}).unique == task.spec().unique
 
 
 def test_fields_with_an_alias_and_bytes_are_checked():
