@@ -61,7 +61,8 @@ class Believable:
         """After every change: what the clocks of the members show now, of each set of members that
         a leader may go by. Until the cluster is `founded` its log has no time, and any is
         believed."""
-        ahead = max(sorted(clocks, reverse=True)[len(clocks) // 2] for clocks in sets) - now
+        ahead_by_set = [sorted(clocks, reverse=True)[len(clocks) // 2] - now for clocks in sets]
+        ahead = max(ahead_by_set)
         while (
             self._seen and self._seen[-1][0] > now - UNSEEN_SECS and self._seen[-1][1] < ahead - 1
         ):
@@ -74,5 +75,7 @@ class Believable:
         self._founded = founded
         if self._seen[0][0] <= now - HELD_SECS:
             self.ahead = max(self.ahead, min(ahead for _, ahead in self._seen))
-        if ahead - self.ahead <= AT_ONCE_SECS:
-            self.ahead = max(self.ahead, ahead)
+        # A new leader immediately follows clocks that are only a little ahead. It may use any of
+        # the sets, so a set that is far ahead does not rule out the others.
+        near = [secs for secs in ahead_by_set if secs - self.ahead <= AT_ONCE_SECS]
+        self.ahead = max([self.ahead, *near])
