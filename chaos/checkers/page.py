@@ -51,10 +51,13 @@ For each task, `search.py` looks for an order of the calls in which each call ta
 its start and its end, and in which the model in `task_model.py` gives all the recorded answers.
 This is Wing and Gong's algorithm, with Lowe's memoization.
 
-Between calls, a lease or a delay may expire, but never early. Each step is placed at its earliest
-possible moment. That excludes no valid order, because all other bounds are the ends of calls. A
-call without an answer may take effect at any later moment, or never. A lease that no client
-received is possible only where a token is missing (`tokens.py`).
+Between calls, a lease or a delay may expire, but never early. It counts from the moment at which
+the leader can have added the call to its log. That is after the call and all earlier changes to the
+task began, but it can be before a read that does not see the call yet.
+
+Each step is placed at its earliest possible moment. That excludes no valid order, because all other
+bounds are the ends of calls. A call without an answer may take effect at any later moment, or
+never. A lease that no client received is possible only where a token is missing (`tokens.py`).
 
 A search that takes more than 20,000 steps is inconclusive. Such tasks are counted, and the run does
 not pass.

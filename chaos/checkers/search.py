@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from math import inf
+from operator import le
 from typing import NamedTuple
 
 from chaos.checkers.task_model import Act, State, TaskModel
@@ -43,13 +44,17 @@ class _Node(NamedTuple):
     now: float
 
 
+# For each set of events and state, the times with which it was reached: now, timer and stamp.
+_Seen = dict[tuple[int, State], list[tuple[float, float, float]]]
+
+
 def search(model: TaskModel, events: Sequence[Event], steps_max: int = STEPS_MAX) -> Verdict:
     """Looks for an order of the events in which each takes place between its start and its end.
     At most `steps_max` steps, then nothing is decided."""
     events = sorted(events, key=lambda event: event.start)
     all_sure = sum(1 << place for place, event in enumerate(events) if event.sure)
     stack = [_Node(0, State(), -inf)]
-    seen: dict[tuple[int, State], list[tuple[float, float]]] = {}
+    seen: _Seen = {}
     steps, best, deepest = 0, -1, stack[0]
     while stack:
         node = stack.pop()
@@ -67,14 +72,14 @@ def search(model: TaskModel, events: Sequence[Event], steps_max: int = STEPS_MAX
     return Verdict(False, steps, (deepest.state, [event for event in missing if event.sure]))
 
 
-def _known(seen: dict[tuple[int, State], list[tuple[float, float]]], node: _Node) -> bool:
-    """Whether the same was reached before, not later and with a timer that ends not later."""
-    key = node.done, node.state._replace(timer=0.0)
-    times = seen.setdefault(key, [])
-    now, timer = node.now, node.state.timer
-    if any(one <= now and other <= timer for one, other in times):
+def _known(seen: _Seen, node: _Node) -> bool:
+    """Returns whether the same state was reached before, with none of its times later."""
+    key = node.done, node.state._replace(timer=0.0, stamp=0.0)
+    earlier_visits = seen.setdefault(key, [])
+    times = node.now, node.state.timer, node.state.stamp
+    if any(all(map(le, earlier, times)) for earlier in earlier_visits):
         return True
-    times.append((now, timer))
+    earlier_visits.append(times)
     return False
 
 
@@ -103,7 +108,7 @@ def _following(model: TaskModel, events: Sequence[Event], node: _Node) -> list[_
             now = max(moment, event.start)
             if now > min(event.end, limit):
                 continue
-            for after in model.after(state, event.act, now):
+            for after in model.after(state, event.act):
                 if event.sure or after != state:
                     found.append(_Node(node.done | 1 << place, after, now))
     return found[::-1]

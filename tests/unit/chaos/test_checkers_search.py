@@ -70,7 +70,7 @@ def _fits(rules: TaskModel, order: Sequence[Event], state: State, now: float) ->
     for before, moment in _alone(rules, state, now, event.end):
         then = max(moment, event.start)
         if then <= event.end and any(
-            _fits(rules, rest, after, then) for after in rules.after(before, event.act, then)
+            _fits(rules, rest, after, then) for after in rules.after(before, event.act)
         ):
             return True
     return False
@@ -130,11 +130,12 @@ def some_events(rules: TaskModel, chance: random.Random) -> list[Event]:
         for moved, moment in rules.by_itself(state, now):
             if chance.random() < 0.1:
                 state, now = moved, max(now, moment)
-        after = list(rules.after(state, act, now))
+        act.call.start = now - chance.choice((0.0, 0.5, 1.5))
+        after = list(rules.after(state, act))
         if after:
             sure = act.kind in ("claim", "status") or chance.random() < 0.85
             end = now + chance.choice((0.0, 0.5, 1.5, 3.0)) if sure else inf
-            events.append(Event(now - chance.choice((0.0, 0.5, 1.5)), end, act, sure))
+            events.append(Event(act.call.start, end, act, sure))
             state = after[0]
             if len(events) == EVENTS_MAX:
                 break
@@ -146,6 +147,7 @@ def some_events(rules: TaskModel, chance: random.Random) -> list[Event]:
         if chance.random() < 0.4:
             start = chance.uniform(0, 5)
             lied = events[place]._replace(start=start, end=start + 0.1, sure=True)
+        lied.act.call.start = lied.start
         events[place] = lied
     chance.shuffle(events)
     return events
@@ -210,6 +212,29 @@ def test_a_lease_ends_by_itself_but_not_before_its_time() -> None:
     again = task("READY", 1, 1)
     assert judged([*calls, status(A, 2.495, "READY")], again) == []
     assert judged([*calls, status(A, 2.47, "READY")], again) != []
+
+
+def test_a_lease_can_expire_while_its_claim_waits_to_be_committed() -> None:
+    slow_claim = claim(1.0, (A, 1))
+    slow_claim.end = 3.0
+    too_late = refused(fail(A, 1, 3.1), "STALE_TOKEN")
+    calls = [submit(A, 0.0), slow_claim, status(A, 2.9, "READY"), too_late]
+    assert judged(calls, task("READY", 1, 1)) == []
+
+
+def test_the_lease_of_a_waiting_claim_does_not_begin_before_the_submit() -> None:
+    waiting_claim = claim(1.0, (A, 1))
+    waiting_claim.end = 3.0
+    calls = [waiting_claim, submit(A, 2.9), refused(fail(A, 1, 3.1), "STALE_TOKEN")]
+    assert judged(calls, task("READY", 1, 1)) != []
+
+
+def test_the_lease_of_a_waiting_claim_does_not_begin_before_the_task_is_due() -> None:
+    waiting_claim = claim(1.0, (A, 1))
+    waiting_claim.end = 3.0
+    delayed = submit(A, 0.0, delay_secs=2.9)
+    calls = [delayed, waiting_claim, refused(fail(A, 1, 3.1), "STALE_TOKEN")]
+    assert judged(calls, task("READY", 1, 1)) != []
 
 
 def test_a_retry_is_not_ready_before_its_time() -> None:
