@@ -34,6 +34,8 @@ class Keys:
         """A task ended in this entry."""
         if task.key:
             self._open[task.key].remove(task)
+        if self._open[task.key]:
+            return  # A task that waited for this one takes over the key.
         if completed and "unique_for_ms" in task.terms:
             self._kept_until[task.key] = task.since_ms + int(task.terms["unique_for_ms"])
 
