@@ -84,7 +84,8 @@ class Model:
         }
         (states,) = self._session.run(None, inputs)
         mean = states[0].mean(axis=0)
-        return mean / np.linalg.norm(mean)
+        unit_vector: Array = mean / np.linalg.norm(mean)
+        return unit_vector
 
     def _weights(self) -> Iterator[tuple[str, Array]]:
         """Yields the model's weights as floats, with their usual names and shapes in BERT."""
@@ -93,7 +94,8 @@ class Model:
 
         def dequantize(name: str) -> Array:
             steps = arrays[f"{name}_quantized"].astype(np.float32) - arrays[f"{name}_zero_point"]
-            return steps * arrays[f"{name}_scale"]
+            weights: Array = steps * arrays[f"{name}_scale"]
+            return weights
 
         for name, array in arrays.items():
             if name.endswith((".weight", ".bias")):
