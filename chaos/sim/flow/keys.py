@@ -32,8 +32,9 @@ class Keys:
 
     def ended(self, task: Known, *, completed: bool) -> None:
         """A task ended in this entry."""
-        if task.key:
-            self._open[task.key].remove(task)
+        if not task.key:
+            return
+        self._open[task.key].remove(task)
         if self._open[task.key]:
             return  # A task that waited for this one takes over the key.
         if completed and "unique_for_ms" in task.terms:
