@@ -25,7 +25,7 @@ _KEPT = {
 _IDLE = {
     "leader": "leader",
     "follower": "follower",
-    "gateway": "gateway, beside each node",
+    "gateway": "gateway (one per node)",
     "worker": "worker with four processes",
 }
 
