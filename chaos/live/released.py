@@ -73,6 +73,7 @@ RELEASES = {
         Release("0.2.0", "1386694", 2),
         Release("0.3.0", "7febf5cb", 3),
         Release("0.4.0", "543fe6e7", 4),
+        Release("0.5.0", "a4c9ae24", 5),
     )
 }
 

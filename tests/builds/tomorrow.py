@@ -16,12 +16,15 @@ import shutil
 import sys
 from pathlib import Path
 
+from packaging.version import Version
+
 from chaos.live.released import ROOT, name_version
+from cluster.replication.links.build import OWN_BUILD
 from taskq.levels import LEVEL_MAX
 from taskq.registry import EXTENSION_CODE, MESSAGES
 
 LEVEL = LEVEL_MAX + 1
-VERSION = f"0.{LEVEL}.0.dev0"
+VERSION = f"0.{Version(OWN_BUILD.version).minor + 1}.0.dev0"
 CODE = max(set(range(1, EXTENSION_CODE)) - set(MESSAGES))
 # For `chaos.live.upgrade`: what only a cluster of this level does.
 NEW_CALL = 'client.call(commands.MarkQueue("chaos-a"))'

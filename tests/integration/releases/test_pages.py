@@ -98,7 +98,10 @@ LEFT_OUT = (
     # These run no program of taskq.
     "docs/test_page.py",
     "docs/test_readme.py::test_links_lead_somewhere",
+    "docs/test_search.py",
     "examples/test_index.py",
+    # This one runs in pytest's own process, which imports the release.
+    "docs/test_faq.py",
     # These install one particular version.
     "docs/test_production_page.py",
     "docs/test_upgrading_page.py",
