@@ -34,6 +34,8 @@ BATCH_COUNT_MAX: Final = 1_000
 # number of tasks that it acts on. A full entry is applied in a few milliseconds. A heavier command
 # gets an entry of its own.
 ENTRY_WEIGHT: Final = 512
+# To send and write this many bytes takes about as long as to apply one task.
+SIZE_PER_WEIGHT: Final = 8 * KIB
 
 QUEUE_COUNT_MAX: Final = 10_000
 QUEUE_NAME_PATTERN: Final = r"[A-Za-z0-9._:-]{1,200}"

@@ -11,7 +11,7 @@ from typing import Any, Final
 from cluster.sinks import Sink
 from taskq import commands
 from taskq.levels import LEVEL_FIRST
-from taskq.limits import ENTRY_SIZE_MAX, ENTRY_WEIGHT
+from taskq.limits import ENTRY_SIZE_MAX, ENTRY_WEIGHT, SIZE_PER_WEIGHT
 from taskq.machine.records.entry import encode_entry
 from taskq.messages.flow import Enqueue
 from taskq.registry import weigh
@@ -24,6 +24,10 @@ Part = tuple[list[Proposal], bytes]
 # While submits of single tasks arrive, `Overtaking` throttles all other commands. The throttle
 # ends after this many calls of `split` without such a submit.
 _THROTTLED_SPLIT_COUNT: Final = 200
+# The weight of the submits that may overtake a group of waiting commands: one full entry.
+ALLOWANCE: Final = ENTRY_WEIGHT
+# A round of overtaking uses at least this much of the allowance, because it costs a disk write.
+ROUND_WEIGHT_MIN: Final = 16
 
 
 class Overtaking:
@@ -34,11 +38,19 @@ class Overtaking:
 
     At other times nothing is throttled, because it is faster to write one entry while another is
     applied.
+
+    Overtaking is bounded. The commands that are waiting at one moment form a *group*, which only an
+    `ALLOWANCE` of submits may overtake. Beyond that, all commands enter in their order of arrival.
+    The next group begins when this one is in the log. A command thus waits during two groups at
+    most, and is overtaken by at most two full entries, in at most 64 rounds.
     """
 
     def __init__(self) -> None:
         self.holds = False  # whether the last split has left something for later
         self._throttled_splits_left = 0
+        # The group's last command that is not a single submit. It enters the log after the others.
+        self._last_of_group: object = None
+        self._allowance_left = 0
 
     def split(
         self, waiting: list[Proposal], unapplied: dict[int, list[Proposal]], is_writing: bool
@@ -60,21 +72,25 @@ class Overtaking:
             self._throttled_splits_left -= 1
         # There is nothing to reorder if the throttle is off, or all proposals are single submits.
         if self._throttled_splits_left <= 0 or False not in single_flags:
+            self._last_of_group = None
             return waiting, []
         used_weight = 0  # the weight of the throttled commands that are ahead of the next proposal
         for batch in unapplied.values():
             for command, _, _ in batch:
                 if not _is_single(command):
                     used_weight += weigh(command)
-        overtaking: list[Proposal] = []
+        singles: list[Proposal] = []
+        overtaking_weight = 0  # the weight of the singles that arrived after a throttled command
         fitting: list[Proposal] = []
         later: list[Proposal] = []
         # The connections that have a throttled command so far. Their later submits stay behind it.
         ordered_sinks: set[int] = set()
         for proposal, is_single in zip(waiting, single_flags, strict=True):
-            command, sink, _ = proposal
+            command, sink, tag = proposal
             if is_single and id(sink) not in ordered_sinks:
-                overtaking.append(proposal)
+                singles.append(proposal)
+                if ordered_sinks:
+                    overtaking_weight += 1 + _size_of(tag) // SIZE_PER_WEIGHT
                 continue
             ordered_sinks.add(id(sink))
             weight = weigh(command)
@@ -88,10 +104,25 @@ class Overtaking:
             else:
                 later.append(proposal)
             used_weight += weight
+        if not later and used_weight < ENTRY_WEIGHT:
+            return waiting, []  # everything fits into one entry, so reordering would gain nothing
+        if overtaking_weight and not self._use_allowance(waiting, overtaking_weight):
+            return waiting, []
         self.holds = bool(later)
-        if later or used_weight >= ENTRY_WEIGHT:
-            return overtaking + fitting, later
-        return waiting, []  # everything fits into one entry, so reordering would gain nothing
+        return singles + fitting, later
+
+    def _use_allowance(self, waiting: list[Proposal], weight: int) -> bool:
+        """Lets submits of this weight overtake in this round. Returns False if they may not."""
+        # Compare commands, because the compiled build does not keep the identity of a `Proposal`.
+        others = [command for command, _, _ in waiting if not _is_single(command)]
+        if not any(command is self._last_of_group for command in others):
+            self._last_of_group = others[-1]
+            self._allowance_left = ALLOWANCE
+        weight = max(weight, ROUND_WEIGHT_MIN)
+        if weight > self._allowance_left:
+            return False
+        self._allowance_left -= weight
+        return True
 
 
 def _is_single(command: Any) -> bool:
@@ -100,15 +131,20 @@ def _is_single(command: Any) -> bool:
     return kind is commands.SubmitTask or (kind is Enqueue and len(command.tasks) == 1)
 
 
+def _size_of(tag: Any) -> int:
+    """Returns the bytes of a proposal's request. Without a `size`, it is assumed to be small."""
+    size: int = getattr(tag, "size", 0)
+    return size
+
+
 def count_for_round(waiting: list[Proposal]) -> int:
     """Returns how many proposals to pack at a time: about one full entry, and at least one.
 
-    Encoding, sending and writing more at once would delay the leader's heartbeats. A command's size
-    is read from its tag. If the tag has no `size`, the command is assumed to be small.
+    Encoding, sending and writing more at once would delay the leader's heartbeats.
     """
     size = 0
     for index, (_, _, tag) in enumerate(waiting):
-        size += getattr(tag, "size", 0)
+        size += _size_of(tag)
         if size > ENTRY_SIZE_MAX and index > 0:  # the first proposal is taken whatever its size
             return index
     return len(waiting)

@@ -22,7 +22,7 @@ from cluster.server.requests.account import Account
 from cluster.server.requests.replica import ReplicaPort
 from cluster.server.requests.requester import Handler, Requester, Tag
 from taskq.errors import ErrorCode, refuse
-from taskq.limits import DEADLINE_MS_DEFAULT, ENTRY_WEIGHT, KIB
+from taskq.limits import DEADLINE_MS_DEFAULT, ENTRY_WEIGHT, SIZE_PER_WEIGHT
 from taskq.protocol.codec import Request
 
 # The weight that each connection may have in progress without waiting for a turn.
@@ -30,8 +30,6 @@ OWN_WEIGHT: Final = 64
 # The additional weight that all connections share: two full batches, so that one can be written
 # while the other is applied. A command of any weight may start while any shared weight is free.
 SHARED_WEIGHT: Final = 2 * ENTRY_WEIGHT
-# To send and write this many bytes takes about as long as to apply one task.
-_SIZE_PER_WEIGHT: Final = 8 * KIB
 
 
 class Admission:
@@ -138,4 +136,4 @@ def _weight_of(request: Request) -> int:
     count: int = (
         1 if isinstance(constant_or_function, int) else constant_or_function(request.command)
     )
-    return count - 1 + request.size // _SIZE_PER_WEIGHT
+    return count - 1 + request.size // SIZE_PER_WEIGHT

@@ -63,7 +63,8 @@ def propose_allowed(
     sink = _PartialBatch(session, tag, refusals)
     if allowed:
         reduced_batch = type(command)(allowed, *command[1:])
-        propose(replica, reduced_batch, sink, None)
+        # The sink ignores the tag, but the leader reads the request's size from it.
+        propose(replica, reduced_batch, sink, tag)
     else:
         sink.deliver(None, BatchReply([]))
 
