@@ -69,7 +69,8 @@ class Runner:
         self._output = OutputSender(loop_thread().loop, self._client.core.send, self._running.get)
         self._host = Host(self._send, now=now, outlet=self._output)
         self._workload = Workload(app, repr(app))
-        self._workload.start(self._shared.loop)
+        with sparing_open_connections():
+            self._workload.start(self._shared.loop)
 
     def close(self) -> None:
         """Runs the app's stop hooks, and ends any background work that its tasks have left."""

@@ -10,27 +10,106 @@ of async code.
 By default, a process has a single query thread. Closing its connection could break another run's
 transaction or cursor. Each run therefore gets its own query thread, as each request does under
 ASGI. Later runs reuse the thread and its connection, so `CONN_MAX_AGE` still applies.
+
+Start hooks use the process's default query thread. If they leave a connection open there, runs take
+that thread whenever it is free. `kept_connections.py` has the rules for such connections.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import sys
 import threading
 from collections.abc import Callable, Collection, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import Any, TypeVar
+
+from taskq.functions.hooks import kept_connections
 
 _log = logging.getLogger("taskq.worker")
 
 Result = TypeVar("Result")
 
+# A default query thread that stays busy for this long belongs to background work of a start hook.
+_BUSY_SECONDS = 1.0
+
 _NOTHING = nullcontext()
 _thread_state = threading.local()
-# The `ThreadSensitiveContext` objects that no run is using. Django's async library, asgiref,
-# creates one query thread for each such context.
-_idle_contexts: list[Any] = []
+
+
+class _QueryThreads:
+    """Lends query threads to runs.
+
+    Django's async library, asgiref, has one query thread for each `ThreadSensitiveContext`.
+    """
+
+    def __init__(self) -> None:
+        self._idle_contexts: list[Any] = []
+        # The context of the thread in which the start hooks have left a connection open, if any.
+        self.start_context: Any = None
+        self._has_warned = False
+
+    def add_start_thread(self, thread: ThreadPoolExecutor) -> None:
+        """Makes runs prefer the thread that has the connections of the start hooks."""
+        self.forget_start_thread()
+        self.start_context = _new_context()
+        _sync_to_async().context_to_thread_executor[self.start_context] = thread
+        self.give_back(self.start_context)
+
+    def forget_start_thread(self) -> None:
+        """Stops lending the thread of the start hooks."""
+        with suppress(ValueError):
+            self._idle_contexts.remove(self.start_context)
+        self.start_context = None
+        self._has_warned = False
+
+    def take(self) -> Any:
+        """Returns a context that no other run is using."""
+        if self.start_context is not None:
+            with suppress(ValueError):
+                self._idle_contexts.remove(self.start_context)
+                return self.start_context
+            self._warn_of_other_connections()
+        try:
+            return self._idle_contexts.pop()
+        except IndexError:
+            return _new_context()
+
+    def give_back(self, context: Any) -> None:
+        """Makes a context available to later runs."""
+        self._idle_contexts.append(context)
+
+    def _warn_of_other_connections(self) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            _log.warning(
+                "An on_process_start hook has opened a database connection, but only one run at a"
+                " time can use it. Concurrent runs use new connections. %s",
+                kept_connections.ADVICE,
+            )
+
+
+_query_threads = _QueryThreads()
+
+
+def keep_connections_of_hooks() -> None:
+    """Keeps the connections that the start hooks have left open, here or in the query thread."""
+    if not _is_used():
+        return
+    _keep_open_connections()
+    default_thread = _sync_to_async().single_thread_executor
+    keeping = default_thread.submit(_keep_open_connections)
+    wait([keeping], _BUSY_SECONDS)
+    if not keeping.cancel() and keeping.result():
+        _query_threads.add_start_thread(default_thread)
+
+
+def forget_connections_of_hooks() -> None:
+    """Undoes `keep_connections_of_hooks`, for a process that continues without its worker."""
+    kept_connections.forget_all()
+    _query_threads.forget_start_thread()
 
 
 def connections_of_run() -> AbstractContextManager[None]:
@@ -141,23 +220,25 @@ def _around_step() -> Iterator[None]:
 @contextmanager
 def _own_query_thread() -> Iterator[None]:
     """Reserves a query thread for the block, and renews its connections before and after."""
-    try:
-        context = _idle_contexts.pop()
-    except IndexError:
-        context = sys.modules["asgiref.sync"].ThreadSensitiveContext()
+    context = _query_threads.take()
     current_context = _sync_to_async().thread_sensitive_context
     token = current_context.set(context)
     _in_query_thread(context, _renew)
+    # The next run must find the thread of the start hooks at once, unless a query may hang there.
+    is_reused_at_once = context is _query_threads.start_context
     try:
         yield
+    except asyncio.CancelledError:
+        is_reused_at_once = False
+        raise
     finally:
         current_context.reset(token)
         renewed = _in_query_thread(context, _renew)
-        if renewed is None:
-            _idle_contexts.append(context)
+        if renewed is None or is_reused_at_once:
+            _query_threads.give_back(context)
         else:
             # The thread may still be busy, so reuse it only after the renewal has finished.
-            renewed.add_done_callback(lambda _: _idle_contexts.append(context))
+            renewed.add_done_callback(lambda _: _query_threads.give_back(context))
 
 
 def _in_query_thread(context: Any, function: Callable[[], None]) -> Future[None] | None:
@@ -177,6 +258,10 @@ def _sync_to_async() -> Any:
     return sys.modules["asgiref.sync"].SyncToAsync
 
 
+def _new_context() -> Any:
+    return sys.modules["asgiref.sync"].ThreadSensitiveContext()
+
+
 def _connections() -> list[Any]:
     """Returns the current thread's connection objects, whether or not they are connected."""
     return list(sys.modules["django.db"].connections.all(initialized_only=True))
@@ -191,6 +276,13 @@ def _spared() -> list[Any]:
     return getattr(_thread_state, "spared", [])
 
 
+def _keep_open_connections() -> bool:
+    """Keeps this thread's open connections, except for a test's. Returns whether there are any."""
+    connections = [connection for connection in _open_connections() if connection not in _spared()]
+    kept_connections.keep(connections)
+    return bool(connections)
+
+
 def _renew(keep: Collection[Any] = ()) -> None:
     """Closes the connections that are broken or too old, except for those in `keep`."""
     for connection in _connections():
@@ -201,7 +293,11 @@ def _renew(keep: Collection[Any] = ()) -> None:
                 connection.queries_log.clear()
             if connection.in_atomic_block:
                 _roll_back(connection)
-            connection.close_if_unusable_or_obsolete()
+            if not kept_connections.is_kept(connection):
+                connection.close_if_unusable_or_obsolete()
+            elif kept_connections.must_close(connection):
+                connection.close()
+        kept_connections.warn_if_lost(connection)
 
 
 def _roll_back(connection: Any) -> None:
@@ -222,6 +318,7 @@ def _close_broken() -> None:
         with _logged(connection):
             if not connection.is_usable():
                 connection.close()
+        kept_connections.warn_if_lost(connection)
 
 
 @contextmanager

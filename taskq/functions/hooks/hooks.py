@@ -31,7 +31,11 @@ from taskq.functions.hooks.around import (
     on_loop,
 )
 from taskq.functions.hooks.carry import Carry
-from taskq.functions.hooks.django import connections_of_run
+from taskq.functions.hooks.django import (
+    connections_of_run,
+    forget_connections_of_hooks,
+    keep_connections_of_hooks,
+)
 from taskq.functions.target import WorkerError
 from taskq.typed.decorators import callee_of, layers, uses_value_of_yield
 
@@ -81,6 +85,8 @@ class ProcessHooks:
                 self.stop()
                 text = f"The on_process_start hook {_title_of(hook)} failed with\n{describe(error)}"
                 raise WorkerError(text) from error
+        if self._hooks.on_process_start:
+            keep_connections_of_hooks()
         # A stop hook serves as its own cleanup function.
         self._cleanups += [(hook, hook) for hook in self._hooks.on_process_stop]
 
@@ -138,6 +144,8 @@ class ProcessHooks:
             hook, end = self._cleanups.pop()
             with _logged(hook):
                 self._call(end)
+        if self._hooks.on_process_start:
+            forget_connections_of_hooks()
 
     def failed(self, run: object, error: BaseException) -> None:
         """Reports a failure to Sentry and the `on_failure` hooks. Their errors are only logged.

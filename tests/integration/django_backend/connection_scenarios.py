@@ -1,7 +1,10 @@
 """Tests tasks that use Django's connections. Django's settings require a separate process."""
 
 import asyncio
+import inspect
 import os
+import time
+from contextlib import ExitStack, closing
 from unittest import mock
 from urllib.parse import urlsplit
 
@@ -10,11 +13,15 @@ import psycopg
 import pytest
 from asgiref.sync import sync_to_async
 from django.conf import settings
-from django.db import OperationalError, connection, transaction
+from django.db import OperationalError, connection, connections, transaction
+from django.db.backends.signals import connection_created
 from django.test.utils import CaptureQueriesContext
 
 import taskq
+from taskq.functions.hooks.django import connections_of_run
 from taskq.testing import Broker
+from taskq.worker.executors.shared_loop import SharedLoop
+from taskq.worker.executors.workload import Workload
 
 URL = os.environ["DATABASE_URL"]
 DATABASE = {
@@ -231,3 +238,183 @@ def test_a_test_that_forbids_the_database_can_run_tasks(broker, app):
     with mock.patch.object(connection, "ensure_connection", side_effect=OperationalError):
         broker.run(app)
     assert handle.result(timeout=0) == 2
+
+
+def make_read_only():
+    connection.cursor().execute("SET default_transaction_read_only = on")
+
+
+async def make_read_only_async():
+    await sync_to_async(make_read_only)()
+
+
+def is_read_only():
+    with connection.cursor() as cursor:
+        cursor.execute("SHOW default_transaction_read_only")
+        return cursor.fetchone() == ("on",)
+
+
+async def is_read_only_async():
+    return await sync_to_async(is_read_only)()
+
+
+def is_read_only_in_a_step():
+    return taskq.step("query", is_read_only)
+
+
+def warnings_about_hooks(caplog):
+    return [message for message in caplog.messages if "connection_created" in message]
+
+
+class PoolProcess:
+    """Runs an app's start hooks and tasks in this thread, as a process of a worker's pool does.
+
+    The test broker cannot stand in for that, because it never renews a test's open connections.
+    """
+
+    def __init__(self, app):
+        self._shared = SharedLoop()
+        self._workload = Workload(app, "app")
+        self._workload.start(self._shared.loop)
+
+    def run(self, function):
+        """Calls a plain or async function as a run, and returns its result."""
+        if not inspect.iscoroutinefunction(function):
+            with connections_of_run():
+                return function()
+        return asyncio.run_coroutine_threadsafe(as_run(function), self._shared.loop()).result()
+
+    def close(self):
+        self._workload.stop()
+        self._shared.close()
+        connection.close()
+        asyncio.run(sync_to_async(connections.close_all)())
+
+
+async def as_run(function):
+    with connections_of_run():
+        return await function()
+
+
+@pytest.fixture
+def start(app):
+    """Returns a function that starts a `PoolProcess` with a start hook."""
+    app.task(plain)
+    with ExitStack() as stack:
+
+        def start(hook):
+            app.on_process_start(hook)
+            return stack.enter_context(closing(PoolProcess(app)))
+
+        yield start
+
+
+plain_and_async = pytest.mark.parametrize(
+    ("hook", "task"), [(make_read_only, is_read_only), (make_read_only_async, is_read_only_async)]
+)
+
+
+@plain_and_async
+def test_the_session_of_a_start_hook_serves_every_run(start, caplog, hook, task):
+    process = start(hook)
+    answers = [process.run(task) for _ in range(20)]
+    assert all(answers)
+    assert warnings_about_hooks(caplog) == []
+
+
+def test_a_start_hook_can_change_a_session_that_the_import_opened(start):
+    session_id()
+    process = start(make_read_only)
+    assert process.run(is_read_only)
+
+
+@plain_and_async
+@pytest.mark.parametrize("max_age", [0, 600, None])
+def test_a_restart_replaces_the_session_of_a_hook_with_one_warning(
+    start, monkeypatch, caplog, hook, task, max_age
+):
+    monkeypatch.setitem(connection.settings_dict, "CONN_MAX_AGE", max_age)
+    process = start(hook)
+    before = process.run(task)
+    drop_all_sessions()
+    after = [process.run(task), process.run(task)]
+    assert before
+    assert after == [False, False]
+    (warning,) = warnings_about_hooks(caplog)
+    assert "the database 'default'" in warning
+
+
+def test_a_positive_max_age_ends_the_session_of_a_hook(start, monkeypatch, caplog):
+    monkeypatch.setitem(connection.settings_dict, "CONN_MAX_AGE", 600)
+    process = start(make_read_only)
+    while_young = process.run(is_read_only)
+    connection.close_at = time.monotonic()
+    when_old = process.run(is_read_only)
+    assert while_young
+    assert not when_old
+    assert len(warnings_about_hooks(caplog)) == 1
+
+
+def test_a_run_that_leaves_autocommit_off_ends_the_session_of_a_hook(start, caplog):
+    process = start(make_read_only)
+    process.run(lambda: transaction.set_autocommit(False))
+    assert process.run(transaction.get_autocommit)
+    assert len(warnings_about_hooks(caplog)) == 1
+
+
+def test_a_hook_that_closes_its_connection_leaves_nothing_to_keep(start, caplog):
+    def warm_a_cache():
+        session_id()
+        connection.close()
+
+    process = start(warm_a_cache)
+    sessions = {process.run(session_id), process.run(session_id)}
+    assert len(sessions) == 2
+    assert warnings_about_hooks(caplog) == []
+
+
+def test_concurrent_runs_get_their_own_sessions_and_one_warning(start, caplog):
+    async def three_runs():
+        runs = [as_run(is_read_only_async) for _ in range(3)]
+        return await asyncio.gather(*runs)
+
+    process = start(make_read_only_async)
+    answers = asyncio.run(three_runs())
+    later_answer = process.run(is_read_only_async)
+    assert answers == [True, False, False]
+    assert later_answer
+    assert len(warnings_about_hooks(caplog)) == 1
+
+
+def test_a_workflow_and_its_steps_use_the_session_of_a_hook(broker, app):
+    app.on_process_start(make_read_only)
+    handle = app.workflow(is_read_only_in_a_step).submit()
+    broker.run(app)
+    assert handle.result(timeout=0)
+
+
+def test_the_connection_of_a_test_is_not_taken_for_that_of_a_hook(broker, app, caplog):
+    app.on_process_start(lambda: None)
+    task = app.task(plain)
+    for _ in range(2):
+        session_id()
+        task.submit(1)
+        broker.run(app)
+        connection.close()
+    assert warnings_about_hooks(caplog) == []
+
+
+def test_a_receiver_of_connection_created_reaches_every_session(start):
+    def make_session_read_only(connection, **kwargs):
+        connection.cursor().execute("SET default_transaction_read_only = on")
+
+    connection_created.connect(make_session_read_only)
+    try:
+        process = start(lambda: None)
+        before = process.run(is_read_only)
+        drop_all_sessions()
+        after = process.run(is_read_only_async)
+    finally:
+        connection_created.disconnect(make_session_read_only)
+    assert before
+    assert after
