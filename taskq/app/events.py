@@ -12,8 +12,8 @@ An event's `id` is a *cursor*, which is a position in the output. Progress and v
 id, because every connection begins with their latest state. The cluster's HTTP gateway uses the
 same format, but sends no values.
 
-A web server waits for its open responses before it stops. A response therefore ends early when the
-server gets a stop signal, and the browser resumes with a new request. Otherwise a response stays
+A web server waits for its open responses before it stops. A response therefore ends a few seconds
+after the server gets a stop signal, and the browser resumes with a new request. Otherwise it stays
 open until the task ends or an error occurs, because not every client is able to resume.
 """
 
@@ -95,8 +95,8 @@ def server_sent_events(
     - `values`: the `Value`s that the browser may see.
 
     Returns an async generator of bytes. Pass it to a streaming response of the type
-    `text/event-stream`. The response ends early if the web server gets a signal to stop. The
-    browser then reconnects by itself, and misses nothing.
+    `text/event-stream`. If the web server gets a signal to stop, the response ends within five
+    seconds. If the task is still running then, a browser reconnects by itself and misses nothing.
 
     Raises TypeError or ValueError for invalid arguments. Later errors end the stream.
     """
@@ -149,10 +149,10 @@ class _EventStream:
                 yield _RETRY_SOON + self._resume(last_event_id.removesuffix(END_SUFFIX))
                 # Continue until the output has ended, and the events of its last read are sent.
                 while "output" in self._reads or not self._follower.is_over:
-                    yield await self._next(stopped)
                     if stopped.done():
                         yield self._early_end()
                         return
+                    yield await self._next(stopped)
             last_values = await self._last_values()
             yield last_values + _RETRY_TOMORROW + end_event(self._follower)
         except (ConnectionFailed, OutcomeUnknown, Unavailable) as error:

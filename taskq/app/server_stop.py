@@ -4,6 +4,8 @@ A server waits for its open responses before it exits, and ASGI has no message t
 to end. The event streams in `events.py` could therefore delay the exit indefinitely. While such a
 stream is open, this module wraps the server's signal handlers, so that the stream learns of a stop
 signal. The original handlers still run.
+
+A stream gets a grace period after the signal, because not every reader can resume it.
 """
 
 from __future__ import annotations
@@ -16,14 +18,17 @@ from contextlib import contextmanager, suppress
 from types import FrameType
 
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+# How long streams continue after a stop signal. Docker kills a server ten seconds after that
+# signal, and the server needs some of that time for its own shutdown.
+GRACE_SECONDS = 5.0
 
-# The futures to complete at the next stop signal.
+# The futures to complete after the next stop signal.
 _listeners: set[asyncio.Future[None]] = set()
 
 
 @contextmanager
 def server_stop() -> Iterator[asyncio.Future[None]]:
-    """Yields a future that completes when the server gets a signal to stop.
+    """Yields a future that completes `GRACE_SECONDS` after the server gets a signal to stop.
 
     The future never completes if the server handles its signals in another thread or outside
     Python.
@@ -47,8 +52,9 @@ class _Handler:
 
     def __call__(self, signal_number: int, frame: FrameType | None) -> None:
         for stopped in _listeners.copy():
-            with suppress(RuntimeError):  # The future's event loop may be closed.
-                stopped.get_loop().call_soon_threadsafe(_resolve, stopped)
+            loop = stopped.get_loop()
+            with suppress(RuntimeError):  # The loop may be closed.
+                loop.call_soon_threadsafe(loop.call_later, GRACE_SECONDS, _resolve, stopped)
         self.wrapped(signal_number, frame)
 
 

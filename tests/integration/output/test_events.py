@@ -10,6 +10,7 @@ import pytest
 import taskq
 from chaos.ports import free_port
 from taskq.app import events as module
+from taskq.app import server_stop
 from tests.waiting import until
 
 stage, secret = taskq.Value("stage", str), taskq.Value("secret", str)
@@ -158,6 +159,11 @@ def received():
     signal.signal(signal.SIGTERM, before)
 
 
+@pytest.fixture
+def short_grace(monkeypatch):
+    monkeypatch.setattr(server_stop, "GRACE_SECONDS", 0.05)
+
+
 async def read_until_the_server_stops(task):
     browser = Browser(task)
     await browser.read(ONE)
@@ -166,6 +172,7 @@ async def read_until_the_server_stops(task):
     return browser.fields
 
 
+@pytest.mark.usefixtures("short_grace")
 async def test_a_stop_signal_ends_the_response_and_reaches_the_server(waiting, received):
     handler = signal.getsignal(signal.SIGTERM)
     fields = await read_until_the_server_stops(waiting)
@@ -173,6 +180,26 @@ async def test_a_stop_signal_ends_the_response_and_reaches_the_server(waiting, r
     assert signal.getsignal(signal.SIGTERM) is handler
 
 
+async def test_a_response_may_finish_after_a_stop_signal(waiting, work, received, monkeypatch):
+    monkeypatch.setattr(server_stop, "GRACE_SECONDS", 600)
+    browser = Browser(waiting)
+    await browser.read(ONE)
+    signal.raise_signal(signal.SIGTERM)
+    reading = asyncio.create_task(browser.read())
+    await go.send_async(waiting)
+    await asyncio.to_thread(work)
+    assert await reading == [TWO, END]
+    assert received == [signal.SIGTERM]
+
+
+@pytest.mark.usefixtures("short_grace")
+async def test_a_stream_that_never_pauses_ends_after_a_stop_signal(waiting, received, monkeypatch):
+    monkeypatch.setattr(module, "QUIET_SECONDS", 0.001)
+    fields = await read_until_the_server_stops(waiting)
+    assert fields["retry"] == "1000"
+
+
+@pytest.mark.usefixtures("short_grace")
 async def test_a_spec_resumes_with_a_task_that_has_ended_meanwhile(app, work, received):
     workflow = app.workflow(unique=["name"])(story)
     handle = await workflow.submit_async("ann")
