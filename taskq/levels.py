@@ -7,7 +7,7 @@ The cluster's *feature level* is a number in the replicated state that selects t
 version of taskq supports a range of levels. The level stays the same while old and new versions run
 side by side. Afterwards, `taskq cluster upgrade` raises it. It can never be lowered.
 
-To change the effect of a log entry, add a constant below with the next unreleased level. Guard the
+To change the effect of a log entry, add a constant below with the unreleased level. Guard the
 new behaviour with `state.runs(levels.NAME)`. If the old behaviour needs code of its own, put that
 code in the feature's `legacy.py`, and guard it with `state.lacks(levels.NAME)`.
 
@@ -61,6 +61,10 @@ FEATURES = {
 }
 LEVEL_MIN = min(FEATURES)
 LEVEL_MAX = max(FEATURES)
+# The highest level of each released version. These levels never change again.
+RELEASED_LEVELS = {"0.1.0": 1, "0.2.0": 2, "0.3.0": 3, "0.4.0": 4, "0.5.0": 5}
+# The level for new behaviour. Its first use adds it to `FEATURES`.
+LEVEL_UNRELEASED = max(RELEASED_LEVELS.values()) + 1
 # The level that is assumed if a stored state does not record one.
 LEVEL_FIRST = 1
 # No future version can exceed this level, because a log entry stores its level in one byte.

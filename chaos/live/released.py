@@ -24,11 +24,18 @@ class NoHistory(Exception):
 
 
 class Release(NamedTuple):
-    """A released version, and the highest feature level that it runs."""
+    """A released version, and its commit."""
 
     version: str
     commit: str
-    level: int
+
+    @property
+    def level(self) -> int:
+        """The highest feature level that it runs."""
+        # Benchmarks import this module with the taskq of a release, which lacks the list.
+        from taskq.levels import RELEASED_LEVELS
+
+        return RELEASED_LEVELS[self.version]
 
     def unpack(self, folder: Path) -> Path:
         """Writes this version to `folder`; see `upgrade.environment`. Raises NoHistory."""
@@ -69,11 +76,11 @@ class Release(NamedTuple):
 RELEASES = {
     release.version: release
     for release in (
-        Release("0.1.0", "3f17f6a", 1),
-        Release("0.2.0", "1386694", 2),
-        Release("0.3.0", "7febf5cb", 3),
-        Release("0.4.0", "543fe6e7", 4),
-        Release("0.5.0", "a4c9ae24", 5),
+        Release("0.1.0", "3f17f6a"),
+        Release("0.2.0", "1386694"),
+        Release("0.3.0", "7febf5cb"),
+        Release("0.4.0", "543fe6e7"),
+        Release("0.5.0", "a4c9ae24"),
     )
 }
 

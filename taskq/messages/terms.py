@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 
 from taskq import limits
 from taskq.fields import Bool, Duration, Int, ListOf, Text
-from taskq.levels import LEVEL_MAX
+from taskq.levels import LEVEL_MAX, LEVEL_UNRELEASED
 from taskq.results import NAME
 from taskq.text.rate import plain_rate
 from taskq.text.refusal_text import unknown_term_text
@@ -113,7 +113,7 @@ _LEVELS = [rule.since for rule in RULES.values()]
 _FIRST_COUNT = _LEVELS.count(_FIRST_LEVEL)
 assert sorted(_LEVELS) == _LEVELS and _FIRST_COUNT == 9, (  # noqa: PT018
     "taskq/messages/terms.py: add a new term at the end,"
-    f" with a level that is not released: {LEVEL_MAX}"
+    f" with a level that is not released: {LEVEL_UNRELEASED}"
 )
 assert max(_LEVELS) <= LEVEL_MAX, "taskq/levels.py: add the feature level of the new term"
 assert all(isinstance(rule.kind, (Text, Int, Bool, ListOf)) for rule in RULES.values()), (

@@ -21,7 +21,7 @@ from taskq.fields import (
     meaning_of,
     record_in,
 )
-from taskq.levels import LEVEL_MAX
+from taskq.levels import LEVEL_UNRELEASED
 from taskq.messages.terms import RULES
 from taskq.protocol import unpack
 from taskq.registry import LATER, MESSAGE_OF, MESSAGES, Message, Role, Sort, message
@@ -154,8 +154,7 @@ def test_a_new_command_names_its_feature_level() -> None:
     for row in ROWS:
         if row.sort in (Sort.COMMAND, Sort.INTERNAL) and row.code not in CODES:
             assert row.shape in LATER, (
-                f"{row.name} in {file_of(row.shape)} needs `since={LEVEL_MAX}`, or the next level"
-                " in taskq/levels.py if that one is released"
+                f"{row.name} in {file_of(row.shape)} needs `since={LEVEL_UNRELEASED}`"
             )
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from taskq.levels import LEVEL_MAX
+from taskq.levels import LEVEL_MAX, RELEASED_LEVELS
 from taskq.messages.terms import Terms
 
 ROOT = Path(__file__).parents[3]
@@ -132,3 +132,10 @@ def test_two_files_bring_an_option_to_every_place(copy: Path) -> None:
 )
 def test_a_forgotten_step_names_its_file(copy: Path, mistake: dict[str, str], file: str) -> None:
     assert f"Error: {file}: " in follow(copy, "import taskq.cli.submit.submit", **mistake)
+
+
+@pytest.mark.slow
+def test_too_low_a_level_is_answered_with_the_first_unreleased_one(copy: Path) -> None:
+    rule = RULE.replace(f"since={LEVEL_MAX}", "since=2")
+    error = follow(copy, "import taskq.messages.terms", rule=rule)
+    assert error.endswith(f"not released: {max(RELEASED_LEVELS.values()) + 1}")

@@ -22,7 +22,7 @@ from cluster.storage.log.log_records import Entry
 from taskq import Client, NotFound
 from taskq.commands import CancelTask, QueryStatus, UpgradeCluster
 from taskq.errors import ErrorCode, refuse
-from taskq.levels import LEVEL_MAX
+from taskq.levels import LEVEL_MAX, RELEASED_LEVELS
 from taskq.machine.machine import HANDLERS, Machine
 from taskq.machine.records.entry import decode_entry, encode_entry
 from taskq.machine.records.view import MemoryView
@@ -76,6 +76,7 @@ def _id(value: Any) -> str:
 def test_each_release_has_a_folder_and_this_version_a_number_of_its_own() -> None:
     wanted = {*RELEASES} if IN_DEVELOPMENT else {*RELEASES, OWN_BUILD.version}
     assert {version.name for version in VERSIONS} == wanted
+    assert list(RELEASED_LEVELS) == list(RELEASES)
     for release in RELEASES.values():
         assert release.level == LEVEL_MAX or Version(release.version) < Version(OWN_BUILD.version)
 
