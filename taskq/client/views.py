@@ -10,11 +10,10 @@ A signal is a message to a workflow. A block is an operator's rule that stops ta
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields, replace
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import TypeVar
 from uuid import UUID
 
 from taskq.client.calls.moment import datetime_of
@@ -485,10 +484,3 @@ def added_up(pages: Iterable[FailureGroup]) -> tuple[Failure, ...]:
         )
         for group in ordered
     )
-
-
-def set_state(status: Any, state: list[object]) -> None:
-    """Restores a pickled status. Fields that an older version lacked get their defaults."""
-    for index, member in enumerate(dataclasses.fields(status)):
-        value = state[index] if index < len(state) else member.default
-        object.__setattr__(status, member.name, value)

@@ -57,7 +57,6 @@ from taskq.client.views import (
     TaskStatus,
     WaitReason,
     WorkerStatus,
-    set_state,
 )
 from taskq.client.worker_session import AsyncWorkerSession, CancelNotice
 from taskq.errors import (
@@ -86,6 +85,7 @@ from taskq.functions.interruption import RunStopped, SoftTimeout
 from taskq.functions.rules import NoRetry, Pause, Retry
 from taskq.functions.target import WorkerError
 from taskq.messages.maps import MapView, Pair
+from taskq.public.pickling import accept_older_pickles
 from taskq.results import ClaimedTask, HeartbeatReply, Stats, TaskState
 
 __all__ = [
@@ -215,15 +215,6 @@ for _former_path, _classes in _FORMER_MODULES.items():
     for _class in _classes:
         _class.__module__ = _former_path
 
-# These classes have gained fields. `set_state` lets them load the pickles of older versions.
-for _class in (
-    Failure,
-    QueueStatus,
-    StepStatus,
-    TaskAttempt,
-    TaskStatus,
-    TaskSteps,
-    WaitReason,
-    WorkerStatus,
-):
-    _class.__setstate__ = set_state  # type: ignore[union-attr]
+# Version 0.3.0 had the specs inside a graph in a module of their own.
+sys.modules["taskq.app.open_spec"] = sys.modules["taskq.app.arguments"]
+accept_older_pickles([globals()[name] for name in __all__])

@@ -7,6 +7,8 @@ It writes these files to `tests/formats/<version>/`:
 - `expected.json`: the contents of those folders.
 - `wire.json`: samples of network messages.
 
+It also writes `tests/formats/pickled/<version>.json`, with pickles of the public values.
+
 Run it when a version is released. The files are permanent, because all later versions must read
 them. `--again` recreates them, until the version is listed in `chaos/live/released.py`. Development
 versions have no fixtures.
@@ -29,6 +31,7 @@ from chaos.live.node import LiveNode
 from chaos.live.released import RELEASES
 from cluster.replication.links.build import OWN_BUILD
 from taskq import Client
+from tests.formats import pickles
 from tests.formats.content import content
 from tests.formats.wire import wire
 from tests.formats.work import do
@@ -39,7 +42,7 @@ LEFT_OUT = {"lock", "LOCK", "LOG", "LOG.old"}
 
 
 def make(target: Path, *, again: bool = False) -> None:
-    """All four files. Raises FileExistsError where that version was made before, and
+    """Writes all files. Raises FileExistsError where that version was made before, and
     ValueError for a version that is released already or still in development."""
     if target.name in RELEASES:
         raise ValueError(
@@ -57,6 +60,7 @@ def make(target: Path, *, again: bool = False) -> None:
         _pack(target / "members.tar.gz", folders)
     _write(target / "expected.json", expected)
     _write(target / "wire.json", wire())
+    pickles.freeze(target.name)
 
 
 def _one(home: Path) -> dict[str, Any]:
