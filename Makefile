@@ -76,9 +76,13 @@ test: $(TESTS) ## Run the unit tests and a sample of the integration tests (5 mi
 	@$(BIN)/python -m pytest $$(grep -v '^#' tests/quick.txt) -q -n logical --maxprocesses 6 \
 		--dist worksteal -m "$(SHORT)" $(ARGS)
 
+# REPEAT_QUICK= leaves out the tests that run exactly as they do in `make test`.
+REPEAT_QUICK := yes
+QUICK_IN_MEMORY = $$(sed -n '/^\# In memory/,$$s/^tests/--ignore=tests/p' tests/quick.txt)
 .PHONY: test-integration
 test-integration: $(READY) ## Run all short integration tests, on compiled nodes
-	@$(BIN)/python -m pytest tests/integration -q -n $(WORKERS) --dist worksteal -m "$(SHORT)" $(ARGS)
+	@$(BIN)/python -m pytest tests/integration $(if $(REPEAT_QUICK),,$(QUICK_IN_MEMORY)) -q -n $(WORKERS) \
+		--dist worksteal -m "$(SHORT)" $(ARGS)
 
 .PHONY: test-properties
 test-properties: $(READY) ## Before a release: run the property tests with fresh seeds and FACTOR=100 times the examples
@@ -87,16 +91,21 @@ test-properties: $(READY) ## Before a release: run the property tests with fresh
 
 # pytest's own process otherwise runs pure Python. These tests reach compiled modules in it.
 COMPILED_UNITS := $(addprefix tests/unit/,client machine protocol replication schedules server test_scripts.py)
-IN_PROCESS := $(COMPILED_UNITS) tests/integration/client tests/integration/replication/test_peers.py
-.PHONY: test-compiled
+COMPILED_CLIENTS := tests/integration/client tests/integration/replication/test_peers.py
+IN_PROCESS := $(COMPILED_UNITS) $(COMPILED_CLIENTS)
+.PHONY: test-compiled compiled-units compiled-clients
+compiled-units: IN_PROCESS := $(COMPILED_UNITS)
+compiled-clients: IN_PROCESS := $(COMPILED_CLIENTS)
+compiled-units compiled-clients: test-compiled
 test-compiled: compile ## Run the tests of compiled modules against the extension (IN_PROCESS=tests: all)
 	@TASKQ_BUILD=compiled $(BIN)/python -m pytest $(IN_PROCESS) -q -n $(WORKERS) --dist worksteal \
 		-m "not root and not docker and not slow and not pure" $(ARGS)
 
-# These only compute.
-SIMULATED := tests/integration/sim tests/unit/chaos/models
+# The longest simulations: of clusters, of Raft's rules, and of the state machine under random loads.
+SIMULATED := tests/integration/sim tests/unit/chaos/models $(addprefix tests/unit/machine/,growth/test_growth.py \
+	search/test_random_searches.py flow/test_combinations.py)
 .PHONY: test-sim
-test-sim: $(READY) ## Explore the models, and show that the simulator catches each broken build
+test-sim: $(READY) ## Run the longest simulations, and show that the simulator catches each broken build
 	@$(BIN)/python -m pytest $(SIMULATED) -q -n $(or $(JOBS),auto) --dist worksteal -m "slow or lengthy" $(ARGS)
 
 # schemathesis gives all its tests one id: beside other files, pytest-xdist would run only one of them.
@@ -120,23 +129,28 @@ DEMANDING := $(addprefix tests/integration/,cluster/test_upgrade_released.py cli
 # releases are played by a pytest with workers of its own.
 ALONE := $(addprefix tests/integration/,docs/test_tutorial.py examples/test_chat.py examples/test_orders.py \
 	releases/test_pages.py)
-LONG_PASSES := long-shared long-units long-demanding long-alone
+# These only compute, so it does not matter how busy the machine is.
+COMPUTING := tests/unit tests/integration/storage/test_released_machine.py
+LONG_PASSES := long-shared long-computing long-demanding long-alone
 # 5: ARGS has deselected all tests of the pass.
 long_pass = $(BIN)/python -m pytest -q $(1) $(ARGS) || [ $$? = 5 ]
 
 .PHONY: test-long $(LONG_PASSES)
-test-long: $(READY) $(BIN)/uwsgi ## Run the slow and lengthy tests, and those that need root (ROOT= without)
+test-long: $(READY) ## Run the slow and lengthy tests, and those that need root (ROOT= without)
 	@$(MAKE) --no-print-directory --keep-going --jobs=1 $(LONG_PASSES)
 # A file stays with one worker, because its tests often judge one long run.
-long-shared:
-	@$(call long_pass,tests $(addprefix --ignore=,$(SIMULATED) $(COMPILED_UNITS) $(DEMANDING) $(ALONE)) \
+long-shared: $(BIN)/uwsgi
+	@$(call long_pass,tests $(addprefix --ignore=,$(SIMULATED) $(COMPUTING) $(DEMANDING) $(ALONE)) \
 		-n $(WORKERS) --dist loadfile -m "$(LONG)")
-# These only compute. `make test-compiled` runs the other lengthy tests of these folders.
-long-units:
-	@$(call long_pass,$(COMPILED_UNITS) -n auto --dist worksteal -m "$(LONG) and (slow or pure or root)")
-long-demanding:
+# `make test-compiled` runs the other lengthy tests of COMPILED_UNITS.
+long-computing: $(READY)
+	@$(call long_pass,$(COMPUTING) $(addprefix --ignore=,$(SIMULATED) $(COMPILED_UNITS)) \
+		-n $(or $(JOBS),auto) --dist loadfile -m "$(LONG)")
+	@$(call long_pass,$(COMPILED_UNITS) $(addprefix --ignore=,$(SIMULATED)) \
+		-n $(or $(JOBS),auto) --dist worksteal -m "$(LONG) and (slow or pure or root)")
+long-demanding: $(READY)
 	@$(call long_pass,$(DEMANDING) -n auto --dist loadfile --no-loadscope-reorder -m "$(LONG)")
-long-alone:
+long-alone: $(READY)
 	@$(call long_pass,$(ALONE) -m "$(LONG)")
 
 .PHONY: test-thorough

@@ -11,6 +11,9 @@ permissions:
   contents: read
 
 jobs:
+  full:
+    uses: ./.github/workflows/full.yml
+
   make:
     strategy:
       fail-fast: false
@@ -37,7 +40,7 @@ jobs:
       - run: make release PARTS="${{ matrix.parts }}"
         env:
           TASKQ_BUILD: pure # for .venv, which only runs the tools
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: make-${{ matrix.runner }}
           path: dist/${{ matrix.files }}
@@ -66,7 +69,7 @@ jobs:
           CIBW_ENVIRONMENT: TASKQ_BUILD=compiled PIP_ONLY_BINARY=cryptography
           CIBW_TEST_EXTRAS: broker
           CIBW_TEST_COMMAND: cp {project}/deploy/release/trial.py . && python trial.py
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: wheels-${{ matrix.runner }}
           path: dist/*.whl
@@ -74,7 +77,7 @@ jobs:
 
   publish:
     if: github.event_name == 'push'
-    needs: [make, wheels]
+    needs: [full, make, wheels]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     environment: release
@@ -82,7 +85,7 @@ jobs:
       contents: write
       id-token: write # the package index trusts this job, so no token is stored
     steps:
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           path: dist
           merge-multiple: true

@@ -1,4 +1,4 @@
-# Lints and runs the quick tests for every push and pull request. .ci/run has all other tests.
+# Lints and runs the quick tests for every push and pull request. .ci/run and .ci/full have all other tests.
 name: test
 
 on:

@@ -88,13 +88,36 @@ def test_hooks_run_what_make_check_runs() -> None:
     assert len(steps) == 6
 
 
+def targets_of(script: str) -> list[str]:
+    """Returns the words after `make` in the steps of a CI script."""
+    text = (ROOT / script).read_text("utf-8")
+    step = r"^ *(?:beside )?step (?:nice .*?)?make (.*)"
+    return " ".join(re.findall(step, text, re.MULTILINE)).split()
+
+
 def test_ci_runs_the_commands_that_people_run() -> None:
-    script = (ROOT / ".ci/run").read_text("utf-8")
-    targets = " ".join(re.findall(r"^ *step (?:nice .*?)?make (.*)", script, re.MULTILINE)).split()
+    targets = targets_of(".ci/run")
+    (long_passes,) = re.findall(r"^LONG_PASSES := (.*)", MAKEFILE, re.MULTILINE)
     assert targets[0] == "test", "it must run before `make setup` adds packages"
     assert {"lint", "site", "sim", "chaos", "kubernetes"} <= set(targets)
-    left_out = set(re.findall(r"^(test-[\w-]+):", MAKEFILE, re.MULTILINE)) - set(targets)
-    assert left_out == {"test-properties", "test-thorough", "test-fuzz"}, "these precede a release"
+    assert {"test-integration", "test-containers"} <= set(targets)
+    assert {"compiled-units", "compiled-clients", *long_passes.split()} <= set(targets)
+
+
+def test_the_two_ci_scripts_leave_out_only_the_tests_before_a_release() -> None:
+    run_in_parts = {"test-compiled", "test-long"}
+    targets = {*targets_of(".ci/run"), *targets_of(".ci/full"), *run_in_parts}
+    left_out = set(re.findall(r"^(test-[\w-]+):", MAKEFILE, re.MULTILINE)) - targets
+    assert left_out == {"test-properties", "test-thorough", "test-fuzz"}
+
+
+def test_github_runs_the_full_script_on_a_schedule_and_before_it_publishes() -> None:
+    full = yaml.load((ROOT / ".github/workflows/full.yml").read_text("utf-8"), yaml.BaseLoader)
+    release = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text("utf-8"))
+    assert {"schedule", "workflow_call"} <= set(full["on"])
+    assert any(".ci/full" in step.get("run", "") for step in full["jobs"]["full"]["steps"])
+    assert release["jobs"]["full"]["uses"] == "./.github/workflows/full.yml"
+    assert "full" in release["jobs"]["publish"]["needs"]
 
 
 def test_github_lints_and_tests_pushes_and_pull_requests() -> None:

@@ -109,6 +109,7 @@ def test_the_sdist_can_be_tested_and_built_again(packages: Any) -> None:
         held = {name.partition("/")[2] for name in sdist.getnames()}
     assert sources("taskq", "cluster", "tests", "chaos", "bench", "examples") <= held
     front = {"Makefile", ".ci/setup", ".ci/run", "constraints.txt", ".pre-commit-config.yaml"}
+    front |= {".ci/steps", ".ci/full"}
     pages = {
         "README.md",
         "CHANGELOG.md",

@@ -192,8 +192,10 @@ def plays(tree: Path) -> dict[str, list[object]]:
             if "mark.thorough" in source:
                 continue
             if test.name == "test_howto.py":
-                for page in (*tree.glob("docs/howto/*.md"), *read):
-                    found[f"{name}::test_the_page[{page.stem}]"] = [content(page)]
+                # A guide is played together with the reference of the same name.
+                for page in sorted({*tree.glob("docs/**/howto/*.md"), *read}):
+                    subject = page.stem.removesuffix("-reference")
+                    found.setdefault(f"{name}::test_the_page[{subject}]", []).append(content(page))
                 continue
             if test.name == "test_recipes.py":
                 read = [page for page in pages if f'"{page.stem}"' in source]
