@@ -15,7 +15,7 @@ from typing import TypeAlias
 
 ROOT = Path(__file__).parents[2]
 INDEX = "docs/README.md"
-FOLDERS = ("bench", "chaos", "cluster", "deploy", "docs", "examples", "taskq")
+FOLDERS = ("bench", "chaos", "cluster", "deploy", "docs", "examples", "taskq", "tests")
 # Made by tools and runs, and not part of the repository.
 GENERATED = {"__pycache__", "node_modules", "reports", "data", "mails"}
 

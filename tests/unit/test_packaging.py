@@ -91,7 +91,7 @@ def test_hooks_run_what_make_check_runs() -> None:
 def targets_of(script: str) -> list[str]:
     """Returns the words after `make` in the steps of a CI script."""
     text = (ROOT / script).read_text("utf-8")
-    step = r"^ *(?:beside )?step (?:nice .*?)?make (.*)"
+    step = r"^ *(?:beside )?step (?:when_idle )?make (.*)"
     return " ".join(re.findall(step, text, re.MULTILINE)).split()
 
 
