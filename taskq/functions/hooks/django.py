@@ -163,6 +163,7 @@ def close_connections() -> None:
         for connection in _connections():
             with _logged(connection):
                 connection.close()
+            kept_connections.warn_if_lost(connection)
 
 
 class RenewingThreadPool(ThreadPoolExecutor):

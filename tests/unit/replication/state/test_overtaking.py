@@ -185,7 +185,6 @@ def tags_by_round(scenario):
 TIMER_AND_HEARTBEAT = Round([Arrival(SINGLE), Arrival(Advance(), 0, 1), Arrival(HEARTBEAT, 0, 2)])
 
 
-@pytest.mark.lengthy
 @given(first=rounds, repeated=st.lists(rounds, min_size=1, max_size=4))
 @example(TIMER_AND_HEARTBEAT, [Round([Arrival(SINGLE, 3 * MIB, count=2)], applied_count=0)])
 @example(TIMER_AND_HEARTBEAT, [Round([Arrival(SINGLE, 100 * KIB, count=45)], applied_count=0)])
