@@ -1,8 +1,12 @@
 """Large requests are read in turns, and claims of large tasks are answered in turns."""
 
+from types import SimpleNamespace
+
 from cluster.replication.state.packing import count_for_round
+from cluster.server.requests.pieces import propose_allowed
 from cluster.server.requests.requester import Tag
 from taskq import commands
+from taskq.errors import ErrorCode, refuse
 from taskq.limits import MIB
 from taskq.protocol.codec import Request
 from tests.unit.server.rig import Rig, claim, submit, task_id
@@ -137,3 +141,16 @@ def test_a_round_packs_about_one_full_entry():
     assert count_for_round(proposals(3 * MIB, 100, 3 * MIB, 100)) == 2
     assert count_for_round(proposals(15 * MIB, 100)) == 1
     assert count_for_round([(None, None, None), *proposals(100, 100)]) == 3
+
+
+def test_batches_with_refused_members_count_towards_the_size_of_a_round():
+    waiting = []
+    replica = SimpleNamespace(propose=lambda *proposal: waiting.append(proposal))
+    request = Request._make([None] * len(Request._fields))._replace(size=3 * MIB)
+    task = list(commands.SubmitTask(None, "scans"))
+    refusals = [None, refuse(ErrorCode.NOT_FOUND, "refused")]
+    for _ in range(2):
+        batch = commands.SubmitTasks([task, task])
+        propose_allowed(replica, refusals, None, Tag(0.0, request), batch)
+    assert len(waiting) == 2
+    assert count_for_round(waiting) == 1
