@@ -38,3 +38,5 @@ class Vitals(NamedTuple):
     owed: bool = False
     # Progress counters. If they differ between two reports, the node has made progress.
     moved: tuple[int, ...] = ()
+    # Why this node could not take over from the leader promptly, or empty.
+    behind: str = ""

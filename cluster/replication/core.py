@@ -24,7 +24,12 @@ from cluster.replication.links.channels import RAFT, SNAPSHOT
 from cluster.replication.links.environment import Environment
 from cluster.replication.links.group_settings import GroupSettings
 from cluster.replication.links.links import Links
-from cluster.replication.log.checkpoint import SHORT_TAIL_SIZE, Checkpoints
+from cluster.replication.log.checkpoint import (
+    SHORT_TAIL_SIZE,
+    TAIL_SIZE,
+    Checkpoints,
+    kept_size_max,
+)
 from cluster.replication.log.journal import LogJournal
 from cluster.replication.members.roster import Roster
 from cluster.replication.members.voters import Voters, founders
@@ -109,6 +114,9 @@ class Core:
         self._others = others
         self._skips = skips
         self.on_damage = hooks.on_damage
+        # Returns the disk's free space above its reserve. `Replica` replaces this.
+        self.spare_bytes: Callable[[], int] = lambda: 0
+        self._tail_size = min(TAIL_SIZE, policy.checkpoint_size)
         self._snapshot_executor: Executor | None = None
         self.exchange: SnapshotExchange | None = None
         _log_mismatch(self.log, self.state)
@@ -171,7 +179,11 @@ class Core:
             **cluster_options,
         )
         self._checkpoints = Checkpoints(
-            policy.checkpoint_interval_secs, policy.checkpoint_size, loop.time(), self._held_index
+            policy.checkpoint_interval_secs,
+            policy.checkpoint_size,
+            loop.time(),
+            self._held_index,
+            self._needed_index,
         )
         self.driver = Driver(
             self.consensus,
@@ -213,6 +225,8 @@ class Core:
         self.exchange = SnapshotExchange(sender, others.receiver)
         self.consensus.on_leading_ended = sender.end_all
         self.consensus.on_term = others.receiver.new_term
+        self.consensus.lag.on_change = others.links.notes.tell
+        others.links.notes.on_snapshot_wanted = self._on_snapshot_wanted
         others.links.handlers[RAFT] = self.driver.receive
         for peer_id in sorted(others.links.connected()):
             self.consensus.link_up(peer_id)
@@ -253,14 +267,50 @@ class Core:
         self._resume_entries(peer_id, applied)
 
     def _held_index(self) -> int | None:
-        """Returns the index of the oldest snapshot that is being transferred, or None.
+        """Returns the index of the snapshot that this node is receiving, or None."""
+        return None if self.exchange is None else self.exchange.receiver.held_index
 
-        The entries after that index must stay in the log (rule A11).
+    def _needed_index(self) -> int | None:
+        """Returns the index after which connected members need this log, or None (rule A11).
+
+        A member that needs a snapshot reports an index before the log's start. So nothing is
+        dropped until it has installed the snapshot, unless the log outgrows its bound.
         """
-        if self.exchange is None:
+        if self._others is None or self.exchange is None:
             return None
-        held_indexes = (self.exchange.sender.held_index, self.exchange.receiver.held_index)
-        return min((index for index in held_indexes if index is not None), default=None)
+        links = self._others.links
+        leading = self.consensus.leading
+        # A leader also sends its log to nodes that are being added.
+        receivers = self.raft.others if leading is None else leading.peers
+        indexes = [
+            links.notes.latest[peer_id].applied
+            for peer_id in links.connected().intersection(receivers, links.notes.latest)
+        ]
+        if self.exchange.sender.held_index is not None:
+            indexes.append(self.exchange.sender.held_index)
+        return max(min(indexes), self._first_index_within_bound()) if indexes else None
+
+    def _first_index_within_bound(self) -> int:
+        """Returns the oldest entry that may be kept for a member that is behind."""
+        journal = self.raft.journal
+        size = kept_size_max(
+            state_size=self.state.size(), log_size=journal.size, spare_size=self.spare_bytes()
+        )
+        return journal.tail_start(max(size, self._tail_size))
+
+    def wants_snapshot(self) -> bool:
+        """Returns whether this node's unapplied entries exceed the bound of the log (rule A11).
+
+        A snapshot lets the node drop them, but needs space for a second copy of the state.
+        """
+        if not self.consensus.lag.is_behind or not self._applies:
+            return False
+        is_over_bound = self.raft.applied_index + 1 < self._first_index_within_bound()
+        return is_over_bound and self.spare_bytes() > self.state.size()
+
+    def _on_snapshot_wanted(self, peer_id: str) -> None:
+        if self.consensus.leading is not None:
+            self.consensus.leading.offer_snapshot(peer_id)
 
     # --- lifecycle --------------------------------------------------------------------------------
 

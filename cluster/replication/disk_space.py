@@ -111,6 +111,10 @@ class DiskSpace:
         if self.refusal is not None:
             self.refused_count += 1
 
+    def spare_bytes(self) -> int:
+        """Returns the free space above the reserve, as of the last check."""
+        return max(self.free_bytes - self._reserve_bytes, 0)
+
     async def _watch(self) -> None:
         while True:
             await asyncio.sleep(LOOK_SECS)

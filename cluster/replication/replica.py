@@ -41,6 +41,7 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.machine import Applied, Machine
 from taskq.machine.records.view import MemoryView
 from taskq.machine.settings import Settings
+from taskq.membership.condition import Condition
 from taskq.results import ClusterStatus, MemberChange
 
 log = structlog.get_logger(__name__)
@@ -260,6 +261,7 @@ class Replica:
         """Connects the registered listeners to a newly built core."""
         self._machine = core.applier.machine
         core.driver.proposals.on_packing = self._packing.tell
+        core.spare_bytes = self._space.spare_bytes
         for listener in self._listeners:
             core.applier.subscribe(listener)
 
@@ -437,11 +439,21 @@ class Replica:
 
         Delivers None when another node leads, or a `Refusal` with the reason.
         """
-        refusal = self.unavailable()
+        refusal = self.unavailable() or self._refuse_if_behind(target)
         if refusal is not None:
             sink.deliver(tag, refusal)
         else:
             self._driver.transfer(target, lambda refusal: sink.deliver(tag, refusal))
+
+    def _refuse_if_behind(self, target: str) -> Refusal | None:
+        """Refuses a transfer of this node's leadership to a member that could not serve."""
+        if not self.is_leader():
+            return None
+        for member in self.cluster_status().members:
+            if member.node_id == target and member.condition == Condition.BEHIND:
+                text = f"{target} {member.state}; try again when it has caught up"
+                return refuse(ErrorCode.WRONG_STATE, text)
+        return None
 
     def change_members(self, change: AddMember | RemoveMember) -> MemberChange | Refusal:
         """Starts adding or removing a node, or reports the progress. Call this on the leader."""

@@ -21,6 +21,7 @@ from cluster.replication.links.links import Links
 from cluster.replication.links.note import Note, Outside
 from cluster.replication.members.advice import waiting_text
 from cluster.replication.membership import Membership
+from cluster.replication.raft.lag import BEHIND_SECS
 from cluster.replication.raft.leading import Leading
 from cluster.replication.raft.progress import Progress, Stage
 from cluster.replication.raft.raft import CANDIDATE, Raft
@@ -35,10 +36,6 @@ from taskq.results import ClockState, ClusterStatus, MemberRole, MemberView
 
 if TYPE_CHECKING:
     from cluster.replication.replica import Replica
-
-# A member is behind if it has not applied entries that were committed this long ago. Shorter delays
-# are normal during a burst of work or on a slow disk.
-BEHIND_SECS = 5.0
 
 # The conditions in which a member has no vote.
 _VOTELESS = (Condition.LOST_LOG, Condition.SUPERSEDED)
@@ -73,6 +70,7 @@ _DESCRIPTIONS: dict[str, str] = {
     " stop it",
 }
 _UNREACHED = "cannot be reached"
+_UNHEARD = "has not heard from the leader since it started"
 _COMPARED = "its log is being compared with the leader's"
 # Maps each kind of connection failure (see `peers/tally.py`) to a condition.
 _OBSTACLES = {
@@ -92,6 +90,7 @@ def note(replica: Replica, core: Core | None, membership: Membership | None) -> 
     """Returns the status that this node sends to its peers."""
     condition, description = _own_condition(replica, core, membership)
     build = replica.build
+    running = None if core is None or core.driver.stopped else core
     return Note(
         address=replica.address,
         words=description,
@@ -99,7 +98,7 @@ def note(replica: Replica, core: Core | None, membership: Membership | None) -> 
         applied=replica.applied_index,
         commit=replica.commit_index,
         free_bytes=replica.free_bytes(),
-        log_bytes=0 if core is None or core.driver.stopped else core.raft.journal.size,
+        log_bytes=0 if running is None else running.raft.journal.size,
         version=build.version,
         level_min=build.level_min,
         level_max=build.level_max,
@@ -107,6 +106,9 @@ def note(replica: Replica, core: Core | None, membership: Membership | None) -> 
         condition=str(condition),
         is_compiled=BUILD.is_compiled,
         peers=None if membership is None else ",".join(membership.configured),
+        behind_ms=None if running is None else running.consensus.lag.behind_ms,
+        is_behind=running is not None and running.consensus.lag.is_behind,
+        wants_snapshot=running is not None and running.wants_snapshot(),
     )
 
 
@@ -251,6 +253,7 @@ def _own_view(
     report = note(replica, core, membership)
     # If a leader has no problem to report, its row names the nodes that wait to be added.
     waiting = membership.waiting if membership is not None and replica.is_leader() else {}
+    condition, description = _reported_status(report, replica)
     return MemberView(
         node_id=replica.node_id,
         address=address,
@@ -261,13 +264,32 @@ def _own_view(
         heard_ms_ago=0,
         free_bytes=report.free_bytes,
         log_bytes=report.log_bytes,
-        state=report.words or _describe(report.condition, replica.node_id) or waiting_text(waiting),
+        state=description or _describe(condition, replica.node_id) or waiting_text(waiting),
         version=report.version,
         level_min=report.level_min,
         level_max=report.level_max,
-        condition=_for_clients(report.condition),
+        condition=_for_clients(condition),
         build=_build_of(report),
+        behind_ms=report.behind_ms,
     )
+
+
+def _reported_status(report: Note, replica: Replica) -> tuple[str, str]:
+    """Returns the (condition, description) that a node reports about itself.
+
+    A note has separate fields for the lag, because older versions take any unexpected condition for
+    a loss of data. Without a leader, no node can know its lag.
+    """
+    if report.condition or not report.is_behind or not replica.leader:
+        return report.condition, report.words
+    return Condition.BEHIND, behind_text(report.behind_ms)
+
+
+def behind_text(behind_ms: int | None) -> str:
+    """Describes a member that is behind. The text follows the member's name."""
+    if behind_ms is None:
+        return _UNHEARD
+    return _describe(Condition.BEHIND, detail=f"{behind_ms / 1000:.0f}")
 
 
 def _peer_view(
@@ -289,8 +311,7 @@ def _peer_view(
         # The connections work, so use the peer's own report. JOINING is the exception: the peer is
         # already a member, and only has not learned of that yet.
         if report.condition != Outside.JOINING:
-            condition = report.condition
-            description = report.words
+            condition, description = _reported_status(report, replica)
         elif not replica.leader:
             # The node lacks the entry that added it, and there is no leader to send that entry.
             condition = Condition.LOST_LOG
@@ -338,7 +359,20 @@ def _peer_view(
         level_max=None if build is None else build.level_max,
         condition=_for_clients(condition),
         build=_build_of(report),
+        behind_ms=_behind_ms(report, progress, role),
     )
+
+
+def _behind_ms(report: Note | None, progress: Progress | None, role: MemberRole) -> int | None:
+    """Returns a peer's lag as the peer reports it, or else as its leader estimates it."""
+    if report is not None and report.behind_ms is not None and role != MemberRole.UNREACHABLE:
+        return report.behind_ms
+    return None if progress is None else _estimated_behind_ms(progress)
+
+
+def _estimated_behind_ms(progress: Progress) -> int:
+    """Returns the time since a peer was last seen to have applied what was committed."""
+    return int((asyncio.get_running_loop().time() - progress.caught_up_at) * 1000)
 
 
 def _build_of(report: Note | None) -> str:
@@ -396,9 +430,9 @@ def _replication_status(progress: Progress) -> tuple[str, str]:
     """Returns a connected member's (condition, description), as its leader sees it."""
     if progress.stage is Stage.SNAPSHOT:
         return Condition.RECEIVING, ""
-    behind_secs = asyncio.get_running_loop().time() - progress.caught_up_at
-    if behind_secs > BEHIND_SECS:
-        return Condition.BEHIND, _describe(Condition.BEHIND, detail=f"{behind_secs:.0f}")
+    behind_ms = _estimated_behind_ms(progress)
+    if behind_ms > BEHIND_SECS * 1000:
+        return Condition.BEHIND, behind_text(behind_ms)
     if progress.stage is Stage.PROBE:
         return "", _COMPARED
     return "", ""
@@ -429,6 +463,7 @@ def vitals(replica: Replica, core: Core | None, recovery: Recovery) -> Vitals:
     raft = core.raft
     driver = core.driver
     leading = core.consensus.leading
+    lag = core.consensus.lag
     # The leader's commit index, as far as this node knows it.
     target = raft.commit_index if leading is not None else core.consensus.following.told_commit
     recovery.replayed(raft.applied_index, raft.commit_index)
@@ -440,6 +475,7 @@ def vitals(replica: Replica, core: Core | None, recovery: Recovery) -> Vitals:
         writes=driver.writes,
         applied=raft.applied_index,
         target=target,
+        behind=behind_text(lag.behind_ms) if lag.is_behind else "",
         lost_log=raft.loss != 0,
         # `owed` says whether entries are waiting to be applied or committed.
         owed=raft.commit_index > raft.applied_index or _waits_for_majority(raft, leading),

@@ -35,8 +35,8 @@ _PACKAGES = {
     "cluster.replication.members": "roster",
     "cluster.replication.peers": "frames receiving send_buffer sending",
     "cluster.replication.raft": (
-        "clock consensus digests elections followers following leading majority messages outbox"
-        " progress transfer"
+        "clock consensus digests elections followers following lag leading majority messages"
+        " outbox progress transfer"
     ),
     "cluster.replication.rounds": "backpressure leadership proposals short_rounds timer",
     "cluster.replication.state": "newest_id overlay packing",

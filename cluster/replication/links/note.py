@@ -48,6 +48,9 @@ class Note(NamedTuple):
     condition: str = ""  # a code from `Condition` or `Outside`, or "" for a healthy node
     is_compiled: bool | None = None  # None if the sender's version lacks this field
     peers: str | None = None  # the comma-separated ids in the sender's `raft.peers`
+    behind_ms: int | None = None  # the sender's lag (`raft/lag.py`), or None if it is unknown
+    is_behind: bool = False  # whether the sender could not take over promptly
+    wants_snapshot: bool = False  # whether the sender's unapplied log has outgrown its bound
 
     @property
     def build(self) -> Build:

@@ -53,6 +53,8 @@ class NoteExchange:
         self._timer: asyncio.TimerHandle | None = None
         self.latest: dict[str, Note] = {}  # each peer's last note
         self.builds: dict[str, Build] = {}  # the version reported on each current connection
+        # Called with the id of a peer whose note asks for a snapshot.
+        self.on_snapshot_wanted: Callable[[str], None] = lambda peer_id: None
 
     def start(self) -> None:
         """Starts sending notes periodically."""
@@ -87,6 +89,8 @@ class NoteExchange:
         self._network.expect_stop(peer_id, note.condition == Condition.STOPPING)
         build = note.build
         self.builds[peer_id] = build
+        if note.wants_snapshot:
+            self.on_snapshot_wanted(peer_id)
         if not self._believes(peer_id):
             return
         try:

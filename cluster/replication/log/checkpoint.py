@@ -3,6 +3,10 @@
 The state that results from applying the log is written to disk about once a second. A *checkpoint*
 only drops the entries that this state already includes, so its cost does not grow with the number
 of tasks. The newest entries, the *tail*, are kept for members that are briefly absent.
+
+A connected member may need more than the tail: it is receiving a snapshot, or is catching up. Every
+node keeps those entries, because any node may be the next leader. `kept_size_max` bounds them, so
+that a member that is permanently too slow fills no disk (rule A11 in `cluster/DESIGN.md`).
 """
 
 from __future__ import annotations
@@ -16,6 +20,19 @@ from taskq.limits import MIB
 TAIL_SIZE = 64 * MIB
 # The tail on a nearly full disk. It is enough for a member that is only slightly behind.
 SHORT_TAIL_SIZE = MIB
+# The log that is kept for a connected member may reach this size, plus `KEPT_STATE_FACTOR` times
+# the size of the state. A larger state takes longer to send, and the log grows meanwhile.
+KEPT_SIZE_MIN = 1024 * MIB
+KEPT_STATE_FACTOR = 4
+
+
+def kept_size_max(*, state_size: int, log_size: int, spare_size: int) -> int:
+    """Returns the most bytes of log that a node keeps for a member that is behind.
+
+    `spare_size` is the disk's free space above its reserve. The log takes at most half of the space
+    that it could have.
+    """
+    return min(KEPT_SIZE_MIN + KEPT_STATE_FACTOR * state_size, (log_size + spare_size) // 2)
 
 
 class CheckpointLog(Protocol):
@@ -36,8 +53,10 @@ class Checkpoints:
     The log that exists at startup counts as appended. Otherwise a node that restarts often would
     never shorten its log.
 
-    `held_index` returns the index of a snapshot that is being transferred, or None. The entries
-    after that index are kept (rule A11 in `cluster/DESIGN.md`).
+    - `held_index`: returns the index of a snapshot that this node is receiving, or None. The
+      entries after that index are always kept.
+    - `needed_index`: returns an index after which other members need the entries, or None. Periodic
+      checkpoints keep those entries.
     """
 
     def __init__(
@@ -46,11 +65,13 @@ class Checkpoints:
         size_max: int,
         now: float,
         held_index: Callable[[], int | None] = lambda: None,
+        needed_index: Callable[[], int | None] = lambda: None,
     ) -> None:
         self._interval_secs = interval_secs
         self._size_max = size_max
         self._checkpoint_at = now  # the time of the last checkpoint
         self._held_index = held_index
+        self._needed_index = needed_index
         self._appended = 0  # the log's `appended_size` at the last checkpoint
 
     def due(self, now: float, log: CheckpointLog, written_index: int) -> int | None:
@@ -63,7 +84,8 @@ class Checkpoints:
             return None
         self._checkpoint_at = now
         self._appended = log.appended_size
-        return self.start(log, written_index)
+        needed = self._needed_index()
+        return self.start(log, written_index if needed is None else min(written_index, needed))
 
     def start(
         self, log: CheckpointLog, written_index: int, tail_size: int = TAIL_SIZE

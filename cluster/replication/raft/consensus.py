@@ -26,6 +26,7 @@ from cluster.replication.raft.clock import ClusterClock
 from cluster.replication.raft.digests import Digests
 from cluster.replication.raft.elections import Elections
 from cluster.replication.raft.following import Following
+from cluster.replication.raft.lag import Lag
 from cluster.replication.raft.leading import Leading, Read, StateDiverged
 from cluster.replication.raft.messages import (
     Append,
@@ -46,13 +47,15 @@ from cluster.replication.raft.messages import (
 )
 from cluster.replication.raft.outbox import Outbox
 from cluster.replication.raft.raft import LEADER, Raft
-from cluster.replication.raft.transfer import Transfer
+from cluster.replication.raft.transfer import Transfer, best
 from taskq.errors import ErrorCode
 
 log = structlog.get_logger(__name__)
 
 # A leader steps down after this many election timeouts without hearing from a majority (rule A6).
 FALLBACK = 1.5
+# A new leader has this many election timeouts to apply its log, before it hands over (rule A7).
+APPLYING_TIMEOUTS = 0.5
 # Messages whose term is further ahead than this are ignored. An election raises the term only by
 # one, so they come from a bug or an intruder. With this limit, an intruder would need 2**31
 # messages to reach the highest 63-bit term.
@@ -109,6 +112,8 @@ class Consensus:
             raft, self.outbox, rng, election_timeout_secs, now, self._elected
         )
         self.leading: Leading | None = None  # None unless this node is the leader
+        self._elected_at = 0.0  # when this node last won an election
+        self.lag = Lag()
         self.on_leading_ended: Callable[[], None] = lambda: None
         self.on_term: Callable[[int], None] = lambda term: None
         self.transfer = Transfer(raft, self.outbox, election_timeout_secs)
@@ -253,6 +258,7 @@ class Consensus:
         """
         raft = self.raft
         raft.lead()
+        self._elected_at = self._now()
         elapsed_ms, wall_ms = self._stamps()
         # Continue from the previous leader's time (see "Time" in `cluster/DESIGN.md`).
         self._clock.lead(max(elapsed_ms, self.following.heard.elapsed_ms), wall_ms)
@@ -379,8 +385,29 @@ class Consensus:
             self._resign()
             self.step_down()
             return
+        self._hand_over_if_applying(leading, now)
         self._clear_uncertainty()
         self.changes.turn(leading, now)
+
+    def _hand_over_if_applying(self, leading: Leading, now: float) -> None:
+        """Transfers leadership if this node is still applying its log, and another one is done.
+
+        An election compares only the stored entries, so its winner may need minutes before it can
+        serve. A member that has applied the first entry of this term can serve at once (rule A7).
+        """
+        raft = self.raft
+        is_applying = raft.applied_index < raft.noop_index - 1
+        has_time_left = now - self._elected_at < APPLYING_TIMEOUTS * self._timeout_secs
+        if not is_applying or has_time_left or self.transfer.holding:
+            return
+        target = best(leading)
+        if target and leading.peers[target].applied >= raft.noop_index:
+            log.info(
+                "this leader is still applying its log, and another member is ready to serve",
+                member=target,
+                entries_left=raft.noop_index - raft.applied_index,
+            )
+            self.transfer.begin(target, leading, now, lambda _refusal: None)
 
     def _clear_uncertainty(self) -> None:
         """Clears the flag of a leader with an uncertain log, once its term has a committed entry.
@@ -402,9 +429,25 @@ class Consensus:
     def applied(self) -> None:
         """Does the work that was waiting for entries to be applied."""
         self._follow_members()
+        self._update_lag()
         if self.leading is not None:
             self.leading.answer_reads(self._now())
             self.transfer.tell(self.leading, self._now())
+
+    def _update_lag(self) -> None:
+        if self.leading is not None:
+            now_ms = self._clock.elapsed_ms
+        elif self.following.heard.term:
+            now_ms = self.following.heard.elapsed_ms
+        else:
+            return  # no leader has told this node what is committed
+        applied_ms, _wall_ms = self._stamps()
+        self.lag.update(
+            commit_index=max(self.raft.commit_index, self.following.told_commit),
+            applied_index=self.raft.applied_index,
+            now_ms=now_ms,
+            applied_ms=applied_ms,
+        )
 
     def _follow_members(self) -> None:
         """Reacts to changes of the member list (rule A10).

@@ -484,6 +484,25 @@ class Leading:
 
     # --- snapshots --------------------------------------------------------------------------------
 
+    def offer_snapshot(self, peer_id: str) -> None:
+        """Starts a snapshot for a peer that stores entries faster than it can apply them.
+
+        The peer receives no entries meanwhile, so the other members must be a majority without it.
+        """
+        peer = self.peers.get(peer_id)
+        if peer is None or peer.stage is not Stage.REPLICATE:
+            return
+        storing_count = sum(
+            1
+            for other_id in self.voting()
+            if other_id != peer_id and self.peers[other_id].stage is Stage.REPLICATE
+        )
+        if self._raft.own_disk_counts and self._raft.is_member:
+            storing_count += 1
+        if storing_count >= self._raft.majority:
+            peer.stage = Stage.SNAPSHOT
+            self._on_lagging(peer_id)
+
     def installed(self, peer_id: str, index: int) -> None:
         """Resumes sending entries after a snapshot transfer.
 

@@ -1,7 +1,8 @@
 """Transfers Raft leadership to another member (Raft dissertation, 3.10).
 
 1. The leader stops adding commands to its log. New commands (*proposals*) are held in memory.
-2. Once the target has the whole log and all of it is applied here, the leader sends `TimeoutNow`.
+2. Once the target has the whole log and the commands in it are answered, the leader sends
+   `TimeoutNow`.
 3. The target starts an election, whose higher term deposes this leader. The held proposals are
    refused, so that they can be sent to the new leader.
 4. The transfer succeeds when this node hears from a new leader.
@@ -95,8 +96,10 @@ class Transfer:
             self.give_up(ErrorCode.UNAVAILABLE, f"{self._target} is no longer a member")
             return
         last = raft.last_index
-        if leading.peers[self._target].match < last or raft.applied_index < last:
-            self._repeat_at = math.inf  # wait until the target has all entries, and all are applied
+        # A leader that is not ready has accepted no commands, so it owes no answers.
+        owes_answers = raft.is_leader and raft.applied_index < last
+        if leading.peers[self._target].match < last or owes_answers:
+            self._repeat_at = math.inf
         elif self._sent_index != last or now >= self._repeat_at:
             self._sent_index = last
             self._repeat_at = now + AGAIN_SECS
@@ -137,15 +140,15 @@ class Transfer:
 
 
 def best(leading: Leading) -> str:
-    """Returns the id of the voting peer with the most entries, or "" if there is none."""
+    """Returns the id of the voting peer that has applied most, or "" if there is none."""
     voting = leading.voting()
     # `match` is the peer's last stored entry. `loss` is not 0 if the peer may have lost entries.
     candidates = [
-        (peer.match, peer_id)
+        (peer.applied, peer.match, peer_id)
         for peer_id, peer in leading.peers.items()
         if peer_id in voting and not peer.loss and peer.stage is Stage.REPLICATE
     ]
-    _, best_id = max(candidates, default=(0, ""))
+    _, _, best_id = max(candidates, default=(0, 0, ""))
     return best_id
 
 

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import Protocol
 
-from cluster.server.monitoring.http_port import PageMaker, probe
+from cluster.server.monitoring.http_port import PageMaker, probe, requiring
 from cluster.vitals import Vitals
 from taskq.errors import Refusal
 from taskq.membership.quorum import headcount, majority, relied_on, voters
@@ -51,6 +52,8 @@ class Health:
         self._created_at = self._loop.time()
         self._timer: asyncio.TimerHandle | None = None
         self._startup_step = "opening the data folder"  # the current startup step; "" after startup
+        # Why this node has not caught up since it started, or "" once it has.
+        self._why_not_caught_up = "starting"
         # The node sets the remaining attributes.
         self.started = False  # whether the ports are open
         self.stopping = False
@@ -77,6 +80,8 @@ class Health:
             self._stall_detector.add_sample(vitals, now)
             self._readiness.add_sample(vitals, "" if refusal is None else refusal.message, now)
             self._readiness_but_for_disk.add_sample(vitals, "", now)
+            if self._why_not_caught_up and not vitals.obstacle:
+                self._why_not_caught_up = vitals.behind
 
     def _current_startup_step(self, vitals: Vitals) -> str:
         """Returns the startup step that is in progress, or "" if startup is complete."""
@@ -138,6 +143,17 @@ class Health:
             return ""
         return reason
 
+    def caught_up(self, check_ready: Callable[[], str]) -> str:
+        """Checks like `check_ready`, and also that this node has caught up since it started.
+
+        A rolling restart waits for this, so that the restarted node could take over. A later lag
+        does not fail the check, because a follower can forward requests however far behind it is.
+        """
+        reason = check_ready()
+        if reason or self._readiness_but_for_disk.why_not_ready():
+            return reason  # the node is not ready, or passes because it waits to found a cluster
+        return self._why_not_caught_up
+
     def _check_readiness(self, readiness: Readiness) -> str:
         if self.stopping:
             return "stopping"
@@ -176,11 +192,18 @@ class Health:
 
 def probes(health: Health) -> dict[str, PageMaker]:
     """Returns the probes' HTTP handlers by path. They are served even during startup."""
+    readiness_checks = {
+        "/readyz": health.ready,
+        "/readyz?exclude=disk": health.ready_but_for_disk,
+        "/readyz?exclude=disk,founding": health.ready_or_founding,
+    }
+    readiness_probes = {}
+    for target, check in readiness_checks.items():
+        readiness_probes[target] = probe(check)
+        readiness_probes[requiring(target, "caught-up")] = probe(partial(health.caught_up, check))
     return {
         "/livez": probe(health.live),
-        "/readyz": probe(health.ready),
-        "/readyz?exclude=disk": probe(health.ready_but_for_disk),
-        "/readyz?exclude=disk,founding": probe(health.ready_or_founding),
+        **readiness_probes,
         "/sparez": probe(health.spare),
         "/startupz": probe(health.started_up),
         "/gatewayz": probe(health.gateway_ready),

@@ -40,6 +40,8 @@ PageMaker = Callable[[], Awaitable[Page]]
 # compatibility: an older version of taskq does not know the longer query, but simply ignores the
 # header and still skips the disk check.
 _EXCLUDE = re.compile(rb"\ntaskq-exclude: *([a-z]+)", re.IGNORECASE)
+# Likewise, the header `Taskq-Require: caught-up` adds the parameter `require=caught-up`.
+_REQUIRE = re.compile(rb"\ntaskq-require: *([a-z-]+)", re.IGNORECASE)
 TEXT = "text/plain; charset=utf-8"
 _REASONS = {
     200: "OK",
@@ -50,6 +52,12 @@ _REASONS = {
     500: "Internal Server Error",
     503: "Service Unavailable",
 }
+
+
+def requiring(target: str, check: str) -> str:
+    """Returns a probe's path and query, with the parameter that adds another check."""
+    separator = "&" if "?" in target else "?"
+    return f"{target}{separator}require={check}"
 
 
 class HttpPort:
@@ -166,6 +174,9 @@ class _Connection(asyncio.Protocol):
             exclusion = _EXCLUDE.search(head)
             if exclusion:
                 target = f"{target},{exclusion[1].decode()}"
+            requirement = _REQUIRE.search(head)
+            if requirement:
+                target = requiring(target, requirement[1].decode())
             page = await self._page(target)
         self._write(page, head_only=method == "HEAD")
 

@@ -28,7 +28,7 @@ from cluster.server.requests.counters import LATENCY_BOUNDS
 from cluster.server.requests.replica import ReplicaPort
 from taskq.membership.quorum import headcount, is_member, relied_on, voters
 from taskq.registry import MESSAGES
-from taskq.results import ClusterStatus
+from taskq.results import ClusterStatus, MemberRole
 
 OK = "ok"
 # The "message" label for frames that were not valid requests.
@@ -236,6 +236,16 @@ class MemberMetrics:
             for member in voters(status.members):
                 health.add_metric([member.node_id], int(relied_on(member)))
             yield health
+            yield _lags(status)
+
+
+def _lags(status: ClusterStatus) -> Metric:
+    help_text = "Age of the oldest committed entry that the member has not applied."
+    family = GaugeMetricFamily("tq_member_behind_seconds", help_text, labels=["member"])
+    for member in voters(status.members):
+        if member.behind_ms is not None and member.role != MemberRole.UNREACHABLE:
+            family.add_metric([member.node_id], member.behind_ms / 1000)
+    return family
 
 
 class _CertifiedPort(Protocol):

@@ -111,6 +111,9 @@ spec:
           readinessProbe:
             httpGet:
               path: /readyz?exclude=disk
+              # A rollout waits until the restarted member could take over.
+              httpHeaders:
+                - {name: Taskq-Require, value: caught-up}
               port: monitoring
             periodSeconds: 1
             timeoutSeconds: 2

@@ -89,13 +89,14 @@ def render_status(
         "log",
         "applied",
         "lag",
+        "behind",
         "heard",
         "free",
         "log size",
         "",
     )
     summary = verdict(status, members, unasked, silent)
-    numbers = ("log", "applied", "lag", "heard", "free", "log size")
+    numbers = ("log", "applied", "lag", "behind", "heard", "free", "log size")
     parts: list[RenderableType] = [
         pairs("Cluster", facts),
         "",
@@ -105,7 +106,7 @@ def render_status(
             [_row(member) for member in members],
             numbers=numbers,
             keep=("node", "role"),
-            spare=("log", "log size", "address", "free", "applied", "version"),
+            spare=("log", "log size", "address", "free", "applied", "lag", "version"),
         ),
         summary,
         *_waiting_node_lines(members),
@@ -144,6 +145,7 @@ def _row(member: MemberView) -> tuple[object, ...]:
         known_text(member.match_index, count_text),
         known_text(member.applied_index, count_text),
         known_text(member.lag, count_text),
+        known_text(member.behind_ms, lambda ms: duration_text(ms // 1000)),
         known_text(member.heard_ms_ago, lambda ms: f"{duration_text(ms / 1000)} ago"),
         known_text(member.free_bytes, size_text),
         known_text(member.log_bytes, size_text),
@@ -168,6 +170,8 @@ def document_of(status: ClusterStatus, silent: Sequence[str] | None = None) -> d
     for member in members:
         heard = member.pop("heard_ms_ago")
         member["heard_secs_ago"] = None if heard is None else heard / 1000
+        behind = member.pop("behind_ms")
+        member["behind_secs"] = None if behind is None else behind / 1000
     document["members"] = members
     document["leader_unknown"] = bool(hiding_a_leader(status, silent))
     return document

@@ -61,7 +61,25 @@ tests:
           - exp_labels: {severity: warning, namespace: taskq, pod: taskq-2}
             exp_annotations:
               summary: taskq-2 of taskq is far behind and is not catching up
-              description: Its disk is too slow, or it cannot apply what the others have applied.
+              description: Its processor, disk or network is too slow for the load, or it cannot apply an entry.
+
+  - name: a member is minutes behind, although it lacks few entries; another has a short lag
+    interval: 15s
+    input_series:
+      - series: tq_member_behind_seconds{namespace="taskq",pod="taskq-0",member="taskq-1"}
+        values: 3x60
+      - series: tq_member_behind_seconds{namespace="taskq",pod="taskq-0",member="taskq-2"}
+        values: 0+10x60
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: TaskqNodeBehind
+      - eval_time: 7m
+        alertname: TaskqNodeBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: taskq, pod: taskq-2}
+            exp_annotations:
+              summary: taskq-2 of taskq is far behind and is not catching up
+              description: Its processor, disk or network is too slow for the load, or it cannot apply an entry.
 
   - name: tasks wait and nobody works; for a scrape two nodes say so
     interval: 15s

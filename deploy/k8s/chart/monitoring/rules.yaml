@@ -89,8 +89,12 @@ spec:
             description: >-
               Prometheus cannot scrape it. See `kubectl -n {{ $labels.namespace }} describe pod
               {{ $labels.pod }}`, and its log.
+        # By time, or by entries. A member's id is the name of its pod.
         - alert: TaskqNodeBehind
           expr: >-
+            max by (namespace, pod) (label_replace(
+            last_over_time(max by (namespace, member) (tq_member_behind_seconds)[2m:15s]) > 30,
+            "pod", "$1", "member", "(.*)")) or
             max by (namespace) (tq_commit_index) - on (namespace) group_right ()
             min by (namespace, pod) (tq_applied_index unless tq_is_member == 0) > 10000
           for: 5m
@@ -98,7 +102,7 @@ spec:
             severity: warning
           annotations:
             summary: "{{ $labels.pod }} of taskq is far behind and is not catching up"
-            description: Its disk is too slow, or it cannot apply what the others have applied.
+            description: Its processor, disk or network is too slow for the load, or it cannot apply an entry.
         # The highest term first: a node whose volume was replaced begins at 0. A rolling restart may
         # move the lead once for each member.
         - alert: TaskqManyElections

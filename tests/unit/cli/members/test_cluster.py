@@ -228,6 +228,7 @@ def test_document(fake: Any, taskq: Any) -> None:
         "level_max": None,
         "condition": "",
         "build": "",
+        "behind_secs": None,
     }
 
 

@@ -9,11 +9,18 @@ const SERVES = ["leader", "follower"];
 const level = ({ role, condition }) => (SERVES.includes(role) ? (condition ? "warn" : "") : ["unreachable", "removed"].includes(role) ? "bad" : "warn");
 const look = (member) => level(member) || member.role;
 
+// Returns the member's lag as a time, or else in entries that it has yet to receive; null if unknown.
+function lagText(member) {
+  if (member.behind_ms >= 1000) return duration(member.behind_ms);
+  if (member.lag === null) return null;
+  return member.lag ? counted(member.lag, "entry", "entries") : "none";
+}
+
 function behind(member) {
   if (level(member)) return member.state || member.role;
   if (member.role === "leader") return "";
   if (member.lag === null) return "";
-  return member.lag ? `${counted(member.lag, "entry", "entries")} behind` : "up to date";
+  return member.lag || member.behind_ms >= 1000 ? `${lagText(member)} behind` : "up to date";
 }
 
 export function memberList(members) {
@@ -34,7 +41,7 @@ export const cluster = {
         table(titles,
           members.map((one) => h("tr", { key: one.node_id },
             h("th", { scope: "row", class: level(one) }, one.node_id, h("small", {}, [one.role, one.state].filter(Boolean).join(": "))),
-            h("td", { class: "num" }, one.role === "leader" ? figure(0) : known(one.lag, (lag) => (lag ? counted(lag, "entry", "entries") : "none"))),
+            h("td", { class: "num" }, one.role === "leader" ? figure(0) : lagText(one) ?? figure(0)),
             h("td", { class: "num" }, known(one.free_bytes, size)),
             h("td", { class: "num wide" }, known(one.log_bytes, size)),
             h("td", { class: "num wide" }, known(one.heard_ms_ago, (ms) => `${duration(ms)} ago`)),

@@ -79,7 +79,7 @@ containers:
       failureThreshold: 6
       terminationGracePeriodSeconds: 10
     readinessProbe:
-      httpGet: {path: "/readyz?exclude=disk", httpHeaders: [{name: Taskq-Exclude, value: founding}], port: monitoring{{ with $scheme }}, scheme: {{ . }}{{ end }}}
+      httpGet: {path: "/readyz?exclude=disk", httpHeaders: [{name: Taskq-Exclude, value: founding}, {name: Taskq-Require, value: caught-up}], port: monitoring{{ with $scheme }}, scheme: {{ . }}{{ end }}}
       periodSeconds: 1
       timeoutSeconds: 2
       failureThreshold: 4
