@@ -56,8 +56,10 @@ from taskq.results import (
 )
 from taskq.telemetry.points import receiving, settling
 
-# The timeout of one heartbeat. If there is no answer by then, the worker sends another.
+# If a heartbeat has no answer after this time, the worker sends another.
 HEARTBEAT_SECONDS = 2.0
+# A worker still waits this long for the late answer of a busy cluster.
+LATE_HEARTBEAT_SECONDS = 30.0
 # The default of the broker's `max_batch_claim`.
 CLAIM_SIZE_DEFAULT = 10
 # How long `deregister` waits for cancelled claims to end, and for their tasks to be returned.

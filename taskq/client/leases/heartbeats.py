@@ -3,19 +3,28 @@
 Each lease is identified by a token. The reply to a heartbeat lists the tokens whose leases were
 lost, and the tokens whose tasks were cancelled. This module passes both on to the holder, which is
 the component that runs the tasks.
+
+An unanswered heartbeat is repeated after `HEARTBEAT_SECONDS`, because it may have been lost. But a
+busy cluster may answer every heartbeat later than that. So one heartbeat at a time is *patient*:
+its answer is awaited in the background, while the repetitions go out.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any
 
 from taskq.client.leases.contact import FAILURES, Contact
 from taskq.client.leases.held import Held
 from taskq.client.leases.holder import CANCEL_REQUESTED, LEASE_LOST, Holder
 from taskq.client.leases.link import WorkerLink
-from taskq.client.worker_session import HEARTBEAT_SECONDS
-from taskq.errors import PermissionDenied, TaskqError
+from taskq.client.worker_session import HEARTBEAT_SECONDS, LATE_HEARTBEAT_SECONDS
+from taskq.errors import PermissionDenied, RequestRefused, TaskqError
+from taskq.results import HeartbeatReply
+
+# Takes the tokens, the processor use and the memory use.
+SendHeartbeat = Callable[[list[int], int, int], Awaitable[HeartbeatReply]]
 
 
 class WorkerLost(TaskqError):
@@ -25,7 +34,8 @@ class WorkerLost(TaskqError):
 class Heartbeats:
     """The heartbeat loop of one worker.
 
-    `dismiss` is called for each reply that asks the whole worker to stop.
+    `dismiss` is called for each reply that asks the whole worker to stop. `spawn` runs a coroutine
+    in the background, until the worker ends.
     """
 
     def __init__(
@@ -35,7 +45,12 @@ class Heartbeats:
         held: Held,
         contact: Contact,
         dismiss: Callable[[], None],
+        spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
     ) -> None:
+        self._spawn = spawn
+        self._patient: asyncio.Task[None] | None = None  # The latest patient heartbeat.
+        # Sends a heartbeat whose answer may be late.
+        self.send_patiently: SendHeartbeat = getattr(link, "patient_heartbeat", link.heartbeat)
         self._dismiss = dismiss
         # Set this event when the next heartbeat becomes due earlier than planned.
         self.sooner = asyncio.Event()
@@ -70,18 +85,29 @@ class Heartbeats:
                 )
 
     async def send_one(self) -> None:
-        """Sends a heartbeat now, and acts on its answer."""
-        held = self._held
+        """Sends a heartbeat now, and waits up to `HEARTBEAT_SECONDS` until it is answered."""
         sent_at = self._contact.now()
-        held.heartbeat_sent(sent_at)
+        self._held.heartbeat_sent(sent_at)
+        if self._patient is not None and not self._patient.done():
+            await self._exchange(self._link.heartbeat, sent_at, HEARTBEAT_SECONDS)
+            return
+        exchange = self._exchange(self.send_patiently, sent_at, LATE_HEARTBEAT_SECONDS)
+        self._patient = self._spawn(exchange)
+        await asyncio.wait([self._patient], timeout=HEARTBEAT_SECONDS)
+
+    async def _exchange(self, send: SendHeartbeat, sent_at: float, timeout_secs: float) -> None:
+        """Sends a heartbeat, and acts on its answer."""
+        held = self._held
         usage = self._holder.usage()
         try:
-            async with asyncio.timeout(HEARTBEAT_SECONDS):
-                reply = await self._link.heartbeat(held.tokens(), *usage)
+            async with asyncio.timeout(timeout_secs):
+                reply = await send(held.tokens(), *usage)
         except PermissionDenied as error:
             self._holder.failed(error)
         except FAILURES as error:
-            self._contact.failed(error)
+            # A missing answer is no outage if the cluster has answered something else meanwhile.
+            if isinstance(error, RequestRefused) or self._contact.answered_at <= sent_at:
+                self._contact.failed(error)
         else:
             self._contact.answered()
             held.heartbeat_answered(sent_at)

@@ -76,7 +76,7 @@ class Keeper:
         # longest silence that the worker tolerates.
         self._wait_secs = min(WAIT_SECS, silence_secs_max / 2)
         self._registering = asyncio.Lock()
-        self._heartbeats = Heartbeats(link, holder, self.held, contact, self._dismiss)
+        self._heartbeats = Heartbeats(link, holder, self.held, contact, self._dismiss, self.spawn)
         self._reports = Reports(link, holder, self.held, contact, self.changed, self.spawn, name)
         # For each list of queues, its claim loop and the asyncio task that runs the loop.
         self._claims: dict[Queues, tuple[Claims, asyncio.Task[None]]] = {}
@@ -214,8 +214,9 @@ class Keeper:
         # Contact was interrupted during the claim. The leases may have expired since, and the
         # tasks may have gone to other workers. Check them with a heartbeat.
         tokens = [task.token for task in tasks]
+        heartbeat = self._heartbeats.send_patiently
         try:
-            reply = await self._contact.repeat(self._link.heartbeat, tokens, *self._holder.usage())
+            reply = await self._contact.repeat(heartbeat, tokens, *self._holder.usage())
         except asyncio.CancelledError:
             if not self._is_closed:
                 for task in tasks:

@@ -11,7 +11,12 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from taskq.client.calls.batch import state_of, states_in
-from taskq.client.worker_session import HEARTBEAT_SECONDS, AsyncWorkerSession, CancelNotice
+from taskq.client.worker_session import (
+    HEARTBEAT_SECONDS,
+    LATE_HEARTBEAT_SECONDS,
+    AsyncWorkerSession,
+    CancelNotice,
+)
 from taskq.commands import ExtendLease, Nack, TaskResult, TaskResults
 from taskq.errors import QueueFull, TaskqError
 from taskq.messages.flow import PauseRun, RetryAfter, ReturnTasks
@@ -159,6 +164,13 @@ class SessionLink:
         # The `Keeper` gives up after HEARTBEAT_SECONDS with a bare TimeoutError. Time out slightly
         # earlier, because the client's own error says what went wrong.
         timeout_secs = HEARTBEAT_SECONDS - 0.1
+        return await self.session.heartbeat(tokens, cpu_permille, memory_size, timeout_secs)
+
+    async def patient_heartbeat(
+        self, tokens: list[int], cpu_permille: int, memory_size: int
+    ) -> HeartbeatReply:
+        """Sends a heartbeat, and waits for a late answer. Users' links lack this method."""
+        timeout_secs = LATE_HEARTBEAT_SECONDS - 0.1
         return await self.session.heartbeat(tokens, cpu_permille, memory_size, timeout_secs)
 
     async def send(self, outcomes: list[TaskResult]) -> list[TaskqError | TaskState]:

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from taskq.client.leases.heartbeats import WorkerLost
-from taskq.client.leases.holder import Holder
+from taskq.client.leases.holder import CANCEL_REQUESTED, LEASE_LOST, Holder
 from taskq.client.leases.keeper import REPORTS_AHEAD_MAX, Keeper
 from taskq.client.leases.link import Unstarted
 from taskq.client.runtime.shield import shielded
@@ -435,3 +435,32 @@ async def test_a_new_cluster_gives_out_a_token_that_is_held(rig: Rig) -> None:
     await asyncio.sleep(1)
     assert (rig.taken, rig.stops, len(rig.sent("release"))) == ([1], [(1, True)], 1)
     assert rig.keeper.held.tokens() == []
+
+
+@pytest.mark.parametrize("delay_secs", [2.5, 8.0, 25.0])
+@with_rig(silence_secs_max=60)
+async def test_heartbeats_that_are_answered_late_keep_the_worker_running(
+    rig: Rig, delay_secs: float
+) -> None:
+    await rig.hold(1)
+    rig.delay_secs = delay_secs
+    await asyncio.sleep(600)
+    assert rig.failures == []
+    assert rig.stops == []
+
+
+@with_rig()
+async def test_a_late_answer_to_a_heartbeat_stops_the_runs_that_it_names(rig: Rig) -> None:
+    await rig.hold(1, 2)
+    rig.delay_secs = 5.0
+    rig.reply = HeartbeatReply([1], [2])
+    await asyncio.sleep(16)
+    assert sorted(rig.stops) == [(1, LEASE_LOST), (2, CANCEL_REQUESTED)]
+
+
+@with_rig()
+async def test_answers_that_are_slightly_late_are_not_reported_as_an_outage(rig: Rig) -> None:
+    await rig.hold(1)
+    rig.delay_secs = 2.5
+    await asyncio.sleep(120)
+    assert rig.warnings == []
