@@ -19,13 +19,14 @@ import threading
 import time
 import weakref
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from contextvars import ContextVar, copy_context
 from functools import partial
 from typing import Annotated, Any, NamedTuple, NoReturn, Self
 from uuid import UUID
 
 from taskq.client.calls.batch import RETRY_SECONDS, in_frames, submit_all
+from taskq.client.calls.capacity import Sampler
 from taskq.client.network.channel import Channel
 from taskq.client.runtime.current_run import capacity_wait_seconds, pause_for_capacity
 from taskq.client.runtime.loop_thread import loop_thread
@@ -387,18 +388,20 @@ class PipelineSender:
         latest_answers: dict[PipelinedSubmit, Any] = dict.fromkeys(self._batch)
         deadline = now() + capacity_wait_seconds(seconds, retry_full)
         request_seconds = seconds
+        sampler: Sampler | None = None  # Chooses the submits to resend, after the first attempt.
+        positions: Sequence[int] = range(len(self._batch))
         while True:
-            commands = [submit.command for submit in latest_answers]
+            sent = [self._batch[position] for position in positions]
+            commands = [submit.command for submit in sent]
             answers = await self._request(commands, request_seconds)
             may_exceed_caps = bool(seconds)  # A submit with `timeout=0` never exceeds a cap.
             if may_exceed_caps and not may_wait:
                 # No retry will follow, so try the last resort now. Outside a running task,
                 # `exceed_caps` returns the answers unchanged.
                 answers = await exceed_caps(self._core, commands, answers, time.monotonic())
-            for (submit, earlier), answer in zip(
-                list(latest_answers.items()), answers, strict=True
-            ):
+            for submit, answer in zip(sent, answers, strict=True):
                 # If an earlier attempt may have succeeded, a new error must not hide that.
+                earlier = latest_answers[submit]
                 is_unknown = isinstance(earlier, OutcomeUnknown) and isinstance(answer, TaskqError)
                 latest_answers[submit] = earlier if is_unknown else answer
                 if not isinstance(answer, retried_errors):
@@ -406,6 +409,12 @@ class PipelineSender:
                     deadline = now() + capacity_wait_seconds(seconds, retry_full)
             if not latest_answers or self.stop_reason:
                 break
+            refused = [index for index in positions if self._batch[index] in latest_answers]
+            must_pause = sampler is None or sampler.record(set(refused))
+            sampler = sampler or Sampler((index, self._batch[index].command) for index in refused)
+            positions = sampler.take()
+            if not must_pause:
+                continue
             suggested_pauses = [getattr(answer, "retry_after", 0.0) for answer in answers]
             pause = max(RETRY_SECONDS, *suggested_pauses)
             if now() + pause >= deadline:

@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from itertools import repeat
 from typing import Any, Final
 
+from taskq.client.calls.capacity import Sampler
 from taskq.client.calls.refusals import doubted
 from taskq.client.runtime.real_sleep import real_sleep_async
 from taskq.commands import SubmitTasks, TaskResult, TaskResults
@@ -35,6 +36,9 @@ from taskq.results import BatchReply, Submitted, TaskState
 
 # The pause before a retry, if the refusal does not suggest one.
 RETRY_SECONDS = 0.05
+# The time reserved for a submit's last attempt. An attempt counts as the last if the wait for
+# capacity has less than this time left.
+LAST_ATTEMPT_SECONDS = 1.0
 # The estimated bytes that a submit needs in a frame, apart from its strings and payload.
 _OVERHEAD_SIZE: Final = 120
 # The same estimate for an outcome, and for one item of a dictionary.
@@ -101,43 +105,65 @@ async def submit_all(
     - `commands`: the submits. An error in this list is passed through to the result.
     - `send`: takes a batch and a timeout, and returns a future for the reply.
     - `seconds`: the timeout for all batches together.
-    - `retry_seconds`: how long to retry after temporary refusals, such as a full queue.
+    - `retry_seconds`: how long to retry after temporary refusals, such as a full queue. Each
+      retry sends only a sample of the refused submits (see `capacity.py`).
     - `sleep`: waits between those retries.
     """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + seconds
     retry_until = loop.time() + retry_seconds
     answers: list[Any] = list(commands)  # Each submit is later replaced by its answer.
-    submits: list[Any] = commands  # The same list, with a looser type.
     # The positions of the commands to send. Commands and replies are tuples, and errors are not.
-    pending = [index for index, command in enumerate(commands) if isinstance(command, tuple)]
-    while pending:
-        frames = in_frames([submits[index] for index in pending])
-        # Concurrent frames may arrive in any order. So send them one at a time if any task must run
-        # in the order of submission (`ordered_lane`). Only a `NewTask` can require that, so the
-        # cheaper test for `NewTask` comes first.
-        is_ordered = (
-            len(frames) > 1 and NewTask in map(type, submits) and any(map(ordered_lane, submits))
-        )
-        groups = [[frame] for frame in frames] if is_ordered else [frames]
-        replies = []
-        for group in groups:
-            replies += await _send_frames(group, send, max(0.0, deadline - loop.time()))
-        to_retry = []
-        pause = 0.0
-        for position, reply in zip(pending, replies, strict=True):
-            answers[position] = reply
-            if isinstance(reply, tuple):
-                continue  # The submit has succeeded.
-            if isinstance(reply, RequestRefused) and reply.code in RETRYABLE:
-                to_retry.append(position)
-                pause = max(pause, reply.retry_after, RETRY_SECONDS)
-        if loop.time() + pause >= retry_until:
-            break
-        pending = to_retry
-        if pending:
+    positions = [index for index, command in enumerate(commands) if isinstance(command, tuple)]
+    pauses = await _attempt(commands, positions, answers, send, deadline)
+    if not pauses or not retry_seconds:
+        return answers
+    sampler = Sampler([(position, commands[position]) for position in pauses])
+    pause = max(pauses.values())
+    must_pause = True
+    while not sampler.is_done and loop.time() + (pause if must_pause else 0.0) < retry_until:
+        if must_pause:
             await sleep(pause)
+        # A sample that is sent at the last moment still gets time for its reply.
+        reply_by = max(deadline, loop.time() + min(seconds, LAST_ATTEMPT_SECONDS))
+        pauses = await _attempt(commands, sampler.take(), answers, send, reply_by)
+        pause = max(pauses.values(), default=pause)
+        must_pause = sampler.record(set(pauses))
     return answers
+
+
+async def _attempt(
+    commands: list[Any],
+    positions: list[int],
+    answers: list[Any],
+    send: Callable[..., asyncio.Future[Any]],
+    deadline: float,
+) -> dict[int, float]:
+    """Sends the commands at `positions` once, and stores their answers.
+
+    Returns the pause before a retry for each position that was refused only temporarily.
+    """
+    now = asyncio.get_running_loop().time
+    submits = [commands[position] for position in positions]
+    frames = in_frames(submits)
+    # Concurrent frames may arrive in any order. So send them one at a time if any task must run in
+    # the order of submission (`ordered_lane`). Only a `NewTask` can require that, so the cheaper
+    # test for `NewTask` comes first.
+    is_ordered = (
+        len(frames) > 1 and NewTask in map(type, submits) and any(map(ordered_lane, submits))
+    )
+    groups = [[frame] for frame in frames] if is_ordered else [frames]
+    replies = []
+    for group in groups:
+        replies += await _send_frames(group, send, max(0.0, deadline - now()))
+    pauses: dict[int, float] = {}
+    for position, reply in zip(positions, replies, strict=True):
+        answers[position] = reply
+        if isinstance(reply, tuple):
+            continue  # The submit has succeeded.
+        if isinstance(reply, RequestRefused) and reply.code in RETRYABLE:
+            pauses[position] = max(reply.retry_after, RETRY_SECONDS)
+    return pauses
 
 
 def batch_of(tasks: list[Any]) -> SubmitTasks | Enqueue:

@@ -61,6 +61,7 @@ class Call:
         "deadline",
         "first_sent",
         "future",
+        "has_waited_for_room",
         "is_long_poll",
         "late",
         "refusal",
@@ -97,6 +98,7 @@ class Call:
         self.first_sent: float | None = None  # The time of the first attempt.
         self.refusal: Refusal | None = None  # The latest refusal.
         self.refusal_count = 0
+        self.has_waited_for_room = False  # Whether it was retried because of a full queue or disk.
 
     @property
     def changes_state(self) -> bool:

@@ -62,7 +62,12 @@ class Earlier(NamedTuple):
 
 def is_retryable(refusal: Refusal, *, retry_full: bool) -> bool:
     """Returns whether a refusal is temporary, so that the request should be retried."""
-    return refusal.code in _TEMPORARY or (retry_full and refusal.code in _FULL)
+    return refusal.code in _TEMPORARY or (retry_full and is_full(refusal))
+
+
+def is_full(refusal: Refusal) -> bool:
+    """Returns whether a request was refused because a queue or a disk is full."""
+    return refusal.code in _FULL
 
 
 def doubted(refusal: Refusal, *, unknown: bool, command: object) -> Refusal:

@@ -20,6 +20,7 @@ from dataclasses import replace
 from typing import Any, ClassVar
 from weakref import WeakSet
 
+from taskq.client.calls.capacity import RetryGate
 from taskq.client.calls.refusals import Earlier, doubted, is_retryable
 from taskq.client.network.address import URL_DEFAULT, URL_VARIABLE, Address, parse_url
 from taskq.client.network.credential import Credential
@@ -129,12 +130,8 @@ class Channel:
                 answered = asyncio.get_running_loop().create_future()
                 answered.set_result(reply)
                 return answered
-        link = self._link
-        # A link serves only the event loop and the process that created it.
-        if link is None or link.loop is not asyncio.get_running_loop() or self._pid != os.getpid():
-            link = self._new_link()
         seconds = (self.timeout if timeout is None else timeout) + wait
-        return link.send(
+        return self._current_link().send(
             command,
             seconds,
             retry_full=retry_full,
@@ -142,6 +139,17 @@ class Channel:
             earlier=earlier,
             withdrawal=withdrawal,
         )
+
+    def retry_gate(self) -> RetryGate:
+        """Returns the gate for submits that wait for room. Call it on the client's event loop."""
+        return self._current_link().retry_gate
+
+    def _current_link(self) -> Link:
+        link = self._link
+        # A link serves only the event loop and the process that created it.
+        if link is None or link.loop is not asyncio.get_running_loop() or self._pid != os.getpid():
+            link = self._new_link()
+        return link
 
     def wait_seconds(self, least: float, subject: bytes) -> float:
         """Returns how long the next long poll should wait, in seconds. `least` is the minimum.

@@ -24,8 +24,9 @@ from functools import partial
 from typing import Any, Protocol
 
 from taskq.client.calls.call import Call, Unsent, doubled
+from taskq.client.calls.capacity import RetryGate, Share, share_of
 from taskq.client.calls.deadlines import Deadlines
-from taskq.client.calls.refusals import Earlier
+from taskq.client.calls.refusals import Earlier, is_full
 from taskq.client.network.address import Address, ClusterUrl
 from taskq.client.network.bypass import URGENT_COMMANDS, Bypass
 from taskq.client.network.connection import Connection
@@ -107,6 +108,7 @@ class Link:
         )
         self._dialing: asyncio.Task[None] | None = None
         self._deadlines = Deadlines(loop, self._expired)
+        self.retry_gate = RetryGate(loop)
         self._search = LeaderSearch(
             loop, self._dialer, lambda: self._connection, self._adopt, self._has_waiting_calls
         )
@@ -270,6 +272,7 @@ class Link:
         for connection in (self._connection, *self._draining):
             if connection is not None:
                 connection.abort(error)
+        self.retry_gate.release_all()
         self._give_up(error)
         self._deadlines.clear()
 
@@ -323,10 +326,32 @@ class Link:
         pause = call.pause(refusal, elsewhere=connection is not self._connection)
         if self.loop.time() + pause >= call.deadline:
             call.refuse(refusal)
+        elif is_full(refusal):
+            self.loop.call_later(pause, self._await_turn, call, pause)
         elif pause:
             self.loop.call_later(pause, self._send_again, call)
         else:
             self._send_again(call)
+
+    def _await_turn(self, call: Call, pause: float) -> None:
+        """Retries a call that waits for room, when it is the call's turn."""
+        if call.future.done():
+            return
+        if not call.has_waited_for_room:
+            call.has_waited_for_room = True
+            call.future.add_done_callback(partial(self._wait_ended, share_of(call.command)))
+
+        def send() -> bool:
+            is_wanted = not call.future.done()
+            self._send_again(call)
+            return is_wanted
+
+        seconds = 0.0 if self.closed else call.deadline - pause - self.loop.time()
+        self.retry_gate.enter(call.command, pause, seconds, send)
+
+    def _wait_ended(self, share: Share | None, future: asyncio.Future[Any]) -> None:
+        if not future.cancelled() and future.exception() is None:
+            self.retry_gate.accepted(share)
 
     def _is_misrouted(self, connection: Connection) -> bool:
         """Returns whether a load balancer has sent an overflow connection to the wrong node."""

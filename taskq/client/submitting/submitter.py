@@ -23,21 +23,25 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Protocol
 from weakref import WeakKeyDictionary
 
-from taskq.client.calls.batch import RETRY_SECONDS, submit_all
+from taskq.client.calls.batch import LAST_ATTEMPT_SECONDS, RETRY_SECONDS, submit_all
+from taskq.client.calls.capacity import RetryGate, share_of
 from taskq.client.network.channel import Channel
 from taskq.client.runtime.current_run import (
     WaitingRun,
+    WaitTarget,
+    WaitTargetKind,
     capacity_wait_seconds,
     current_run,
-    pause_for_capacity,
     runs_of,
+    waiting_for,
 )
 from taskq.client.runtime.loop_thread import blocks_a_loop
+from taskq.client.runtime.real_sleep import real_sleep_async
 from taskq.client.submitting.terms import past_caps
 from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import InvalidRequest, OutcomeUnknown, QueueFull, Refusal, TaskqError
@@ -50,9 +54,6 @@ _log = logging.getLogger("taskq.client")
 
 # If a cluster is too old to accept the `SUBMITTER` term, the term is left out for this long.
 REFUSED_SECONDS = 30.0
-# The time reserved for a submit's last attempt. An attempt counts as the last if the wait for
-# capacity has less than this time left.
-_LAST_ATTEMPT_SECONDS = 1.0
 
 # For each channel, the time until which the `SUBMITTER` term is left out.
 _refused_until: WeakKeyDictionary[Channel, float] = WeakKeyDictionary()
@@ -96,9 +97,7 @@ async def send_with_wait(client: Sending, command: object, seconds: float, retry
     wait_seconds = capacity_wait_seconds(seconds, retry_full)
     deadline = time.monotonic() + seconds
     try:
-        return await _retry_while_full(
-            partial(_attempt, client, run), command, seconds, wait_seconds
-        )
+        return await _retry_while_full(client, run, command, seconds, wait_seconds)
     except (QueueFull, OutcomeUnknown) as error:
         if not is_cap_refusal(error):
             raise
@@ -152,7 +151,7 @@ def _may_exceed(run: WaitingRun, task: Submit) -> bool:
 
 def _time_for_last_attempt(deadline: float) -> float:
     """Returns the last attempt's timeout, which leaves time for a reply even past the deadline."""
-    return max(deadline - time.monotonic(), _LAST_ATTEMPT_SECONDS)
+    return max(deadline - time.monotonic(), LAST_ATTEMPT_SECONDS)
 
 
 async def _attempt(client: Sending, run: WaitingRun, command: object, seconds: float) -> Any:
@@ -221,12 +220,9 @@ async def _send_from(client: Sending, run: WaitingRun, command: object, seconds:
 
 
 async def _retry_while_full(
-    attempt: Callable[[Any, float], Awaitable[Any]],
-    command: Any,
-    seconds: float,
-    wait_seconds: float,
+    client: Sending, run: WaitingRun, command: Any, seconds: float, wait_seconds: float
 ) -> Any:
-    """Retries `attempt` while the queue is full, and returns the reply.
+    """Retries a run's submit while the queue is full, and returns the reply.
 
     - `seconds`: the timeout for all attempts together.
     - `wait_seconds`: the time after which no further attempt starts.
@@ -235,9 +231,10 @@ async def _retry_while_full(
     retry_until = time.monotonic() + wait_seconds
     # Once the reply to an attempt is lost, the outcome stays unknown despite later refusals.
     unknown_outcome: TaskqError | None = None
+    gate: RetryGate | None = None  # is set once the submit has waited
     while True:
         try:
-            return await attempt(command, max(0.0, deadline - time.monotonic()))
+            reply = await _attempt(client, run, command, max(0.0, deadline - time.monotonic()))
         except QueueFull as error:
             refusal = unknown_outcome or error
             pause = max(error.retry_after, RETRY_SECONDS)
@@ -248,14 +245,21 @@ async def _retry_while_full(
             unknown_outcome = error
             refusal = error
             pause = RETRY_SECONDS
+        else:
+            if gate is not None:
+                gate.accepted(share_of(command))
+            return reply
         if time.monotonic() + pause >= retry_until:
             raise refusal
-        await pause_for_capacity(pause)
+        with waiting_for(WaitTarget(WaitTargetKind.CAPACITY)):
+            await real_sleep_async(pause)
+            gate = client.channel.retry_gate()
+            await gate.turn(command, pause, retry_until - pause - time.monotonic())
 
 
 def _exempt_blocked_tasks(command: object, run: WaitingRun, seconds: float) -> Enqueue | None:
     """Exempts the tasks that cannot start until this run ends. Returns None if there are none."""
-    is_last = capacity_wait_seconds(seconds) < _LAST_ATTEMPT_SECONDS
+    is_last = capacity_wait_seconds(seconds) < LAST_ATTEMPT_SECONDS
     return _exempted(command, lambda task: run.holds_up(task.queue, task.terms, is_last=is_last))
 
 
