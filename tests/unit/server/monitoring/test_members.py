@@ -74,3 +74,11 @@ async def test_the_reason_why_no_member_can_be_spared() -> None:
     text = "healthy members: 2 of 3, needed: 2; n2: unreachable"
     assert obstacle(seen("leader follower unreachable")) == text
     assert obstacle(seen("follower follower follower", "")) == "no leader is known"
+
+
+def test_the_leader_exports_the_lag_of_each_reachable_member() -> None:
+    status = seen("leader follower:behind unreachable")
+    members = [member._replace(behind_ms=42_500) for member in status.members]
+    found = samples(status._replace(members=members))
+    assert found["tq_member_behind_seconds n1"] == 42.5
+    assert "tq_member_behind_seconds n2" not in found

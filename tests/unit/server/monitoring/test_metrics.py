@@ -9,6 +9,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from cluster.server.monitoring.health import Health, probes
 from cluster.server.monitoring.node_metrics import Metrics
+from cluster.vitals import Vitals
 from taskq import commands
 from taskq.errors import ErrorCode, refuse
 from tests.unit.server.rig import Rig, claim, submit, task_id
@@ -178,3 +179,23 @@ async def test_probes() -> None:
     rig.replica.closed = None
     health.stopping = True
     assert await statuses() == (200, 503, 200)
+
+
+@pytest.mark.parametrize(
+    "target", ["/readyz?require=caught-up", "/readyz?exclude=disk,founding&require=caught-up"]
+)
+async def test_a_rollout_waits_until_the_node_has_caught_up_once(target: str) -> None:
+    rig = Rig()
+    vitals = Vitals(leader="node1", leads=True, behind="has not applied much")
+    rig.replica.vitals = lambda: vitals
+    health = Health(rig.replica, 30.0)
+    health.started = True
+    pages = probes(health)
+    assert (await pages["/readyz"]())[0] == 200
+    status, _, body = await pages[target]()
+    assert status == 503
+    assert b"has not applied much" in body
+    vitals = vitals._replace(behind="")
+    assert (await pages[target]())[0] == 200
+    vitals = vitals._replace(behind="is behind in a later burst")
+    assert (await pages[target]())[0] == 200
