@@ -421,6 +421,10 @@ class Replica:
         """Returns whether this node leads, and has applied everything that was proposed."""
         return self.is_leader() and self._driver.is_settled()
 
+    def unanswered(self) -> list[tuple[Any, Sink]]:
+        """Returns each command that this leader has proposed but not applied, with its sink."""
+        return self._driver.proposals.unanswered()
+
     def read_barrier(self, sink: Sink, tag: object) -> None:
         """Delivers None once `machine` includes every command acknowledged before this call.
 

@@ -12,7 +12,7 @@ _PACKAGES = {
     "taskq.client.network": "connection in_flight liveness",
     "taskq.client.submitting": "terms",
     "taskq.machine": "machine settings",
-    "taskq.machine.flow": "enqueue feature repeats unique",
+    "taskq.machine.flow": "enqueue feature forecast repeats unique",
     "taskq.machine.flow.lines": (
         "blocks gates line memory rates records reservations shares slots traffic waits"
     ),
@@ -38,13 +38,15 @@ _PACKAGES = {
         "clock consensus digests elections followers following lag leading majority messages"
         " outbox progress transfer"
     ),
-    "cluster.replication.rounds": "backpressure leadership proposals short_rounds timer",
+    "cluster.replication.rounds": (
+        "backpressure leadership proposals short_rounds submit_queue timer"
+    ),
     "cluster.replication.state": "newest_id overlay packing",
     "cluster.server.connections": (
         "answer_buffer clients greeter memory_limit read_control session sessions sweep withdrawals"
     ),
     "cluster.server.dispatch": "dispatcher",
-    "cluster.server.requests": "account admission counters intake turns",
+    "cluster.server.requests": "account admission counters full_queues intake turns",
     "cluster.server.waiting": "parked_claims wait_clock",
     "cluster.storage.folder": "held_folder witness",
     "cluster.storage.leveldb": "batches",

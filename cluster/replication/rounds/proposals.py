@@ -16,9 +16,11 @@ from typing import Any
 from cluster.replication.log.log_writer import LogWriter
 from cluster.replication.raft.clock import ClusterClock
 from cluster.replication.raft.consensus import Consensus
+from cluster.replication.rounds.submit_queue import SubmitQueue
 from cluster.replication.state.applier import Applier
 from cluster.replication.state.packing import Overtaking, Proposal, count_for_round, pack
 from cluster.replication.state.state_writer import StateWriter
+from cluster.sinks import Sink
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.machine import Applied
 
@@ -60,6 +62,8 @@ class Proposals:
     _commit_secs: float
     # Defers large commands while submits of single tasks arrive, so that those submits stay fast.
     _overtaking: Overtaking
+    # Under overload, submits wait here before they join `_waiting`.
+    _submits: SubmitQueue
 
     def __init__(
         self,
@@ -87,11 +91,14 @@ class Proposals:
         self._shared_entry_index = 0
         self._commit_secs = 0.0
         self._overtaking = Overtaking()
+        self._submits = SubmitQueue(self._ready_count, self._take_submits)
         self.unapplied_bytes = 0  # bytes that this node has proposed but not applied yet
         self.unchecked_bytes = 0  # bytes proposed since the free disk space was last checked
 
     def add(self, proposal: Proposal) -> None:
         """Queues a proposal. The caller must schedule a round."""
+        if not self._submits.offer(proposal):
+            return
         self._waiting.append(proposal)
         if self._linger_timer is not None:
             self._linger_timer.cancel()
@@ -99,9 +106,21 @@ class Proposals:
 
     def add_lingering(self, proposal: Proposal) -> None:
         """Queues a proposal, and lets it wait up to `LINGER_SECS` for a second one."""
+        if not self._submits.offer(proposal):
+            return
         self._waiting.append(proposal)
         if self._linger_timer is None:
             self._linger_timer = self._loop.call_later(LINGER_SECS, self._linger_expired)
+
+    def _ready_count(self) -> int:
+        return self._applier.machine.state.counters.by_state.ready
+
+    def _take_submits(self) -> None:
+        """Queues the submits whose turn has come."""
+        taken = self._submits.take()
+        if taken:
+            self._waiting += taken
+            self._schedule_round()
 
     def _linger_expired(self) -> None:
         self._linger_timer = None
@@ -109,11 +128,16 @@ class Proposals:
 
     def has_waiting(self) -> bool:
         """Returns whether any command is not in the log yet."""
-        return len(self._waiting) > 0
+        return bool(self._waiting or self._submits.waiting)
 
     def has_unanswered(self) -> bool:
         """Returns whether any command is waiting, or is in the log but not applied."""
-        return bool(self._waiting or self._unapplied)
+        return self.has_waiting() or bool(self._unapplied)
+
+    def unanswered(self) -> list[tuple[Any, Sink]]:
+        """Returns the command and the sink of each unanswered proposal, oldest first."""
+        batches = [*self._unapplied.values(), self._waiting, list(self._submits.waiting)]
+        return [(command, sink) for batch in batches for command, sink, _tag in batch]
 
     def may_pack(self) -> bool:
         """Returns whether a short round should pack the waiting commands now.
@@ -132,6 +156,8 @@ class Proposals:
         Nothing is packed during a flush, because the new entry could not be written yet anyway.
         A node that is stopping defers no command to a later round.
         """
+        if is_stopping or not self._consensus.leads:
+            self._waiting += self._submits.take(everything=True)
         if not self._waiting or self._log_writer.busy:
             return
         if not self._consensus.leads:
@@ -184,6 +210,7 @@ class Proposals:
             del self._unapplied[index]
             self._commit_secs = self._loop.time() - proposed_at
             self.unapplied_bytes -= size
+            self._submits.end(batch)
             reply = self._applier.machine.small_reply
             answered_count = 0
             try:
@@ -195,6 +222,8 @@ class Proposals:
                 # `fail` reports an unknown outcome for the commands that are still unanswered.
                 self._unapplied[index] = batch[answered_count:]
                 raise
+            if self._submits.waiting:
+                self._take_submits()
             if self._overtaking.holds:
                 # `pack` has deferred large commands. Pack them in a new round, which runs after
                 # the answers above have been sent.
@@ -204,8 +233,9 @@ class Proposals:
 
     def refuse_waiting(self, refusal: Refusal) -> None:
         """Refuses every command that is not in the log yet."""
-        waiting = self._waiting
+        waiting = self._waiting + self._submits.take(everything=True)
         self._waiting = []
+        self._submits.end(waiting)
         _refuse_all(waiting, refusal)
 
     def answer_unknown(self, text: str) -> None:
@@ -216,6 +246,7 @@ class Proposals:
         proposed = self._unapplied
         self._unapplied = {}
         for batch in proposed.values():
+            self._submits.end(batch)
             _refuse_all(batch, unknown)
 
     def fail(self) -> None:

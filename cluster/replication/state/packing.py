@@ -64,7 +64,7 @@ class Overtaking:
           allows only half an entry's weight, because that thread and the event loop become several
           times slower when they compete for the interpreter lock.
         """
-        single_flags = [_is_single(proposal[0]) for proposal in waiting]
+        single_flags = [is_single(proposal[0]) for proposal in waiting]
         self.holds = False
         if True in single_flags:  # at least one single submit is waiting
             self._throttled_splits_left = _THROTTLED_SPLIT_COUNT
@@ -77,7 +77,7 @@ class Overtaking:
         used_weight = 0  # the weight of the throttled commands that are ahead of the next proposal
         for batch in unapplied.values():
             for command, _, _ in batch:
-                if not _is_single(command):
+                if not is_single(command):
                     used_weight += weigh(command)
         singles: list[Proposal] = []
         overtaking_weight = 0  # the weight of the singles that arrived after a throttled command
@@ -85,12 +85,12 @@ class Overtaking:
         later: list[Proposal] = []
         # The connections that have a throttled command so far. Their later submits stay behind it.
         ordered_sinks: set[int] = set()
-        for proposal, is_single in zip(waiting, single_flags, strict=True):
+        for proposal, is_single_submit in zip(waiting, single_flags, strict=True):
             command, sink, tag = proposal
-            if is_single and id(sink) not in ordered_sinks:
+            if is_single_submit and id(sink) not in ordered_sinks:
                 singles.append(proposal)
                 if ordered_sinks:
-                    overtaking_weight += 1 + _size_of(tag) // SIZE_PER_WEIGHT
+                    overtaking_weight += 1 + size_of(tag) // SIZE_PER_WEIGHT
                 continue
             ordered_sinks.add(id(sink))
             weight = weigh(command)
@@ -114,7 +114,7 @@ class Overtaking:
     def _use_allowance(self, waiting: list[Proposal], weight: int) -> bool:
         """Lets submits of this weight overtake in this round. Returns False if they may not."""
         # Compare commands, because the compiled build does not keep the identity of a `Proposal`.
-        others = [command for command, _, _ in waiting if not _is_single(command)]
+        others = [command for command, _, _ in waiting if not is_single(command)]
         if not any(command is self._last_of_group for command in others):
             self._last_of_group = others[-1]
             self._allowance_left = ALLOWANCE
@@ -125,13 +125,13 @@ class Overtaking:
         return True
 
 
-def _is_single(command: Any) -> bool:
+def is_single(command: Any) -> bool:
     """Returns whether a command submits exactly one task."""
     kind = type(command)
     return kind is commands.SubmitTask or (kind is Enqueue and len(command.tasks) == 1)
 
 
-def _size_of(tag: Any) -> int:
+def size_of(tag: Any) -> int:
     """Returns the bytes of a proposal's request. Without a `size`, it is assumed to be small."""
     size: int = getattr(tag, "size", 0)
     return size
@@ -144,7 +144,7 @@ def count_for_round(waiting: list[Proposal]) -> int:
     """
     size = 0
     for index, (_, _, tag) in enumerate(waiting):
-        size += _size_of(tag)
+        size += size_of(tag)
         if size > ENTRY_SIZE_MAX and index > 0:  # the first proposal is taken whatever its size
             return index
     return len(waiting)

@@ -32,6 +32,7 @@ from cluster.server.dispatch.node_answers import ClusterQuestions, with_node_fac
 from cluster.server.dispatch.pushes import WorkerLinks
 from cluster.server.forwarding.forwarding import Forwarding
 from cluster.server.requests import pieces
+from cluster.server.requests.full_queues import FullQueues
 from cluster.server.requests.growth import grows, refuse_growing
 from cluster.server.requests.intake import defer_if_full
 from cluster.server.requests.replica import ReplicaPort
@@ -118,6 +119,7 @@ class Dispatcher:
         self._tenants = access.tenants
         self._after_barrier = _AfterBarrier(self)
         self._turns = Turns(waiting.loop, self._answer_now)
+        self.full_queues = FullQueues(waiting.loop, replica, self._cannot_read)
         self.history = history or Series()
         self.questions = ClusterQuestions(waiting.loop, replica, self._forward)
         self.backups = Backups(waiting.loop, replica, server_version)
@@ -222,6 +224,7 @@ class Dispatcher:
         """Adds a command to the log, or forwards it if this node is not the leader.
 
         Refuses a command that is outside its scope, or that needs space on a nearly full disk.
+        `FullQueues` may also refuse submits.
         """
         replica = self.replica
         if not replica.is_leader():
@@ -233,7 +236,7 @@ class Dispatcher:
                 # No query awaits these results, so they can share the next command's log entry.
                 replica.propose_with_next(command, session, tag)
             else:
-                pieces.propose(replica, command, session, tag)
+                pieces.propose(self.full_queues, command, session, tag)
             return
         if self._is_out_of_scope(session, tag):
             return
@@ -244,11 +247,11 @@ class Dispatcher:
             except Exception as error:  # noqa: BLE001  # reported to the node
                 session.deliver(tag, self._cannot_read(command, error))
                 return
-            pieces.propose_allowed(replica, refusals, session, tag, command)
+            pieces.propose_allowed(self.full_queues, refusals, session, tag, command)
         elif disk_refusal is not None and grows(replica.machine, command):
             session.deliver(tag, disk_refusal)
         else:
-            replica.propose(command, session, tag)
+            self.full_queues.propose(command, session, tag)
 
     def _refusals(
         self, tag: Tag, command: Any, disk_refusal: Refusal | None

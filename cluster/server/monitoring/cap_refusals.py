@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 import structlog
 from prometheus_client.core import CounterMetricFamily, Metric
@@ -43,11 +43,15 @@ class CapRefusals:
         if not refused:
             return
         if self._replica.is_leader():
-            self._totals.update(refused)
-            self._unlogged.update(refused)
-            if not self._is_log_scheduled:
-                self._log()
+            self.add(refused)
         refused.clear()
+
+    def add(self, refused: Mapping[str, int]) -> None:
+        """Counts refused tasks, given by queue."""
+        self._totals.update(refused)
+        self._unlogged.update(refused)
+        if not self._is_log_scheduled:
+            self._log()
 
     def _log(self) -> None:
         """Logs the new refusals, and repeats every `LOG_SECS` until there are none."""

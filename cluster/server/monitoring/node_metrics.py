@@ -48,7 +48,9 @@ class Metrics:
         self.registry.register(MemberMetrics(replica.cluster_status))
         self.registry.register(self._tasks)
         self.registry.register(WebhookBacklog(replica))
-        self.registry.register(CapRefusals(replica))
+        cap_refusals = CapRefusals(replica)
+        server.dispatcher.full_queues.on_cap_refusals = cap_refusals.add
+        self.registry.register(cap_refusals)
         ProcessCollector(registry=self.registry)
         GCCollector(registry=self.registry)
         self._scrape_lock = asyncio.Lock()

@@ -45,7 +45,6 @@ class Account:
         "reserved",
         "size_max",
         "unread",
-        "weight",
         "weights",
     )
 
@@ -60,9 +59,9 @@ class Account:
         self.unread = 0  # the part of `held` for answers that the peer has not read
         self.incomplete = 0  # bytes of a partly received frame
         self.counted = 0  # this account's share of `Total.size`, as of the last `update`
-        # The weight (estimated work) of each command in flight, by request id. See `admission.py`.
-        self.weights: dict[int, int] = {}
-        self.weight = 0  # the sum of `weights`
+        # The weight (estimated work) of each command in flight. The key is (request id, whether a
+        # worker has sent it). See `admission.py`.
+        self.weights: dict[tuple[int, bool], int] = {}
 
     def begin(self, request: Request) -> None:
         """Charges the account for a request that is being started."""

@@ -12,7 +12,7 @@ the call `sink.deliver(tag, result)`. The *tag* tells the sink which request the
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Protocol
 
 from cluster.server.requests.replica import ReplicaPort
 from cluster.server.requests.requester import Requester, Tag
@@ -35,7 +35,14 @@ _BATCHED = (commands.DeleteDead, commands.RedriveDead)
 _PAGE_SIZE_MAX = 4 * MIB
 
 
-def propose(replica: ReplicaPort, command: Any, sink: Sink, tag: object) -> None:
+class Proposer(Protocol):
+    """Adds commands to the log."""
+
+    def propose(self, command: Any, sink: Sink, tag: object) -> None:
+        """Proposes a command, and delivers its result once."""
+
+
+def propose(replica: Proposer, command: Any, sink: Sink, tag: object) -> None:
     """Proposes a command like `replica.propose`, in pieces if necessary."""
     if type(command) in _BATCHED:
         _DeadLetterBatch(replica, command, sink, tag).propose()
@@ -44,7 +51,7 @@ def propose(replica: ReplicaPort, command: Any, sink: Sink, tag: object) -> None
 
 
 def propose_allowed(
-    replica: ReplicaPort,
+    replica: Proposer,
     refusals: Sequence[Refusal | None],
     session: Requester,
     tag: Tag,
@@ -60,7 +67,7 @@ def propose_allowed(
         return
     members = command[0]  # the first field of every batch is its list of members
     allowed = [member for member, refusal in zip(members, refusals, strict=True) if refusal is None]
-    sink = _PartialBatch(session, tag, refusals)
+    sink = PartialBatch(session, tag, refusals)
     if allowed:
         reduced_batch = type(command)(allowed, *command[1:])
         # The sink ignores the tag, but the leader reads the request's size from it.
@@ -99,7 +106,7 @@ class PagedRead:
 class _DeadLetterBatch:
     """Proposes a command on dead letters in pieces, one piece at a time."""
 
-    def __init__(self, replica: ReplicaPort, command: Any, sink: Sink, tag: object) -> None:
+    def __init__(self, replica: Proposer, command: Any, sink: Sink, tag: object) -> None:
         self._replica = replica
         self._command = command
         self._sink = sink
@@ -126,13 +133,13 @@ class _DeadLetterBatch:
             self._sink.deliver(self._tag, BatchReply(self._answers))
 
 
-class _PartialBatch:
+class PartialBatch:
     """The sink for a batch of which only some members were proposed."""
 
-    __slots__ = ("_refusals", "_session", "_tag")
+    __slots__ = ("_refusals", "_sink", "_tag")
 
-    def __init__(self, session: Requester, tag: Tag, refusals: Sequence[Refusal | None]) -> None:
-        self._session = session
+    def __init__(self, sink: Sink, tag: object, refusals: Sequence[Refusal | None]) -> None:
+        self._sink = sink
         self._tag = tag
         self._refusals = refusals
 
@@ -147,7 +154,7 @@ class _PartialBatch:
                 else:
                     merged.append([False, refusal])
             value = BatchReply(merged)
-        self._session.deliver(self._tag, value)
+        self._sink.deliver(self._tag, value)
 
 
 class BulkAction:

@@ -121,6 +121,9 @@ class ReplicaPort(Protocol):
     def is_settled(self) -> bool:
         """Returns whether this node is the leader and has applied every proposed command."""
 
+    def unanswered(self) -> list[tuple[Any, Sink]]:
+        """Returns each command that this leader has proposed but not applied, with its sink."""
+
     def read_barrier(self, sink: Sink, tag: object) -> None:
         """Delivers None as soon as reading `machine` is linearizable, or delivers a `Refusal`."""
 

@@ -159,7 +159,7 @@ def enqueue_one(
         # This is a repeated submit, so give the same answer as the first time.
         joined_id = repeats.joined_by(state, task_id)
         return Enqueued(joined_id or task_id, joined=bool(joined_id))
-    terms = _attach_terms(state, draft, raw_terms)
+    terms = attach_terms(state, draft, raw_terms)
     if isinstance(terms, Refusal):
         return terms
     key = key_in(new.queue, terms.unique) if terms.unique else b""
@@ -217,7 +217,7 @@ def _add_with_taken_key(
         add_task(state, draft, queue)
 
 
-def _attach_terms(state: State, draft: Draft, raw_terms: dict[str, str]) -> Terms | Refusal:
+def attach_terms(state: State, draft: Draft, raw_terms: dict[str, str]) -> Terms | Refusal:
     """Parses the terms, and attaches them to the draft's task.
 
     Returns the parsed terms, or a refusal if the terms or the task are invalid.
@@ -304,7 +304,7 @@ def _why_not_all(
                 if refusal is not None:
                     return _with_position(refusal, position)
             continue
-        terms = _attach_terms(state, draft, raw_terms)
+        terms = attach_terms(state, draft, raw_terms)
         if isinstance(terms, Refusal):
             return _with_position(terms, position)
         if terms.unique:

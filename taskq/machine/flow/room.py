@@ -20,6 +20,7 @@ from taskq.machine.rules.submit import (
     CAP_RETRY_AFTER_MS,
     is_delayed,
     refuse_at_cap,
+    refuse_if_full,
     why_capped,
     why_full,
 )
@@ -42,7 +43,9 @@ def why_no_room(state: State, draft: Draft, replaced: Task | None) -> Refusal | 
             refusal = refuse_at_cap(state, new.queue, count=1)
         if lane and (replaced is None or _lane_of(replaced) != lane):
             refusal = refusal or _refuse_at_lane_cap(state, new.queue, lane, count=1)
-    return refusal or why_full(state, count=1, size=new.size, delayed=is_delayed(state, draft))
+    return refusal or refuse_if_full(
+        state, count=1, size=new.size, delayed=is_delayed(state, draft)
+    )
 
 
 def why_no_room_for_all(state: State, drafts: list[Draft]) -> Refusal | None:
@@ -57,7 +60,7 @@ def why_no_room_for_all(state: State, drafts: list[Draft]) -> Refusal | None:
     for delayed in (False, True):
         sizes = [draft.task.size for draft in drafts if is_delayed(state, draft) == delayed]
         if sizes:
-            refusal = refusal or why_full(state, len(sizes), sum(sizes), delayed)
+            refusal = refusal or refuse_if_full(state, len(sizes), sum(sizes), delayed)
     return refusal
 
 

@@ -195,6 +195,10 @@ class Queue:
         self.touch()
 
 
+# Stands for all queues where a queue's name is expected. No queue has an empty name.
+ALL_QUEUES = ""
+
+
 class Queues:
     """All queues by name."""
 
@@ -206,6 +210,7 @@ class Queues:
         "_view",
         "by_name",
         "cap_refusals",
+        "full",
         "spare",
     )
 
@@ -220,6 +225,9 @@ class Queues:
         # For each queue, the number of tasks that caps have refused. The node's metrics read and
         # clear it. It is not replicated, so command handlers must never depend on it.
         self.cap_refusals: dict[str, int] = {}
+        # The queues whose caps have refused a task, and `ALL_QUEUES` if a limit of the cluster has.
+        # The node's server reads and clears it. It is not replicated either.
+        self.full: set[str] = set()
         for key, record in view.scan(keys.QUEUE, None, QUEUE_COUNT_MAX):
             self._add(key[1:].decode(), record)  # the name follows the one-byte prefix
 
@@ -236,6 +244,7 @@ class Queues:
     def count_cap_refusal(self, name: str, count: int) -> None:
         """Records that the cap of a queue or of one of its lanes has refused `count` tasks."""
         self.cap_refusals[name] = self.cap_refusals.get(name, 0) + count
+        self.full.add(name)
 
     def find(self, name: str) -> Queue | None:
         """Returns the queue with this name, or None."""

@@ -15,7 +15,7 @@ from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import FRAME_MARGIN, FRAME_SIZE_MAX, WEBHOOK_QUEUE
 from taskq.machine.live.moves import make_ready, start_ttl
-from taskq.machine.live.queue import Queue, ensure_queue
+from taskq.machine.live.queue import ALL_QUEUES, Queue, ensure_queue
 from taskq.machine.live.state import State
 from taskq.machine.rules.schedule import is_far, wait_until
 from taskq.machine.store.task import BY_ELAPSED, BY_WALL, SCHEDULED, Draft, Task
@@ -63,7 +63,7 @@ def submit(state: State, draft: Draft) -> Refusal | None:
     refusal = (
         why_invalid(state, draft)
         or refuse_at_cap(state, task.queue, count=1)
-        or why_full(state, count=1, size=task.size, delayed=is_delayed(state, draft))
+        or refuse_if_full(state, count=1, size=task.size, delayed=is_delayed(state, draft))
     )
     # The limits on workflows need a check only if the cluster has ever had a workflow.
     if refusal is None and state.step_counts.is_used:
@@ -174,6 +174,14 @@ def refuse_at_cap(state: State, name: str, count: int) -> Refusal | None:
     refusal = why_capped(state, name, count)
     if refusal is not None:
         state.queues.count_cap_refusal(name, count)
+    return refusal
+
+
+def refuse_if_full(state: State, count: int, size: int, delayed: bool) -> Refusal | None:
+    """Works like `why_full`, and also lets the node know of a refusal."""
+    refusal = why_full(state, count, size, delayed)
+    if refusal is not None:
+        state.queues.full.add(ALL_QUEUES)
     return refusal
 
 

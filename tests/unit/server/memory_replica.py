@@ -79,6 +79,9 @@ class MemoryReplica:
     def is_settled(self) -> bool:
         return self.is_leader() and not self._batch
 
+    def unanswered(self) -> list[tuple[Any, Sink]]:
+        return [(command, sink) for command, sink, _ in self._batch]
+
     def release(self) -> None:
         self.held = False
         self._apply()

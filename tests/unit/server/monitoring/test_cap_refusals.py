@@ -16,6 +16,7 @@ def counts_of(refusals):
 async def test_each_queue_has_a_count_and_the_log_sums_up():
     rig = Rig()
     refusals = CapRefusals(rig.replica)
+    rig.server.dispatcher.full_queues.on_cap_refusals = refusals.add
     peer = rig.peer()
     peer.ask(commands.PutQueue("plain", max_waiting=1))
     peer.ask(commands.PutQueue("lanes", lane_max_waiting=1))
