@@ -8,7 +8,8 @@ the log has the state's last entry with the same term, the later entries are kep
 log is reset to the state, in one write that keeps the term and vote. However, a log that ends
 before a state that the node wrote itself has lost its end, so the node becomes non-voting (rule
 A8). A failed installation is not answered. During the stream, the leader does not compact its log
-beyond the snapshot.
+beyond the snapshot. A follower that is far behind in applying may request a snapshot, although it
+has acknowledged the snapshot's last entry and later ones. The same rules then apply.
 
 State: the leader has committed entries, the start of its log, its newest checkpoint, one stream,
 and the follower's acknowledgements. The follower has an applied index, a state on disk that it
@@ -59,6 +60,7 @@ class Variant(StrEnum):
     DISMISSED_UNHELD = "the follower compacts its log past a pending snapshot that is obsolete"
     LOST_END_IGNORED = "a log that ends below the state is rebased on it, whoever wrote that state"
     RECEIVED_IS_LOST = "a log that ends below the state has lost its end, received or not"
+    REQUESTED_DROPS = "a follower that has requested the snapshot drops its log when it installs it"
 
 
 class Stream(NamedTuple):
@@ -94,6 +96,8 @@ class State(NamedTuple):
     waiting: int | None = None
     dismissed: bool = False
     lost: bool = False
+    # Whether the follower has requested a stream. Only `REQUESTED_DROPS` records this.
+    has_requested: bool = False
 
     @property
     def end(self) -> int:
@@ -107,6 +111,7 @@ class Model:
     milestones = frozenset(
         {"append", "checkpoint", "open", "chunk", "break", "install", "keep", "rebase", "crash"}
         | {"finish", "write", "cut own", "dismiss", "discard", "lose"}
+        | {"request", "keep acknowledged"}
     )
 
     def __init__(self, variant: Variant, wider: int = 0) -> None:
@@ -194,6 +199,8 @@ class Model:
             if state.end < state.begin or state.match < state.begin:
                 opened = Stream(state.streams, state.checkpoint, 0)
                 yield Step("open", f"a stream of {opened.upto}", state._replace(stream=opened))
+            elif state.applied < state.checkpoint <= state.match:
+                yield self._request(state)
             return
         if state.streams:
             ended = state._replace(stream=None, streams=state.streams - 1)
@@ -205,6 +212,13 @@ class Model:
             chunks = (*state.chunks, (stream.number, stream.upto))
             sent = state._replace(stream=stream._replace(sent=stream.sent + 1), chunks=chunks)
             yield Step("chunk", f"{stream.sent + 1} of {stream.upto}", sent)
+
+    def _request(self, state: State) -> Step[State]:
+        """Returns the step that opens a stream for a follower that has stored its entries."""
+        opened = Stream(state.streams, state.checkpoint, 0)
+        has_requested = self.variant is Variant.REQUESTED_DROPS
+        requested = state._replace(stream=opened, has_requested=has_requested)
+        return Step("request", f"a stream of {opened.upto}", requested)
 
     def _install(self, state: State) -> Iterator[Step[State]]:
         if state.swapped:
@@ -277,6 +291,8 @@ class Model:
         below = after.log[: after.applied - after.base]
         if below != self.terms[after.base : after.applied]:
             return Step(deed, "the log", Broken("the log differs from the state"))
+        if deed == "keep" and state.match > state.applied:
+            deed = "keep acknowledged"  # the log has acknowledged entries beyond the snapshot
         answered = after._replace(match=max(after.match, after.applied))
         return Step(deed, f"the log, which ends at {after.end}", answered)
 
@@ -288,6 +304,8 @@ class Model:
         if self.variant is Variant.KEEPS_ALWAYS:
             same = holds
         if self.variant is Variant.DROPS_ALWAYS and state.swapped:
+            same = False
+        if state.has_requested and state.swapped:
             same = False
         state = state._replace(swapped=False)
         if same or index == 0:

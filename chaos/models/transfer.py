@@ -4,18 +4,20 @@ The rule: the leader holds back all proposals, including its own, and waits unti
 whole log. It then sends *time out now* with its term and last index. The target ignores that
 message if its log ends elsewhere. Once a new leader is known, the old leader forwards the held
 proposals. One timeout covers the whole transfer. If it expires and the old leader still leads, that
-node proposes them itself.
+node proposes them itself. A leader may start a transfer before it is ready for commands. It then
+holds proposals until it is ready, even after the timeout. `late_leader.py` models when it does so.
 
 State: the log lengths and roles of the leader and the target, and a *time out now* that may be
 delayed. Each proposal is held, being forwarded, or in the current leader's log. Under load, every
-round of the leader adds a proposal, unless proposals are held.
+round of the leader adds a proposal, unless proposals are held. The leader begins either ready or
+still applying its log, and may become ready at any time.
 
 Bound: two held proposals; the leader's log grows by at most three; two timeouts, and after the
 first the transfer is tried once more.
 
 Every proposal must be in the log exactly once. An abandoned transfer must not depose a leader that
 has since added entries. If no message is lost, a transfer must be able to complete without a
-timeout.
+timeout. A leader that is not ready must not propose.
 """
 
 from __future__ import annotations
@@ -41,6 +43,7 @@ class Variant(StrEnum):
     FORWARDS_AT_ONCE = "held proposals are forwarded before a new leader is known"
     PROPOSES_AND_FORWARDS = "at the timeout, held proposals are proposed and stay held"
     DROPPED_AT_TIME_OUT = "at the timeout, held proposals are forgotten"
+    PROPOSES_UNREADY = "at the timeout, a leader that is not ready proposes the held proposals"
 
 
 class State(NamedTuple):
@@ -61,12 +64,16 @@ class State(NamedTuple):
     wanted: int
     done: int
     time_outs: int
+    # Whether the old leader has applied its no-op, and thus all earlier entries.
+    is_ready: bool = True
 
 
 class Model:
     """One leader, one target, a load that does not stop, and a limit on time."""
 
-    milestones = frozenset({"hold", "say", "take over", "hear", "forward", "time out", "propose"})
+    milestones = frozenset(
+        {"hold", "say", "take over", "hear", "forward", "time out", "propose", "become ready"}
+    )
 
     def __init__(self, variant: Variant, wider: int = 0) -> None:
         self.variant = variant
@@ -75,7 +82,9 @@ class Model:
 
     def initial(self) -> Iterator[State]:
         """The target is one entry behind."""
-        yield State(OLD, 1, 0, False, None, None, False, 0, 0, 0, 0, TIME_OUTS)
+        ready = State(OLD, 1, 0, False, None, None, False, 0, 0, 0, 0, TIME_OUTS)
+        yield ready
+        yield ready._replace(is_ready=False)
 
     def broken(self, state: State) -> str | None:
         """Nothing is carried out that was not wanted once more."""
@@ -83,6 +92,8 @@ class Model:
             return f"{state.wanted} was proposed, {state.done} is in the log"
         if state.done + state.held + state.sent < state.wanted:
             return "a proposal is nowhere: neither in a log nor held nor on its way"
+        if state.leader == OLD and state.done and not state.is_ready:
+            return "a leader has proposed a command before it applied its log"
         return None
 
     def settled(self, state: object) -> bool:
@@ -98,6 +109,7 @@ class Model:
         if state.leader == OLD:
             yield from self._round(state)
             yield from self._transfer(state)
+            yield from self._become_ready(state)
         yield from self._target(state)
         yield from self._after(state)
         if state.wire is not None:
@@ -105,7 +117,8 @@ class Model:
 
     def _round(self, state: State) -> Iterator[Step[State]]:
         """Under load, a round in which the target gets what the leader had before it."""
-        if state.holding and self.variant is not Variant.NOT_ALL_HELD:
+        is_holding = state.holding and self.variant is not Variant.NOT_ALL_HELD
+        if is_holding or not state.is_ready:
             if state.held < self.held_max and state.wanted < self.held_max:
                 kept = state._replace(held=state.held + 1, wanted=state.wanted + 1)
                 yield Step("hold", "a proposal", kept)
@@ -116,6 +129,20 @@ class Model:
         longer = min(state.length + 1, self.growth)
         grown = state._replace(length=longer, target=longer - 1)
         yield Step("propose", "an entry, and the one before it arrives", grown)
+
+    def _become_ready(self, state: State) -> Iterator[Step[State]]:
+        """Yields the step in which the leader applies its no-op.
+
+        Outside a transfer, the leader then proposes what it has held.
+        """
+        if state.is_ready:
+            return
+        ready = state._replace(is_ready=True)
+        if not state.holding:
+            length = state.length + state.held
+            ready = ready._replace(held=0, done=state.done + state.held, length=length)
+        # Applying may take any time. No transfer may depend on it, so it counts as a fault.
+        yield Step("become ready", "", ready, fault=True)
 
     def _transfer(self, state: State) -> Iterator[Step[State]]:
         if not state.holding and state.time_outs:
@@ -130,6 +157,9 @@ class Model:
             held = state.held if self.variant is Variant.PROPOSES_AND_FORWARDS else 0
             done = state.done + state.held
             if self.variant is Variant.DROPPED_AT_TIME_OUT:
+                done = state.done
+            if not state.is_ready and self.variant is not Variant.PROPOSES_UNREADY:
+                held = state.held
                 done = state.done
             length = state.length + (done - state.done)
             after = state._replace(holding=False, held=held, done=done, length=length)
