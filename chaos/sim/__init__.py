@@ -9,8 +9,8 @@ The nodes run their real code. Time, the network and the disks are simulated.
 - Client connections and the server: `lines`, `server`.
 - The main workload: `clients`, `caller`, `tasks`.
 - Further workloads with their own checks: `flow/`, `workflows/`.
-- Invariants: `oracle`, `order`, `checks`, `promises`.
-- Faults: `plan`, `faults`, `hunts`, `rivals`.
+- Invariants: `oracle`, `order`, `checks`, `promises`, `availability`.
+- Faults: `plan`, `faults`, `hunts`, `rivals`, `slow_applying`.
 - Membership changes: `operator`, `member_hunts`.
 - Running seeds and shrinking failures: `seed`, `run`, `shorten`.
 - Deliberate bugs that the simulator must detect: `broken`, `broken_members`.

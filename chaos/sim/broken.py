@@ -256,6 +256,29 @@ def _reply_without_term(stack: ExitStack) -> None:
     _put(stack, Leading, "_note_end", lambda self, peer_id, peer, last: None)
 
 
+# --- leadership (A7) ------------------------------------------------------------------------------
+
+
+def _slow_successors(seed: int) -> list[Fault]:
+    """Returns faults that let a follower fall behind in applying, and then kill the leader."""
+    faults = []
+    for start in (5.0, 22.0, 39.0):
+        faults.append(Fault(start, "slow applying", 1, 15.0, 2))
+        faults.append(Fault(start + 6.0, "kill", 0, 2.0, 0))
+    return faults
+
+
+@build(
+    "a leader that is still applying keeps the lead",
+    "A7",
+    nodes=3,
+    plan=_slow_successors,
+    shows="is still applying",
+)
+def _lead_kept_while_applying(stack: ExitStack) -> None:
+    _put(stack, Consensus, "_hand_over_if_applying", lambda *_: None)
+
+
 # --- disk (L1-L5) ---------------------------------------------------------------------------------
 
 

@@ -33,6 +33,8 @@ DAMAGES = (
 )
 # A large value takes this long on a narrow wire. The election time-out is one second.
 CROSSING_SECS = (0.8, 2.0, 3.5)
+# A slow member takes this long to apply one entry.
+APPLY_SECS = (0.15, 0.4, 1.0)
 # With durability `interval` they lose what was acknowledged.
 _LOSES_UNSYNCED = frozenset({"kill", "power", "failing disk", "full disk"})
 
@@ -400,6 +402,12 @@ class Faults:
         leader.process.burden(60 + fault.number % 90)
         return None
 
+    def _slow_applying(self, machine: Machine, fault: Fault) -> str:
+        """Makes the machine slow at applying entries. A restart of its node does not end that."""
+        machine.apply_secs = APPLY_SECS[fault.number % len(APPLY_SECS)]
+        self._after(fault.secs, setattr, machine, "apply_secs", 0.0)
+        return f"an entry takes {machine.apply_secs} s"
+
     def _clock_jump(self, one: Machine, fault: Fault) -> None:
         secs = (-3600.0, -5.0, 5.0, 3600.0, 86_400.0)[fault.number % 5]
         one.jump_wall(secs)
@@ -432,6 +440,7 @@ class Faults:
         for one in self._machines:
             one.disk.failing, one.disk.slow, one.disk.room = 0.0, 1.0, None
             one.disk.steps_left = None
+            one.apply_secs = 0.0
             one.resume(slept=False, since=self._world.now)
             one.set_wall_right()
             one.boot()

@@ -43,6 +43,7 @@ class Machine:
         self.checks: Checks | None = None
         self.boots = 0
         self.lazy = False  # durability `interval`
+        self.apply_secs = 0.0  # the time to apply one entry; see `slow_applying.py`
         self._awaited: Callable[[], None] | None = None
         self._asked: list[Callable[[Process], bool]] = []
 

@@ -64,6 +64,7 @@ class NodeLoop(asyncio.AbstractEventLoop):
         self._alarm_at = 0.0
         self._tasks: dict[asyncio.Task[Any], contextvars.Context] = {}
         self._task_factory: Any = None
+        self._occupied_until = 0.0  # in the world's time
         self.paused = False
         self.dead = False
 
@@ -182,9 +183,18 @@ class NodeLoop(asyncio.AbstractEventLoop):
 
     # --- turns ------------------------------------------------------------------------------------
 
+    def occupy(self, secs: float) -> None:
+        """Delays the next turn, as if the current callback computed for `secs`."""
+        self._occupied_until = self._world.now + secs
+        if self._turn is not None:
+            self._turn.cancel()
+            self._turn = None
+            self._arm_turn()
+
     def _arm_turn(self) -> None:
         if self._turn is None and not self.paused:
-            self._turn = self._world.after(TURN_SECS, self._run_turn)
+            begins_at = max(self._world.now + TURN_SECS, self._occupied_until)
+            self._turn = self._world.at(begins_at, self._run_turn)
 
     def _arm_alarm(self) -> None:
         while self._timers and self._timers[0][2].cancelled():

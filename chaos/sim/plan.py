@@ -92,6 +92,13 @@ LAZY_WEIGHTS = {
     }
 }
 
+# The share of seeds in which one member is slow at applying entries, and for how long it is.
+SLOW_MEMBER_CHANCE = 0.5
+SLOW_MEMBER_SECS = (12.0, 30.0)
+# The faults that may take the lead from the leader while that member is behind.
+LEADER_CHANGES = ("kill", "power", "stop", "isolate", "transfer")
+LEADER_CHANGE_SECS = 2.0
+
 
 @dataclass(frozen=True)
 class Fault:
@@ -126,6 +133,25 @@ def draw(chance: random.Random, weights: Mapping[str, int] = WEIGHTS) -> list[Fa
     faults = [replace(one, at=0.0) if one.kind == "founding" else one for one in faults]
     hunts = [replace(one, who=0) if one.kind in HUNTS else one for one in faults]
     return sorted(hunts, key=lambda fault: fault.at)
+
+
+def draw_slow_member(chance: random.Random) -> list[Fault]:
+    """Returns the faults that make one member fall behind in applying, or an empty list.
+
+    The list includes a fault of the leader, so that the slow member may be elected while it is
+    behind. These faults are added to those of `draw`.
+    """
+    if chance.random() >= SLOW_MEMBER_CHANCE:
+        return []
+    secs = round(chance.uniform(*SLOW_MEMBER_SECS), 3)
+    begins_at = round(chance.uniform(FIRST_SECS, LAST_SECS - secs), 3)
+    who = chance.choice((0, 1, 2, 3, 4))
+    changes_at = round(begins_at + secs * chance.uniform(0.3, 0.7), 3)
+    change = chance.choice(LEADER_CHANGES)
+    return [
+        Fault(begins_at, "slow applying", who, secs, chance.getrandbits(32)),
+        Fault(changes_at, change, 0, LEADER_CHANGE_SECS, chance.getrandbits(32)),
+    ]
 
 
 def _moment(chance: random.Random) -> float:

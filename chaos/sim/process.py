@@ -100,6 +100,11 @@ class Process:
         """The open node, or None."""
         return None if self.replica is None else self.replica._core
 
+    @property
+    def apply_secs(self) -> float:
+        """The virtual time that this process needs to apply one entry."""
+        return self._machine.apply_secs
+
     # --- life -------------------------------------------------------------------------------------
 
     def start(self) -> None:

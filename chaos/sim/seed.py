@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 from chaos.checkers import violations
 from chaos.history import Final, History
+from chaos.sim.availability import AvailabilityCheck
 from chaos.sim.caller import RATE_MAX, RATE_MIN, Caller
 from chaos.sim.checks import Checks
 from chaos.sim.clients import Actors, Crowd, viewed
@@ -31,9 +32,11 @@ from chaos.sim.plan import (
     WEIGHTS,
     Fault,
     draw,
+    draw_slow_member,
 )
 from chaos.sim.process import PORT
 from chaos.sim.promises import unkept
+from chaos.sim.slow_applying import slow_applying
 from chaos.sim.watching import watching
 from chaos.sim.workflows.clients import WorkflowActors, small_pieces
 from chaos.sim.world import Violation, World
@@ -166,6 +169,7 @@ class Run:
         if self.operator is not None:
             self.loop.call_now(self.operator.start, self.loop)
         self.faults.plan(faults)
+        AvailabilityCheck(world, machines, lambda: self.checks.oracle.index).start()
         world.run_until(FAULTY_SECS)
         self.faults.end()
         self.actors.stop()
@@ -281,6 +285,7 @@ def run_seed(
     as `load` says."""
     started = time.process_time()
     chance = random.Random(f"run {seed}")
+    has_usual_faults = faults is None and weights is WEIGHTS and founders is None
     drawn_nodes = 5 if chance.random() < FIVE_NODES_CHANCE else 3
     nodes = nodes or drawn_nodes
     # A single member that loses what it acknowledged has nobody to get it from.
@@ -294,9 +299,12 @@ def run_seed(
     if founders and weights is WEIGHTS:
         weights = MEMBERS_WEIGHTS if founders > 1 else FEW_MEMBERS_WEIGHTS
     outcome = Outcome(seed, nodes, list(draw(chance, weights) if faults is None else faults))
+    if has_usual_faults:
+        outcome.faults += draw_slow_member(random.Random(f"slow member {seed}"))
+        outcome.faults.sort(key=lambda fault: fault.at)
     load = load or LOADS[seed % len(LOADS)]
     world = World(seed, tracing=tracing)
-    with watching(world), small_pieces():
+    with watching(world), small_pieces(), slow_applying(world):
         run = Run(world, nodes, lazy=lazy, founders=founders, load=load)
         try:
             run.go(outcome.faults)

@@ -34,6 +34,19 @@ class Rig:
         return self.loop.create_task(coroutine)
 
 
+def test_an_occupied_loop_delays_its_next_turn() -> None:
+    rig = Rig()
+    called_at: list[float] = []
+
+    def compute() -> None:
+        rig.loop.call_soon(lambda: called_at.append(rig.world.now))
+        rig.loop.occupy(0.25)
+
+    rig.loop.call_soon(compute)
+    rig.world.run_until(1.0)
+    assert called_at == [pytest.approx(0.25, abs=0.001)]
+
+
 def test_sleeping_takes_virtual_time_by_the_own_clock() -> None:
     rig = Rig(rate=0.5)
     task = rig.start(asyncio.sleep(1.0))
