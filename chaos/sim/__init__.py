@@ -11,6 +11,7 @@ The nodes run their real code. Time, the network and the disks are simulated.
 - Further workloads with their own checks: `flow/`, `workflows/`.
 - Invariants: `oracle`, `order`, `checks`, `promises`, `availability`.
 - Faults: `plan`, `faults`, `hunts`, `rivals`, `slow_applying`.
+- Scaled-down limits: `small_log_bound`.
 - Membership changes: `operator`, `member_hunts`.
 - Running seeds and shrinking failures: `seed`, `run`, `shorten`.
 - Deliberate bugs that the simulator must detect: `broken`, `broken_members`.

@@ -28,7 +28,7 @@ from chaos.sim.shorten import shorten
 MUST_HAPPEN = (
     *("terms led", "snapshot installed", "unsynced write", "partition healed", "transferred"),
     *("recovered", "loss found", "kill", "power cut", "pause", "write failed", "disks compared"),
-    *("entries applied slowly", "leader still applying"),
+    *("entries applied slowly", "leader still applying", "log bound passed", "snapshot requested"),
     *("members changed", "fault: members"),
     *("large tasks", "get large ok", "parts of messages", "fault: one way to clients"),
     *("fault: stop", "maps compared", "orders compared", "complete ok", "stale status ok"),

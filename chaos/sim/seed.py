@@ -37,6 +37,7 @@ from chaos.sim.plan import (
 from chaos.sim.process import PORT
 from chaos.sim.promises import unkept
 from chaos.sim.slow_applying import slow_applying
+from chaos.sim.small_log_bound import small_log_bound
 from chaos.sim.watching import watching
 from chaos.sim.workflows.clients import WorkflowActors, small_pieces
 from chaos.sim.world import Violation, World
@@ -304,7 +305,7 @@ def run_seed(
         outcome.faults.sort(key=lambda fault: fault.at)
     load = load or LOADS[seed % len(LOADS)]
     world = World(seed, tracing=tracing)
-    with watching(world), small_pieces(), slow_applying(world):
+    with watching(world), small_pieces(), slow_applying(world), small_log_bound(world):
         run = Run(world, nodes, lazy=lazy, founders=founders, load=load)
         try:
             run.go(outcome.faults)
