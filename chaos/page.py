@@ -46,6 +46,7 @@ TWO = "two of these at once"
 MESSAGE_LENGTH_MAX = 120
 # How names of combined faults are joined.
 JOINTS = (" + ", " then ")
+MIB = 1 << 20
 PLOTS = "soak.html"
 NOT_RUN = "not run on this version"
 RIVALS = (
@@ -65,11 +66,15 @@ class Goal(NamedTuple):
     percent: int = 100
 
 
+# For a leader that stops while a follower has not applied its log.
+BEHIND_GOAL = Goal(3.0)
 GOALS = {
     "leader-crash": Goal(0.5, 0.15, 99),
     "follower-crash": Goal(0.05),
     "leader-pause": Goal(2.0),
     "transfer": Goal(0.1),
+    "leader-crash-with-a-follower-behind": BEHIND_GOAL,
+    "leader-stop-with-a-follower-behind": BEHIND_GOAL,
 }
 # Waiting calls are answered again within this time after an election. Seconds.
 RESUMED_GOAL_SECS = 3.0
@@ -240,7 +245,18 @@ def _failover(row: Row) -> tuple[str, str]:
         f"{row['fault'].replace('-', ' ')}, {row['times']} times",
         f"gap: median {median(gaps) * 1000:,.0f} ms, worst {max(gaps) * 1000:,.0f} ms"
         + _goal(GOALS.get(row["fault"]), gaps)
-        + _resumed(row),
+        + _resumed(row)
+        + _behind(row),
+    )
+
+
+def _behind(row: Row) -> str:
+    """Describes the follower that was behind. Returns an empty text for other failovers."""
+    if "unapplied" not in row:
+        return ""
+    return (
+        f"; the follower was at least {min(row['unapplied']):,} tasks behind, and was elected"
+        f" {row['behind_elected']} times"
     )
 
 
@@ -278,13 +294,30 @@ def _goal(goal: Goal | None, gaps: Sequence[float]) -> str:
 def _soak(row: Row) -> tuple[str, str]:
     rate = row["rate"]
     outcome = f"{row['acknowledged']:,} tasks"
+    if row.get("bursts"):
+        bursts = row["bursts"]
+        outcome += (
+            f", and {bursts['tasks']:,} of 100 kB in {bursts['bursts']:,} bursts;"
+            f" {row['repeats'] + bursts['repeats']:,} runs were repeated"
+        )
     if not row["violations"]:
         outcome += f"; memory, files, log and disk stay bounded ([plots](results/{PLOTS}))"
     return (
         f"{row['load_secs'] / 60:.0f} minutes at {rate['wanted']:,} tasks/s"
-        f" ({rate['wanted'] / rate['peak']:.0%} of the peak with a backlog) with full retention,"
+        f" ({_share_of_peak(rate)}) with full retention,"
         f" {sum(row['strikes'].values())} faults",
         outcome,
+    )
+
+
+def _share_of_peak(rate: Row) -> str:
+    """States a soak's load. In rows without `peak_alone`, `peak` is that of the main load alone."""
+    share = f"{rate['wanted'] / rate['peak']:.0%} of the peak with a backlog"
+    if "peak_alone" not in rate:
+        return share
+    return (
+        f"{share}, which is {rate['peak']:,} with the other workloads"
+        f" and {rate['peak_alone']:,} without them"
     )
 
 
@@ -311,6 +344,20 @@ def _catch_up(row: Row) -> tuple[str, str]:
     return (
         f"a follower comes back after {row['tasks']:,} tasks",
         f"caught up in {row['secs']:.0f} s; worst gap {row['gap']:.2f} s",
+    )
+
+
+def _rejoin(row: Row) -> tuple[str, str]:
+    rate = row["rate"]
+    size = row["payload_size"]
+    payload = f"{size / MIB:g} MiB" if size >= MIB else f"{size} bytes"
+    outcome = "did not catch up" if row["secs"] is None else f"caught up in {row['secs']:.0f} s"
+    return (
+        f"a wiped follower rejoins a state of {row['state_bytes'] / MIB:,.0f} MiB, under"
+        f" {rate['wanted']:,g} tasks/s of {payload} ({rate['wanted'] / rate['full']:.0%} of the"
+        " full rate)",
+        f"snapshots installed: {row['snapshots']}; {outcome}, at {rate['achieved']:,g} tasks/s;"
+        f" largest log {row['largest_log_bytes'] / MIB:,.0f} MiB",
     )
 
 
@@ -350,15 +397,16 @@ EXPERIMENTS: Mapping[str, tuple[str, Callable[[Row], tuple[str, str]]]] = {
     "kill": ("chaos.live.kill", _kill),
     "steady": ("chaos.live.steady", _steady),
     "catch_up": ("chaos.live.catch_up", _catch_up),
+    "rejoin": ("chaos.live.rejoin", _rejoin),
     "undos": ("chaos.effects.undos", _undos),
     "orders": ("chaos.orders", _orders),
     "attacks": ("make attack", _attacks),
 }
 
 
-def case(row: Row) -> tuple[str, str]:
-    """What tells runs of one experiment apart: the fault, and the release that is upgraded."""
-    return row.get("fault", ""), row.get("from", "")
+def case(row: Row) -> tuple[str, str, int]:
+    """What tells runs of one experiment apart: the fault, the old release, and the payload size."""
+    return row.get("fault", ""), row.get("from", ""), row.get("payload_size", 0)
 
 
 def _experiments(rows: Mapping[str, Sequence[Row]]) -> list[str]:
