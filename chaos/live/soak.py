@@ -1,7 +1,8 @@
 """Runs a cluster at half its peak load for half an hour, under continuous random faults.
 
 Tasks are submitted at a fixed rate, completed at once, and later removed by retention. The
-workloads in `soak_workflows`, `feature_load` and `order_load` run alongside them.
+workloads in `soak_workflows`, `feature_load` and `order_load` run alongside them, also while the
+peak is measured. The faults and the bursts of `burst_load` begin after that.
 
 At the end, every task must be accounted for, and all nodes must have the same state. Each node's
 memory, open files, log and disk use must have stayed bounded (see `bounded`). Run it with `python
@@ -34,6 +35,7 @@ from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 from chaos.history import Call, History
 from chaos.live.alike import on_disk
 from chaos.live.bounded import GAUGES, JUDGED_SECS_MIN, Use, unbounded, use_of
+from chaos.live.burst_load import BurstLoad
 from chaos.live.campaign import GIVEN_UP, STOP_SECS
 from chaos.live.clock_faults import MONOTONIC_FAULTS
 from chaos.live.cluster import LiveCluster
@@ -45,8 +47,9 @@ from chaos.live.nemesis import Scene
 from chaos.live.order_load import OrderLoad
 from chaos.live.probe import Probe
 from chaos.live.recorder import Recorder
+from chaos.live.repeats import repeat_violations
 from chaos.live.report import REPORTS
-from chaos.live.soak_load import PEAK_SECS, PEAK_START_SECS, Account, SoakLoad
+from chaos.live.soak_load import OTHERS_START_SECS, PEAK_SECS, PEAK_START_SECS, Account, SoakLoad
 from chaos.live.soak_record import row_of
 from chaos.live.soak_report import write
 from chaos.live.soak_workflows import SoakWorkflows
@@ -78,8 +81,9 @@ TOLD_COUNT_MAX = 2_000
 @dataclass
 class Soak:
     """One run and how it went. `rate`: tasks per second; 0 becomes `part` of the `peak`, which is
-    measured first, with nodes and load as they are. `samples`: by gauge and node, a value each 5 s,
-    at `sampled`: seconds from the start of the load at that rate."""
+    measured first, with the other workloads running. `peak_alone`: the same without them.
+    `samples`: by gauge and node, a value each 5 s, at `sampled`: seconds from the start of the load
+    at that rate. `repeat_count`: further claims of the main load's tasks."""
 
     secs: float
     rate: float
@@ -90,6 +94,7 @@ class Soak:
     nodes: int = 3
     part: float = 0.5
     peak: float = 0.0
+    peak_alone: float = 0.0
     equipped: bool = False
     settings: dict[str, Any] = field(default_factory=lambda: dict(SETTINGS))
     account: Account = field(default_factory=Account)
@@ -106,6 +111,8 @@ class Soak:
     totals: dict[str, int] = field(default_factory=dict)
     workflows: dict[str, int] = field(default_factory=dict)
     features: dict[str, int] = field(default_factory=dict)
+    bursts: dict[str, int] = field(default_factory=dict)
+    repeat_count: int = 0
     violations: list[str] = field(default_factory=list)
     started: float = 0.0
     load_secs: float = 0.0
@@ -138,6 +145,7 @@ async def run_soak(
             soak.home, soak.nodes, soak.settings, ground=ground_of(soak.form, soak.seed)
         ) as cluster,
         closing(OrderLoad(cluster.url, soak.home)) as orders,
+        closing(BurstLoad(cluster.url, soak.home, soak.seed)) as bursts,
     ):
         if soak.equipped:
             cluster.equip(soak.seed)
@@ -153,17 +161,15 @@ async def run_soak(
             scene = Scene(cluster, random.Random(soak.seed))
             striker = Striker(scene, probe, recorder, calm_secs=CALM_SECS, settle_secs=SETTLE_SECS)
             load.start()
-            soak.peak = await load.peak()
-            soak.rate = soak.rate or soak.part * soak.peak
-            load.rate = soak.rate
-            await load.catch_up(DRAIN_SECS)
-            load.latencies.clear()
-            on_peak()
-            soak.started = time.monotonic()
+            soak.peak_alone = await load.peak(PEAK_START_SECS)
             await features.start()
             probe.start()
             workflows.start()
             orders.start()
+            await _settle_at_rate(soak, load)
+            on_peak()
+            soak.started = time.monotonic()
+            bursts.start()
             sampling = asyncio.create_task(_sample(soak, cluster))
             try:
                 with _noted(soak):
@@ -181,12 +187,26 @@ async def run_soak(
                     soak.violations += await features.finish()
             with _noted(soak):
                 soak.violations += await orders.finish()
+            with _noted(soak):
+                soak.violations += await bursts.finish(history.kills)
+            soak.bursts = bursts.counts
             soak.features = dict(sorted((features.seen + orders.seen).items()))
             await _end(soak, cluster, load, workflows, sum(call.ok for call in probe.calls))
+    soak.repeat_count = len(load.claims.repeats)
+    soak.violations += repeat_violations("main load", load.claims.repeats, history.kills)
     soak.failed = without_service(history)
     for name, each in soak.uses.items():
         for node, use in each.items():
             soak.violations += unbounded(name, node, use, soak.load_secs)
+
+
+async def _settle_at_rate(soak: Soak, load: SoakLoad) -> None:
+    """Measures the peak with the other workloads, sets the rate, and lets the backlog drain."""
+    soak.peak = await load.peak(OTHERS_START_SECS)
+    soak.rate = soak.rate or soak.part * soak.peak
+    load.rate = soak.rate
+    await load.catch_up(DRAIN_SECS)
+    load.latencies.clear()
 
 
 @contextmanager
@@ -265,7 +285,7 @@ async def _end(
 @click.command()
 @click.option("--minutes", default=30.0, show_default=True, help="How long the load lasts.")
 @click.option(
-    "--part", default=0.5, show_default=True, help="Of the peak before the first fault, as load."
+    "--part", default=0.5, show_default=True, help="Of the peak with all workloads, as load."
 )
 @click.option("--rate", default=0.0, help="Tasks per second, instead.")
 @click.option("--seed", default=None, type=int, help="Of the faults.")
@@ -304,7 +324,8 @@ def main(
         equipped=on_disks(deck),
     )
     console.print(f"seed {seed}, settings {soak.settings}")
-    console.print(f"The peak is measured first: {PEAK_START_SECS + PEAK_SECS:.0f} s.")
+    peaks_secs = PEAK_START_SECS + OTHERS_START_SECS + 2 * PEAK_SECS
+    console.print(f"The peaks are measured first: {peaks_secs:.0f} s.")
     _carried_out(soak, console)
     row = row_of(soak)
     report = write(soak, row, REPORTS)
@@ -334,7 +355,10 @@ def _carried_out(soak: Soak, console: Console) -> None:
             console.print(strike.told(soak.acks), markup=False, highlight=False)
 
         def measured() -> None:
-            console.print(f"{soak.rate:,.0f} tasks/s, of a peak of {soak.peak:,.0f}")
+            console.print(
+                f"{soak.rate:,.0f} tasks/s, of a peak of {soak.peak:,.0f} with the other workloads"
+                f" ({soak.peak_alone:,.0f} without them)"
+            )
 
         async def until_interrupted() -> None:
             asyncio.get_running_loop().add_signal_handler(signal.SIGINT, soak.stop)

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 
 from chaos.live.actors import check
 from chaos.live.probe import QUEUE as PROBES
+from chaos.live.repeats import ClaimWatch
 from taskq import AsyncClient, AsyncWorkerSession, ClaimedTask, OutcomeUnknown, TaskqError
 from taskq.client.identifier import new_task_id
 from taskq.client.worker_session import completed
@@ -34,6 +35,8 @@ OPEN_COUNT_MAX = 20_000
 # database go twice as fast, so at half of that rate a backlog would never shrink.
 PEAK_COUNT = 100_000
 PEAK_START_SECS, PEAK_SECS = 90.0, 30.0
+# The other workloads run for this long before the peak is measured with them.
+OTHERS_START_SECS = 15.0
 # Enough that tasks wait for the cluster, not for workers: what a fault left waiting is done soon.
 WORKERS_COUNT = 48
 CLAIM_COUNT = 10
@@ -117,6 +120,7 @@ class SoakLoad:
         self._working = True
         self._tasks: list[asyncio.Task[None]] = []
         self.account = Account()
+        self.claims = ClaimWatch()
         # (when, how long it took) of one submit in a hundred.
         self.latencies: list[tuple[float, float]] = []
 
@@ -156,9 +160,9 @@ class SoakLoad:
         for client in (self._producer, *self._others):
             await client.close()
 
-    async def peak(self) -> float:
+    async def peak(self, warm_up_secs: float) -> float:
         """Tasks per second that are submitted, claimed and completed when nothing fails."""
-        await asyncio.sleep(PEAK_START_SECS)
+        await asyncio.sleep(warm_up_secs)
         begun, before = time.monotonic(), self.account.done()
         await asyncio.sleep(PEAK_SECS)
         return (self.account.done() - before) / (time.monotonic() - begun)
@@ -195,6 +199,7 @@ class SoakLoad:
                 owed -= count
                 room = max(0, OPEN_COUNT_MAX - self._open)
             self.account.left_out += max(0, count - room)
+            self.claims.note_submits(len(self.account.acknowledged), time.monotonic())
             for _ in range(min(count, room)):
                 self._one()
 
@@ -225,17 +230,24 @@ class SoakLoad:
         await session.register()
         while self._working:
             try:
+                asked_at = time.monotonic()
                 tasks = await session.claim(
                     [QUEUE, PROBES], CLAIM_COUNT, wait=WAIT_SECS, lease=LEASE_SECS
                 )
-                await self._complete(session, tasks)
+                await self._complete(session, tasks, asked_at)
             except TaskqError:
                 # What was claimed comes again when its lease has run out.
                 await asyncio.sleep(BURST_SECS)
 
-    async def _complete(self, session: AsyncWorkerSession, tasks: list[ClaimedTask]) -> None:
+    async def _complete(
+        self, session: AsyncWorkerSession, tasks: list[ClaimedTask], asked_at: float
+    ) -> None:
         if not tasks:
             return
+        for task in tasks:
+            if task.attempt > 1 and task.queue == QUEUE:
+                (number,) = _NUMBER.unpack_from(task.payload)
+                self.claims.note_repeat(number, time.monotonic())
         outcomes = [completed(task) for task in tasks]
         for task, reply in zip(tasks, await session.complete_many(outcomes), strict=True):
             accepted = reply == TaskState.COMPLETED
@@ -247,3 +259,5 @@ class SoakLoad:
             (number,) = _NUMBER.unpack_from(task.payload)
             self.account.completions[number] += accepted
             self.account.maybe[number] |= maybe
+            if not accepted:
+                self.claims.note_unfinished(number, asked_at)

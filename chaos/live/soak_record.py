@@ -13,9 +13,9 @@ if TYPE_CHECKING:
 
 
 def row_of(soak: Soak) -> dict[str, Any]:
-    """One line about a run. Times in seconds; `rate`: life cycles per second: the peak, wanted,
-    done; `uses`: by gauge and node the most at any time, in the middle third and in the last, in
-    the units of /proc."""
+    """One line about a run. Times in seconds; `rate`: life cycles per second: the peak with the
+    other workloads and alone, wanted, done; `uses`: by gauge and node the most at any time, in the
+    middle third and in the last, in the units of /proc."""
     account = soak.account
     return {
         **stamp(),
@@ -25,6 +25,7 @@ def row_of(soak: Soak) -> dict[str, Any]:
         "settings": dict(soak.settings),
         "rate": {
             "peak": round(soak.peak),
+            "peak_alone": round(soak.peak_alone),
             "wanted": round(soak.rate),
             "done": round((soak.done[-1][2] - soak.done[0][2]) / soak.load_secs)
             if soak.done
@@ -47,6 +48,8 @@ def row_of(soak: Soak) -> dict[str, Any]:
         "left_out": account.left_out,
         "lost": account.lost(soak.states) if soak.states else None,
         "doubled": account.doubled(),
+        "repeats": soak.repeat_count,
+        "bursts": soak.bursts,
         "failed": len(soak.failed),
         "workflows": soak.workflows,
         "features": soak.features,

@@ -40,7 +40,8 @@ def render(soak: Soak, row: Mapping[str, Any]) -> str:
         f"<h1>A soak of {minutes}, {len(soak.strikes)} strikes</h1>",
         f"<p>{row['when']} UTC, commit {row['commit']}, {escape(row['machine'])}."
         f" {row['rate']['wanted']:,} tasks/s wanted, of a peak of {row['rate']['peak']:,}"
-        " in the same run, before the first fault.</p>",
+        f" with the other workloads ({row['rate']['peak_alone']:,} without them)."
+        " Both were measured in the same run, before the first fault and the first burst.</p>",
         tiles(_numbers(soak, row)),
         *(wrong if soak.violations else []),
         "<h2>What a node uses</h2>",
@@ -76,6 +77,9 @@ def _numbers(soak: Soak, row: Mapping[str, Any]) -> list[tuple[str, str, str]]:
         (f"{row['unknown']:,}", "of unknown outcome", ""),
         (f"{sum(row['refused'].values()):,}", "refused", ""),
         (f"{row['left_out']:,}", "left out while too many waited", ""),
+        (f"{row['repeats']:,}", "claimed again", ""),
+        (f"{row['bursts'].get('tasks', 0):,}", "tasks in bursts", ""),
+        (f"{row['bursts'].get('repeats', 0):,}", "repeated runs in bursts", ""),
     ]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from chaos.live.soak_load import Account
 from chaos.live.soak_record import row_of
 from chaos.live.soak_report import render
 from chaos.live.strikes import Strike
+from chaos.page import page
 
 ENDED = {"ready": 0, "leased": 0, "scheduled": 0, "retrying": 0, "dead": 0, "completed": 1}
 
@@ -122,7 +124,7 @@ def test_what_was_too_much_for_a_moment_is_told() -> None:
 
 @pytest.fixture
 def soak() -> Soak:
-    made = Soak(60.0, 2_000.0, 7, iter(()), Path("/nowhere"), peak=8_000.0)
+    made = Soak(60.0, 2_000.0, 7, iter(()), Path("/nowhere"), peak=8_000.0, peak_alone=9_000.0)
     made.account = account(600)
     made.started, made.load_secs = 100.0, 60.0
     made.acks = [place / 100 for place in range(9_000, 17_000) if not 12_001 < place < 12_030]
@@ -139,13 +141,24 @@ def soak() -> Soak:
 
 def test_the_line_and_the_report_of_a_soak(soak: Soak) -> None:
     row = row_of(soak)
-    assert row["rate"] == {"peak": 8000, "wanted": 2000, "done": 10}
+    assert row["rate"] == {"peak": 8000, "peak_alone": 9000, "wanted": 2000, "done": 10}
     assert row["uses"]["memory"]["n1"] == [70 * MIB, 60 * MIB, 70 * MIB]
     assert row["strikes"] == {"kill@leader": 1}
     assert row["gap"]["max"] == pytest.approx(0.29)
     shown = render(soak, row)
     assert shown.count("<polyline") == 2 + 2 + 2
     assert "Memory (RssAnon)" in shown
+
+
+def test_the_report_and_the_page_show_both_peaks_and_the_bursts(soak: Soak) -> None:
+    soak.bursts = {"bursts": 2, "tasks": 600, "delayed": 150, "repeats": 1}
+    soak.repeat_count = 4
+    row = row_of(soak)
+    text = page({"soak": json.dumps(row)})
+    assert "8,000 with the other workloads (9,000 without them)" in render(soak, row)
+    assert "25% of the peak with a backlog, which is 8,000 with the other workloads" in text
+    assert "and 9,000 without them" in text
+    assert "600 of 100 kB in 2 bursts; 5 runs were repeated" in text
 
 
 def test_a_run_too_short_to_be_cut_in_three_is_judged_by_the_account_only(soak: Soak) -> None:
