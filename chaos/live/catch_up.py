@@ -30,6 +30,7 @@ from chaos.stamp import stamp
 from taskq import AsyncClient
 from taskq.client.identifier import new_task_id
 from taskq.commands import SubmitTask, SubmitTasks
+from taskq.limits import MIB
 
 SETTINGS = {"broker.queue_depth_threshold": 10_000_000}
 PAYLOAD = b"p" * 100
@@ -106,15 +107,16 @@ async def run_catch_up(run: Run) -> None:
         run.violations += await on_disk(cluster)
 
 
-async def fill(url: str, tasks: int) -> None:
+async def fill(url: str, tasks: int, payload: bytes = PAYLOAD) -> None:
     """Submits so many tasks in batches. Raises what a refused submit raises."""
-    counts = [min(BATCH_COUNT, tasks - at) for at in range(0, tasks, BATCH_COUNT)]
+    batch_count = max(1, min(BATCH_COUNT, MIB // len(payload)))
+    counts = [min(batch_count, tasks - at) for at in range(0, tasks, batch_count)]
     async with AsyncClient(url) as client:
 
         async def submit() -> None:
             while counts:
                 members = [
-                    SubmitTask(new_task_id(), "bulk", "f", PAYLOAD) for _ in range(counts.pop())
+                    SubmitTask(new_task_id(), "bulk", "f", payload) for _ in range(counts.pop())
                 ]
                 reply = await client.send(SubmitTasks(members))
                 assert all(fine for fine, _ in reply.answers), reply
