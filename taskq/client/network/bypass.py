@@ -1,8 +1,8 @@
-"""An extra connection that lets a worker's heartbeats overtake a large value.
+"""An extra connection that lets a worker's heartbeats overtake a large value or a burst.
 
 A client's `Link` normally sends all requests over one main connection. On a slow network, a large
-result or payload can occupy that connection for seconds. The worker would lose the leases on its
-tasks while its heartbeats wait behind that value.
+result or payload can occupy that connection for seconds. So can a burst of requests to a busy
+cluster. The worker would lose the leases on its tasks while its heartbeats wait behind them.
 
 The bypass opens when a heartbeat has waited for `PATIENCE_SECONDS`. It closes when a later
 heartbeat finds the main connection free.
@@ -30,7 +30,7 @@ PATIENCE_SECONDS = 0.1
 
 
 class Bypass:
-    """Carries heartbeats while the main connection carries a large value.
+    """Carries heartbeats while the main connection is congested.
 
     - `connect(main, unsent)`: opens another connection to the node of `main`. The new connection
       takes its calls from the queue `unsent`.
@@ -52,7 +52,7 @@ class Bypass:
 
     def take(self, call: Call, main: Connection) -> bool:
         """Takes over an urgent call if the main connection is busy. Returns whether it did."""
-        if not main.carries_large_value:
+        if not main.is_congested:
             # The node sends task cancellations over the connection that carried the latest
             # heartbeat. Heartbeats now return to the main connection, so the bypass can close.
             if self._connection is not None:
@@ -79,7 +79,7 @@ class Bypass:
     async def _open(self, main: Connection) -> None:
         await real_sleep_async(PATIENCE_SECONDS)
         self._connection = None
-        if main.carries_large_value:
+        if main.is_congested:
             # Connecting may fail, for example if the node has too many connections. The next
             # heartbeat then tries again.
             with suppress(TaskqError):

@@ -148,6 +148,12 @@ class Connection(asyncio.Protocol):
         return bool(self._in_flight.large_sizes) or self._wire.arriving_size >= LARGE_SIZE
 
     @property
+    def is_congested(self) -> bool:
+        """Whether a new call would have to wait for a large value, or for earlier calls."""
+        is_full = len(self._in_flight.requests) >= self._in_flight.count_max
+        return is_full or self._paused or self.carries_large_value
+
+    @property
     def may_be_uploading(self) -> bool:
         """Whether the node may be silent only because it is still receiving a large request."""
         return self._liveness.may_be_uploading()

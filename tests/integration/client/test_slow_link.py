@@ -9,8 +9,9 @@ import pytest
 from taskq import AsyncClient
 from taskq import commands as c
 from taskq.client.network import bypass, liveness
+from taskq.commands import SubmitTask
 from taskq.protocol.frame import pack_frame
-from tests.integration.client.scripted_node import Raw, ScriptedNode
+from tests.integration.client.scripted_node import Raw, ScriptedNode, Silent
 from tests.integration.client.test_leader import led_from_out_of_reach
 from tests.waiting import until_async
 
@@ -93,3 +94,17 @@ async def test_a_slow_upload_is_not_taken_for_a_dead_node(monkeypatch: pytest.Mo
             await upload
         assert follower.count(c.SubmitTask) == 1
         assert not other.count(c.SubmitTask)
+
+
+async def test_a_heartbeat_passes_a_burst_that_fills_the_connection():
+    async with ScriptedNode(requests_in_flight_max=4) as node, AsyncClient(node.url) as client:
+        session = client.worker()
+        await session.register()
+        node.script = lambda command: Silent() if type(command) is SubmitTask else None
+        burst = [client.send(SubmitTask(bytes([number]) * 16, "q")) for number in range(6)]
+        await until_async(lambda: node.count(SubmitTask) == 4)
+        reply = await session.heartbeat([], timeout=10)
+        assert reply.invalid == []
+        assert not any(future.done() for future in burst)
+        for future in burst:
+            future.cancel()
