@@ -280,12 +280,12 @@ class Core:
             return None
         links = self._others.links
         leading = self.consensus.leading
-        # A leader also sends its log to nodes that are being added.
-        receivers = self.raft.others if leading is None else leading.peers
-        indexes = [
-            links.notes.latest[peer_id].applied
-            for peer_id in links.connected().intersection(receivers, links.notes.latest)
-        ]
+        if leading is not None:
+            indexes = [peer.applied for peer in leading.peers.values() if peer.connected]
+        else:
+            notes_by_id = links.notes.latest
+            member_ids = links.connected().intersection(self.raft.others, notes_by_id)
+            indexes = [notes_by_id[member_id].applied for member_id in member_ids]
         if self.exchange.sender.held_index is not None:
             indexes.append(self.exchange.sender.held_index)
         return max(min(indexes), self._first_index_within_bound()) if indexes else None

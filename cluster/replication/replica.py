@@ -30,6 +30,7 @@ from cluster.replication.leader_watch import LeaderWatch
 from cluster.replication.links.environment import Environment
 from cluster.replication.links.group_settings import GroupSettings
 from cluster.replication.membership import Membership
+from cluster.replication.raft.lag import BEHIND_SECS
 from cluster.replication.rounds.proposals import not_leading
 from cluster.replication.state.leader_settings import LeaderSettings
 from cluster.replication.upkeep import Upkeep
@@ -454,7 +455,8 @@ class Replica:
         if not self.is_leader():
             return None
         for member in self.cluster_status().members:
-            if member.node_id == target and member.condition == Condition.BEHIND:
+            is_far_behind = (member.behind_ms or 0) > BEHIND_SECS * 1000
+            if member.node_id == target and member.condition == Condition.BEHIND and is_far_behind:
                 text = f"{target} {member.state}; try again when it has caught up"
                 return refuse(ErrorCode.WRONG_STATE, text)
         return None

@@ -82,10 +82,14 @@ class Checkpoints:
         grown = log.appended_size - self._appended
         if now - self._checkpoint_at < self._interval_secs and grown < self._size_max:
             return None
+        start = self.start(log, written_index)
+        needed = self._needed_index()
+        if start is not None and needed is not None and needed <= start:
+            # The checkpoint stays due, so that the rest is dropped as soon as nobody needs it.
+            return self.start(log, needed)
         self._checkpoint_at = now
         self._appended = log.appended_size
-        needed = self._needed_index()
-        return self.start(log, written_index if needed is None else min(written_index, needed))
+        return start
 
     def start(
         self, log: CheckpointLog, written_index: int, tail_size: int = TAIL_SIZE
