@@ -208,7 +208,10 @@ class SoakLoad:
         payload = _NUMBER.pack(number).ljust(PAYLOAD_SIZE, b".")
         begun = time.monotonic()
         self._open += 1
-        future = self._producer.send(SubmitTask(new_task_id(), QUEUE, "", payload))
+        # The leader holds back the submits of a mere producer while there is a backlog. The peak
+        # needs that backlog, so its tasks come over a connection of the workers.
+        client = self._others[0] if self.rate is None else self._producer
+        future = client.send(SubmitTask(new_task_id(), QUEUE, "", payload))
 
         def answered(done: asyncio.Future[object]) -> None:
             self._open -= 1

@@ -22,6 +22,7 @@ from cluster.replication.state.packing import Overtaking, Proposal, count_for_ro
 from cluster.replication.state.state_writer import StateWriter
 from cluster.sinks import Sink
 from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.limits import SIZE_PER_WEIGHT
 from taskq.machine.machine import Applied
 
 # How long `add_lingering` holds a command back while it waits for a second command.
@@ -91,7 +92,7 @@ class Proposals:
         self._shared_entry_index = 0
         self._commit_secs = 0.0
         self._overtaking = Overtaking()
-        self._submits = SubmitQueue(self._ready_count, self._take_submits)
+        self._submits = SubmitQueue(self._backlog_weight, self._take_submits)
         self.unapplied_bytes = 0  # bytes that this node has proposed but not applied yet
         self.unchecked_bytes = 0  # bytes proposed since the free disk space was last checked
 
@@ -112,8 +113,10 @@ class Proposals:
         if self._linger_timer is None:
             self._linger_timer = self._loop.call_later(LINGER_SECS, self._linger_expired)
 
-    def _ready_count(self) -> int:
-        return self._applier.machine.state.counters.by_state.ready
+    def _backlog_weight(self) -> int:
+        counters = self._applier.machine.state.counters
+        due_size = counters.waiting_size - counters.delayed_size
+        return counters.by_state.ready + due_size // SIZE_PER_WEIGHT
 
     def _take_submits(self) -> None:
         """Queues the submits whose turn has come."""

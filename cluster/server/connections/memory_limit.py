@@ -2,6 +2,9 @@
 
 At the limit, the node stops reading from sessions. If that does not free enough memory, it closes
 the sessions that use the most.
+
+The requests of producers may take only half of that memory. Otherwise a burst of large submits
+would leave none for the answers that hand those tasks to workers, while their leases ran out.
 """
 
 from __future__ import annotations
@@ -31,12 +34,14 @@ class MemoryLimit:
         """Returns whether the session must wait until the node uses less memory.
 
         At the node's limit, only sessions that use more than their fair share must wait. At twice
-        the limit, all sessions must wait.
+        the limit, all sessions must wait. At the producers' limit, a session goes on if it may
+        carry the requests of workers.
         """
-        if not self.is_full():
-            return False
         quota = self._quota
-        if self._total.size >= 2 * quota.node_size_max:
+        if not self.is_full():
+            if not self._is_full_for_producers() or session.workers or session.remote:
+                return False
+        elif self._total.size >= 2 * quota.node_size_max:
             return True
         return session.account.held_bytes() > quota.fair_size
 
@@ -44,6 +49,9 @@ class MemoryLimit:
         """Returns whether the node has reached its memory limit for requests and answers."""
         size_max = self._quota.node_size_max
         return self._total.size >= size_max or self._replica.in_flight_bytes() >= size_max
+
+    def _is_full_for_producers(self) -> bool:
+        return self._total.producer_size >= self._quota.node_size_max // 2
 
     def is_fully_reserved(self) -> bool:
         """Returns whether the limit is reached, counting memory reserved for future answers."""
@@ -56,12 +64,12 @@ class MemoryLimit:
             session.pause_reading()
 
     def resume_reading(self) -> None:
-        """Resumes all paused sessions if the node is below its memory limit."""
-        if self._paused and not self.is_full():
-            paused = self._paused
-            self._paused = {}
-            for session in paused:
-                session.resume_reading()
+        """Resumes the paused sessions that need not wait, if the node is below its limit."""
+        if not self._paused or self.is_full():
+            return
+        for session in [session for session in self._paused if not self.must_wait(session)]:
+            self._paused.pop(session, None)
+            session.resume_reading()
 
     def forget(self, session: Requester) -> None:
         """Forgets a session that has closed."""

@@ -8,23 +8,28 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
+from typing import Any
 
 from cluster.server.requests.quota import LARGE_REQUEST_SIZE, REQUEST_COST
 from taskq.limits import DEADLINE_MS_DEFAULT
 from taskq.protocol.codec import Rejected, Request
+from taskq.registry import Role
 
 UNLIMITED = 1 << 62
+
+_PRODUCER = Role.PRODUCER
 
 
 class Total:
     """The sum of all accounts of a node."""
 
-    __slots__ = ("large_size", "reserved", "size")
+    __slots__ = ("large_size", "producer_size", "reserved", "size")
 
     def __init__(self) -> None:
         self.size = 0  # bytes in memory now, excluding reservations
         self.reserved = 0  # bytes reserved for future answers that hand tasks to workers
         self.large_size = 0  # bytes of the large requests in progress
+        self.producer_size = 0  # bytes of the producers' requests in progress, such as submits
 
 
 class Account:
@@ -59,9 +64,8 @@ class Account:
         self.unread = 0  # the part of `held` for answers that the peer has not read
         self.incomplete = 0  # bytes of a partly received frame
         self.counted = 0  # this account's share of `Total.size`, as of the last `update`
-        # The weight (estimated work) of each command in flight. The key is (request id, whether a
-        # worker has sent it). See `admission.py`.
-        self.weights: dict[tuple[int, bool], int] = {}
+        # The pool and the weight of each command in flight, by request id. See `admission.py`.
+        self.weights: dict[int, tuple[Any, int]] = {}
 
     def begin(self, request: Request) -> None:
         """Charges the account for a request that is being started."""
@@ -69,6 +73,8 @@ class Account:
         self.held += request.size + REQUEST_COST
         if request.size > LARGE_REQUEST_SIZE:
             self._total.large_size += request.size
+        if request.message.role is _PRODUCER:
+            self._total.producer_size += request.size
 
     def end(self, request: Request) -> None:
         """Releases the charge for a request. `add_unread` counts its answer separately."""
@@ -76,6 +82,8 @@ class Account:
         self.held -= request.size + REQUEST_COST
         if request.size > LARGE_REQUEST_SIZE:
             self._total.large_size -= request.size
+        if request.message.role is _PRODUCER:
+            self._total.producer_size -= request.size
 
     def add_unread(self, size: int) -> None:
         """Charges the account for an answer of `size` bytes that is being sent."""

@@ -6,7 +6,8 @@ commands of other connections can overtake them. The commands of one connection 
 except that reads, *claims* (workers' requests for tasks) and heartbeats never wait here.
 
 The commands of workers have a *pool* of capacity of their own, so that outcomes do not wait for the
-batches of producers.
+batches of producers. That pool also has the other commands on a worker's connection, because its
+outcomes would wait behind them.
 
 The *weight* of a command estimates its work. One unit is the work of applying one task. The first
 task of a command is not counted, so a small command on a single task has weight 0. `ENTRY_WEIGHT`
@@ -88,7 +89,7 @@ class Admission:
         if not weight:
             handler(session, tag)
             return
-        pool = self._pool_of(request)
+        pool = self._pool_of(session, request)
         is_shared_free = not pool.sessions and self._has_capacity(pool)
         if is_shared_free or pool.is_within_own_weight(session.account, weight):
             self._start(session, tag, weight, handler)
@@ -102,13 +103,15 @@ class Admission:
 
     def end(self, account: Account, request: Request) -> None:
         """Releases the weight of a request that was answered."""
-        weight = account.weights.pop((request.request_id, _is_work(request)), 0)
-        if weight:
-            self._pool_of(request).add_weight(account, -weight)
+        charge = account.weights.pop(request.request_id, None)
+        if charge is not None:
+            pool, weight = charge
+            pool.add_weight(account, -weight)
             self._wake()
 
-    def _pool_of(self, request: Request) -> _Pool:
-        return self._worker_pool if _is_work(request) else self._general_pool
+    def _pool_of(self, session: Requester, request: Request) -> _Pool:
+        is_work = request.message.role is Role.WORKER or len(session.workers) > 0
+        return self._worker_pool if is_work else self._general_pool
 
     def _wake(self) -> None:
         """Schedules the next turns, if a session is waiting and its pool has capacity."""
@@ -158,20 +161,19 @@ class Admission:
             if commands:
                 self._queues[session] = commands
                 next_tag, _weight, _handler = commands[0]
-                self._pool_of(next_tag.request).sessions.append(session)
+                self._pool_of(session, next_tag.request).sessions.append(session)
 
     def _start(self, session: Requester, tag: Tag, weight: int, handler: Handler) -> None:
         """Charges a command's weight to the session until `end`, and calls the handler."""
         account = session.account
-        key = (tag.request.request_id, _is_work(tag.request))
-        account.weights[key] = account.weights.get(key, 0) + weight
-        self._pool_of(tag.request).add_weight(account, weight)
+        request_id = tag.request.request_id
+        # A client may reuse the id of an unanswered request. Their weights are then added up.
+        pool, earlier_weight = account.weights.get(
+            request_id, (self._pool_of(session, tag.request), 0)
+        )
+        account.weights[request_id] = (pool, earlier_weight + weight)
+        pool.add_weight(account, weight)
         handler(session, tag)
-
-
-def _is_work(request: Request) -> bool:
-    """Returns whether a request is a command of a worker."""
-    return request.message.role is Role.WORKER
 
 
 def _weight_of(request: Request) -> int:

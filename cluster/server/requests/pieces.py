@@ -67,6 +67,9 @@ def propose_allowed(
         return
     members = command[0]  # the first field of every batch is its list of members
     allowed = [member for member, refusal in zip(members, refusals, strict=True) if refusal is None]
+    if allowed and len(allowed) == len(members):
+        propose(replica, command, session, tag)  # the leader orders commands by their sink
+        return
     sink = PartialBatch(session, tag, refusals)
     if allowed:
         reduced_batch = type(command)(allowed, *command[1:])

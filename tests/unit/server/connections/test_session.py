@@ -310,6 +310,8 @@ def test_no_hello_is_no_connection() -> None:
 def test_the_node_as_a_whole_stops_reading_and_goes_on() -> None:
     rig = Rig(node_size_max=300_000)
     peers = [rig.peer() for _ in range(4)]
+    for number, peer in enumerate(peers):  # mere producers would have to wait earlier
+        peer.ask(commands.RegisterWorker(bytes([number]) * 16))
     rig.replica.held = True
     sent = [peer.send(submit(n, payload=b"x" * 100_000))[0] for n, peer in enumerate(peers, 1)]
     assert [peer.pipe.paused for peer in peers] == [False, False, True, True]

@@ -103,3 +103,43 @@ def test_without_a_leader_each_is_refused_at_its_own_deadline(rig):
     rig.replica.lose_leadership()
     rig.loop.advance(1)
     assert {hasty.answer(one).code for one in asked} == {"NO_LEADER"}
+
+
+def test_outcomes_do_not_wait_for_the_batches_of_producers(rig):
+    for _ in range(4):
+        rig.peer().send(*batches(2, size=SHARED_WEIGHT // 2))
+    outcomes = commands.TaskResults([commands.TaskResult(bytes(16), 1, True)] * 2 * OWN_WEIGHT)
+    rig.peer().send(outcomes)
+    assert commands.TaskResults in [type(command) for command, _ in rig.replica.unanswered()]
+
+
+def test_submits_on_the_connection_of_a_worker_do_not_wait_for_producers(rig):
+    worker = rig.peer()
+    worker.send(commands.RegisterWorker(bytes(16)))
+    for _ in range(4):
+        rig.peer().send(*batches(2, size=SHARED_WEIGHT // 2))
+    worker.send(*batches(1, queue="follow-ups"))
+    last_command, _ = rig.replica.unanswered()[-1]
+    assert last_command.tasks[0][1] == "follow-ups"
+
+
+def test_a_heartbeat_does_not_wait_for_the_batches_of_its_own_connection(rig):
+    rig.peer().send(*batches(4), commands.Heartbeat(bytes(16), []))
+    proposed = [type(command) for command, _ in rig.replica.unanswered()]
+    assert proposed.count(commands.SubmitTasks) < 4
+    assert commands.Heartbeat in proposed
+
+
+def test_a_burst_of_large_submits_leaves_memory_for_the_answers_to_claims():
+    rig = Rig(node_size_max=16 * MIB, connection_size_max=4 * MIB)
+    rig.replica.held = True
+    producers = [rig.peer() for _ in range(6)]
+    for producer in producers:
+        for _ in range(8):
+            if not producer.pipe.paused:
+                producer.send(submit(next(NUMBERS), payload=bytes(MIB // 2)))
+    assert all(producer.pipe.paused for producer in producers[2:])
+    assert not rig.server.sessions.memory.is_full()
+    rig.replica.release()
+    rig.loop.advance(1)
+    assert not any(producer.pipe.paused for producer in producers)
