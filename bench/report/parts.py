@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
 from bench.peers.installed import ENVIRONMENT
-from bench.report import alone, compared, speed
+from bench.report import alone, compared, overload, speed
 from bench.report.lines import Line
 from bench.report.markdown import Row
 
@@ -86,6 +86,7 @@ PARTS = (
     _table("speed", "imports", 0.5, speed.imports),
     Part("further", "bench.peers --further", 3, "peers", {"part": "further"}, alone.further),
     Part("loads", "bench", 3.5, "results", {}, alone.loads),
+    _whole("overload", 9, overload.lines),
     _whole("where", 1, alone.where),
     _whole("flow", 1, alone.flow),
     _whole("rest", 1.5, alone.rest),

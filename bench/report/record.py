@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from bench.report import overload
 from bench.report.markdown import Row
 from bench.report.page import PLOT, page
 from bench.report.plot import plot
@@ -79,6 +80,8 @@ def write_page() -> None:
     rows, version = results(), stamp.version()
     PAGE.write_text(page(rows, version), "utf-8")
     PAGE.with_name(PLOT).write_text(plot(rows, version), "utf-8")
+    for row in rows.get("overload", ()):
+        PAGE.with_name(overload.PLOT).write_text(overload.plot(row), "utf-8")
 
 
 def _key(row: Row, same: Iterable[str]) -> tuple[Any, ...]:

@@ -1,0 +1,1 @@
+"""Measures a cluster that is offered more tasks than it can take."""
