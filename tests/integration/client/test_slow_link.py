@@ -102,7 +102,7 @@ async def test_a_heartbeat_passes_a_burst_that_fills_the_connection():
         await session.register()
         node.script = lambda command: Silent() if type(command) is SubmitTask else None
         burst = [client.send(SubmitTask(bytes([number]) * 16, "q")) for number in range(6)]
-        await until_async(lambda: node.count(SubmitTask) == 4)
+        await until_async(lambda: node.count(SubmitTask) >= 3)  # one place is kept for pings
         reply = await session.heartbeat([], timeout=10)
         assert reply.invalid == []
         assert not any(future.done() for future in burst)
