@@ -1,7 +1,8 @@
 """Finds the tasks that ran again although no fault explains it.
 
 Delivery is at least once, but a healthy cluster has no reason to hand out a task twice. A fault
-explains a repeat if it overlaps the time between the earlier claim and the later run.
+explains a repeat if it could have cost a lease, and overlaps the time between the earlier claim and
+the later run.
 """
 
 from __future__ import annotations
@@ -11,6 +12,10 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from chaos.history import Kill
+from chaos.live.gaps import longest_gap
+
+# A fault with a shorter gap in the service cannot have cost a lease.
+GAP_SECS_MIN = 1.0
 
 
 class Repeat(NamedTuple):
@@ -49,6 +54,18 @@ class ClaimWatch:
         """Records a further claim. If the earlier one was not seen, the submit stands in for it."""
         submitted_at = self._submit_times[bisect_right(self._first_numbers, number) - 1]
         self.repeats.append(Repeat(number, self._claim_times.pop(number, submitted_at), now))
+
+
+def disruptive(faults: Iterable[Kill], acks: Sequence[float]) -> list[Kill]:
+    """Returns the faults that have changed a clock, or interrupted the service.
+
+    `acks` are the times at which the probe's submits were acknowledged.
+    """
+    return [
+        fault
+        for fault in faults
+        if fault.clock or longest_gap(acks, fault.at, max(fault.at, fault.over)) >= GAP_SECS_MIN
+    ]
 
 
 def unexplained(repeats: Iterable[Repeat], faults: Sequence[Kill]) -> list[Repeat]:

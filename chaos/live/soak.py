@@ -47,7 +47,7 @@ from chaos.live.nemesis import Scene
 from chaos.live.order_load import OrderLoad
 from chaos.live.probe import Probe
 from chaos.live.recorder import Recorder
-from chaos.live.repeats import repeat_violations
+from chaos.live.repeats import disruptive, repeat_violations
 from chaos.live.report import REPORTS
 from chaos.live.soak_load import OTHERS_START_SECS, PEAK_SECS, PEAK_START_SECS, Account, SoakLoad
 from chaos.live.soak_record import row_of
@@ -188,12 +188,13 @@ async def run_soak(
             with _noted(soak):
                 soak.violations += await orders.finish()
             with _noted(soak):
-                soak.violations += await bursts.finish(history.kills)
+                soak.violations += await bursts.finish(disruptive(history.kills, probe.acks))
             soak.bursts = bursts.counts
             soak.features = dict(sorted((features.seen + orders.seen).items()))
             await _end(soak, cluster, load, workflows, sum(call.ok for call in probe.calls))
     soak.repeat_count = len(load.claims.repeats)
-    soak.violations += repeat_violations("main load", load.claims.repeats, history.kills)
+    faults = disruptive(history.kills, probe.acks)
+    soak.violations += repeat_violations("main load", load.claims.repeats, faults)
     soak.failed = without_service(history)
     for name, each in soak.uses.items():
         for node, use in each.items():

@@ -7,7 +7,7 @@ from math import inf
 import pytest
 
 from chaos.history import Kill
-from chaos.live.repeats import ClaimWatch, Repeat, repeat_violations, unexplained
+from chaos.live.repeats import ClaimWatch, Repeat, disruptive, repeat_violations, unexplained
 
 REPEAT = Repeat(number=7, claimed_at=100.0, repeated_at=110.0)
 
@@ -53,3 +53,11 @@ def test_a_repeat_counts_from_the_submit_if_the_earlier_claim_was_not_seen() -> 
     watch.note_repeat(9, now=15.0)
     watch.note_repeat(10, now=16.0)
     assert watch.repeats == [Repeat(9, 1.0, 15.0), Repeat(10, 3.0, 16.0)]
+
+
+def test_a_fault_that_neither_interrupts_the_service_nor_changes_a_clock_explains_nothing():
+    acks = [tenths / 10 for tenths in range(400) if not 110 < tenths < 130]
+    harmless = Kill(2.0, "pause@follower", {}, served=True, over=8.0)
+    outage = Kill(11.0, "pause@leader", {}, served=True, over=18.0)
+    skew = Kill(22.0, "fast clock", {}, served=True, over=28.0, clock=[1.0, 2.0, 0.0])
+    assert disruptive([harmless, outage, skew], acks) == [outage, skew]
