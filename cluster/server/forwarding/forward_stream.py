@@ -5,6 +5,7 @@ its unanswered requests have an unknown outcome.
 
 The *window* limits the total size of unanswered requests. Requests that wait for a task or a result
 are exempt. They are small, and their number is already limited per *session* (client connection).
+The requests of workers may also exceed the window, so that they do not wait behind submits.
 
 In the other direction, this node *confirms* how many bytes of answers it has passed to clients. The
 leader holds back large answers while too many bytes are unconfirmed.
@@ -48,6 +49,7 @@ class Forwarded:
         "answered",
         "deadline",
         "expire",
+        "is_ahead",
         "number",
         "session",
         "size",
@@ -72,6 +74,7 @@ class Forwarded:
         self.timed = False  # whether `WaitClock` is tracking the deadline
         # Whether the request waits for a task or a result.
         self.waits = getattr(tag.request.command, "wait_ms", 0) > 0
+        self.is_ahead = False  # whether it may be sent although the window is full
         # The remaining attributes are set when the request is sent.
         self.number = 0  # the request's id within the stream
         self.size = 0  # the size of its frame
@@ -115,9 +118,14 @@ class ForwardStream:
         self._confirmable = 0
         self._confirmed = 0  # the part of `_confirmable` that has been confirmed
 
+    @property
+    def is_full(self) -> bool:
+        """Whether the window is used up."""
+        return self.size >= WINDOW_SIZE
+
     def has_room(self, pending: Forwarded) -> bool:
         """Returns whether `pending` may be sent. The last request may overfill the window."""
-        return pending.waits or self.size < WINDOW_SIZE
+        return pending.waits or pending.is_ahead or self.size < WINDOW_SIZE
 
     def send(self, queue: deque[Forwarded], now: float) -> bool:
         """Sends one message with as many requests from the front of `queue` as fit.

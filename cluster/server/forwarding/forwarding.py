@@ -31,10 +31,11 @@ from cluster.server.requests.quota import LARGE_REQUEST_SIZE
 from cluster.server.requests.replica import ReplicaPort
 from cluster.server.requests.requester import Handler, Requester, Tag
 from cluster.server.waiting.wait_clock import WaitClock
-from taskq.commands import ClaimTask
+from taskq.commands import ClaimTask, Heartbeat
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import DEADLINE_MS_DEFAULT
 from taskq.protocol.codec import REFUSAL_TYPE, Request, decode_refusal, split_reply
+from taskq.registry import Role
 
 # The initial and the maximum backoff when the leader is unavailable. The backoff doubles at each
 # retry, and is reset when the leader changes.
@@ -117,7 +118,28 @@ class Forwarding:
             session.answer(tag, _stopping())
             return
         arrival, request = tag
-        self._enter(Forwarded(session, tag, arrival + _timeout_ms(request) / 1000, self._expire))
+        pending = Forwarded(session, tag, arrival + _timeout_ms(request) / 1000, self._expire)
+        if not (len(self._held) and self._send_ahead(pending)):
+            self._enter(pending)
+
+    def _send_ahead(self, pending: Forwarded) -> bool:
+        """Lets a worker's request pass those that wait for the window. Returns whether it has."""
+        stream = self._streams.get(self._replica.leader)
+        request = pending.tag.request
+        if stream is None or not stream.is_full or request.message.role is not Role.WORKER:
+            return False
+        # Only a heartbeat may pass the requests of its own connection.
+        has_held_requests = any(other.stream is None for other in pending.session.forwarded)
+        if has_held_requests and type(request.command) is not Heartbeat:
+            return False
+        pending.is_ahead = True
+        pending.session.forwarded.add(pending)
+        unsent = deque([pending])
+        stream.send(unsent, self._loop.time())
+        if unsent:
+            return False
+        self._counters.forwarded += 1
+        return True
 
     def take_again(self, session: Requester, tag: Tag) -> None:
         """Accepts a claim with an unknown outcome, to retry it at the next leader.

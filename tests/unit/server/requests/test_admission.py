@@ -143,3 +143,24 @@ def test_a_burst_of_large_submits_leaves_memory_for_the_answers_to_claims():
     rig.replica.release()
     rig.loop.advance(1)
     assert not any(producer.pipe.paused for producer in producers)
+
+
+@pytest.mark.parametrize(
+    "command", [commands.Heartbeat(bytes(16), []), commands.Ack(bytes(16), 1), claim(wait_ms=0)]
+)
+def test_a_follower_forwards_the_requests_of_workers_ahead_of_waiting_submits(command):
+    group = Group()
+    group.elect("n1")
+    leader = group.replica("n1")
+    leader.held = True
+    for _ in range(50):
+        group["n2"].peer().send(submit(next(NUMBERS), payload=bytes(MIB // 2 - 100)))
+    group.loop.advance(0.01)
+    assert group["n2"].server.forwarding.held_count > 0
+    worker = group["n2"].peer()
+    (request_id,) = worker.send(command)
+    group.loop.advance(0.01)
+    assert type(command) in [type(proposed) for proposed, _ in leader.unanswered()]
+    leader.release()
+    group.loop.advance(1)
+    assert worker.answer(request_id) is not None
