@@ -118,11 +118,6 @@ class ForwardStream:
         self._confirmable = 0
         self._confirmed = 0  # the part of `_confirmable` that has been confirmed
 
-    @property
-    def is_full(self) -> bool:
-        """Whether the window is used up."""
-        return self.size >= WINDOW_SIZE
-
     def has_room(self, pending: Forwarded) -> bool:
         """Returns whether `pending` may be sent. The last request may overfill the window."""
         return pending.waits or pending.is_ahead or self.size < WINDOW_SIZE

@@ -119,26 +119,36 @@ class Forwarding:
             return
         arrival, request = tag
         pending = Forwarded(session, tag, arrival + _timeout_ms(request) / 1000, self._expire)
-        if not (len(self._held) and self._send_ahead(pending)):
+        # A request counts as held only if it could not be sent at once.
+        if not (self.held_count and _is_work(pending) and self._send_ahead(pending)):
             self._enter(pending)
 
     def _send_ahead(self, pending: Forwarded) -> bool:
-        """Lets a worker's request pass those that wait for the window. Returns whether it has."""
+        """Sends a worker's request ahead of those that wait. Returns false if it must wait, too.
+
+        A connection keeps its order, so its earlier requests go along. If one of them is not a
+        worker's request, only a heartbeat may pass.
+        """
+        now = self._loop.time()
         stream = self._streams.get(self._replica.leader)
-        request = pending.tag.request
-        if stream is None or not stream.is_full or request.message.role is not Role.WORKER:
+        if stream is None or now < self._paused_until:
             return False
-        # Only a heartbeat may pass the requests of its own connection.
-        has_held_requests = any(other.stream is None for other in pending.session.forwarded)
-        if has_held_requests and type(request.command) is not Heartbeat:
-            return False
-        pending.is_ahead = True
+        earlier = [other for other in pending.session.forwarded if other.stream is None]
+        if not all(map(_is_work, earlier)):
+            if type(pending.tag.request.command) is not Heartbeat:
+                return False
+            earlier = []
+        ahead = self._held.take_session(pending.session) if earlier else deque()
+        ahead.append(pending)
         pending.session.forwarded.add(pending)
-        unsent = deque([pending])
-        stream.send(unsent, self._loop.time())
-        if unsent:
-            return False
-        self._counters.forwarded += 1
+        for request in ahead:
+            request.is_ahead = True
+        unanswered_before = len(stream.unanswered)
+        while ahead and stream.send(ahead, now):
+            pass  # each call sends one message
+        self._counters.forwarded += len(stream.unanswered) - unanswered_before
+        self._held.put_first(ahead)  # the connection has failed, if any are left
+        self._flush_soon()
         return True
 
     def take_again(self, session: Requester, tag: Tag) -> None:
@@ -445,6 +455,10 @@ def _with_unknown_outcome(tag: Tag) -> Tag:
     return Tag(tag.arrival, tag.request._replace(may_have_run=True))
 
 
+def _is_work(pending: Forwarded) -> bool:
+    return pending.tag.request.message.role is Role.WORKER
+
+
 def _is_read(pending: Forwarded) -> bool:
     """Returns whether the request is a read. Only reads have the field `stale`."""
     return hasattr(pending.tag.request.command, "stale")
@@ -524,6 +538,21 @@ class HeldRequests:
                 self.end(pending)
                 return pending
         return None
+
+    def take_session(self, session: Requester) -> deque[Forwarded]:
+        """Takes a session's requests out of the queue. They stay held until they are sent."""
+        taken = deque(pending for pending in self.queue if pending.session is session)
+        others = [pending for pending in self.queue if pending.session is not session]
+        self.queue.clear()
+        self.queue.extend(others)
+        return taken
+
+    def put_first(self, requests: deque[Forwarded]) -> None:
+        """Puts requests at the front of the queue, and tracks their deadlines."""
+        self.queue.extendleft(reversed(requests))
+        for pending in requests:
+            if not pending.timed and not pending.answered:
+                self.clock.add(pending)
 
     def take_remote(self) -> list[Forwarded]:
         """Removes and returns the requests that came from other nodes."""

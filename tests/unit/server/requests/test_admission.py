@@ -164,3 +164,23 @@ def test_a_follower_forwards_the_requests_of_workers_ahead_of_waiting_submits(co
     leader.release()
     group.loop.advance(1)
     assert worker.answer(request_id) is not None
+
+
+def test_a_request_that_is_forwarded_ahead_takes_the_earlier_ones_of_its_worker_along():
+    group = Group()
+    group.elect("n1")
+    leader = group.replica("n1")
+    leader.held = True
+    producers = [group["n2"].peer() for _ in range(50)]
+    worker = group["n2"].peer()
+    outcomes = [commands.Ack(bytes(16), token) for token in (1, 2)]
+    submits = [submit(next(NUMBERS), payload=bytes(MIB // 2 - 100)) for _ in producers]
+    # These arrive in one round of the loop, so the first outcome joins the queue behind them.
+    for peer, command in zip([*producers, worker], [*submits, outcomes[0]], strict=True):
+        _request_id, frame = peer.connection.request(command, 0)
+        peer.session.data_received(frame)
+    group.loop.advance(0.01)
+    assert commands.Ack not in [type(command) for command, _ in leader.unanswered()]
+    worker.send(outcomes[1])
+    group.loop.advance(0.01)
+    assert [command for command, _ in leader.unanswered()][-2:] == outcomes
