@@ -56,6 +56,7 @@ def selectors(text: str) -> Iterator[Selector]:
     """The metrics of a query, each with the labels that it wants to be equal to something."""
     bare = re.sub(r"\[[^\]]*\]", "", _LABELS.sub(" ", text))
     bare = re.sub(r'\{__name__="(\w+)",', r"\1{", bare)
+    bare = re.sub(r',\s*"[^"]*"', "", bare)  # the strings that a function takes as arguments
     for found in _SELECTOR.finditer(bare):
         name, matchers = found[1], found[2] or ""
         if name in _WORDS or bare[found.end(1) :].lstrip().startswith("("):
