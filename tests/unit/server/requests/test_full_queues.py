@@ -177,7 +177,9 @@ TASKS = st.builds(
 def test_every_answer_is_the_one_that_the_state_machine_would_give(batches):
     watching = Rig()
     logging_all = Rig()
-    logging_all.server.dispatcher.full_queues.propose = logging_all.replica.propose
+    # This server never learns that a queue is full, so it leaves every decision to the log.
+    full = logging_all.replica.machine.state.queues.full
+    logging_all.replica._listeners.insert(0, lambda _applied: full.clear())
     replies = []
     for rig in (watching, logging_all):
         limits = Settings(queue_depth_threshold=9, queue_bytes_threshold=12_000, delayed_max=3)
