@@ -58,6 +58,7 @@ FEATURES = {
     " repeated step names; a redrive retries all failed children; one size limit for results,"
     " steps, signals and values; large tasks and map values have retention budgets of their own;"
     " a cheaper index for listings over many queues, and for random ids",
+    6: "a backlog is stored in pages, and its payloads in volumes",
 }
 LEVEL_MIN = min(FEATURES)
 LEVEL_MAX = max(FEATURES)
@@ -236,6 +237,11 @@ SPARSE_SETS = 5
 GRADUAL_FILING = 5
 # For a few task names with random ids, the task index keeps each task in two sets instead of four.
 SEPARATE_NAMES = 5
+
+# The tasks of a backlog share records, which are called pages.
+PAGES = 6
+# A node stores payloads in separate databases, its volumes. This changes only the disk format.
+VOLUMES = 6
 
 
 class Build(NamedTuple):

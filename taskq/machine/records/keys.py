@@ -23,6 +23,12 @@ families in `Feature.families`. Integers are big-endian, so that they sort corre
     o <id>                         a large result
     a <id> <attempt 4>             an attempt that has ended
 
+    Pages (`store/pages/`)
+    { <page 8>                     the rows of up to 64 tasks of a backlog
+    ~ <page 8>                     their payloads
+    } <queue> 00 <priority 1>      the page that takes new tasks
+    | <16 ms of ids 6>             the pages of the rows whose ids begin with that time
+
     Waiting tasks
     r <queue> 00 <rank 8> <seq 8>  the id of a ready task; the smallest key is claimed first
     7 <queue> 00 <second 8>        the number of tasks ready since that second (`ready_times.py`)
@@ -93,6 +99,10 @@ TAGGED: Final = b"G"
 WAITS: Final = b"9"
 NAME: Final = b"A"
 NAMED_TO: Final = b"B"
+PAGE: Final = b"{"
+PAGE_PAYLOADS: Final = b"~"
+OPEN_PAGE: Final = b"}"
+LOCATORS: Final = b"|"
 # The families of the core: all constants above.
 FAMILIES: Final = tuple(value for value in list(globals().values()) if isinstance(value, bytes))
 
