@@ -26,6 +26,7 @@ _PACKAGES = {
         "bundles counters finished forgotten_ids late_writes leases separate_names tag_index task"
         " task_index tasks timeline young"
     ),
+    "taskq.machine.store.pages": "cache locators page payloads rows",
     "taskq.messages": "terms",
     "taskq.primitives": "packing shaped",
     "taskq.protocol": "codec connection frame revive",

@@ -26,6 +26,7 @@ from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.record import format_of, unpack
 from taskq.machine.store.bundles import Bundle
 from taskq.machine.store.counters import Counters
+from taskq.machine.store.pages.tally import OWNED_BY_PAGES, is_page_record, take_page_record
 from taskq.machine.store.tag_index import tag_records
 from taskq.machine.store.task import (
     BY_ELAPSED,
@@ -58,6 +59,7 @@ _OWNED = {
     keys.TAGGED: "tags",
     keys.WAITS: "waits of workflows",
     keys.FORGOTTEN: "ids of removed tasks",
+    **OWNED_BY_PAGES,
 }
 # The index of each task state in a queue's counts. Indexes 0 to 2 are for ready tasks, by priority.
 _POSITION = {SCHEDULED: 3, RETRYING: 4, LEASED: 5, DEAD: 6}
@@ -111,7 +113,13 @@ class Account:
 
         Raises ValueError, LookupError, TypeError or AssertionError if the record is malformed.
         """
-        family = key[:1]
+        if is_page_record(key, record):
+            for task in take_page_record(key, record, self._balances):
+                self._take_task(task)
+        else:
+            self._take_by_family(key[:1], key, record)
+
+    def _take_by_family(self, family: bytes, key: bytes, record: bytes) -> None:
         if family == keys.TASK:
             self._take_task(Task.decode(key[1:], record))
         elif family == keys.BUNDLE:
@@ -202,7 +210,7 @@ class Account:
         task_id = task.id
         state = task.state
         # A running task's head still says READY, and only its claim shows that it is running.
-        # Claims sort before heads, so `_leased` is already filled.
+        # Claims sort before heads and pages, so `_leased` is already filled.
         if task_id in self._leased:
             assert state == READY, "a leased task whose record is not READY"
             self._leased.remove(task_id)

@@ -70,12 +70,14 @@ if LEVEL_MAX >= 5:
     from tests.formats.random_commands import undos
 
     SOURCES += [Source(undos.store, 5, (1, 8)), Source(tasks.claim_by_id, 5, (1, 6))]
+# Tasks that get rows if they join a backlog.
+PLAIN_SUBMITS = Source(tasks.submit_plain, 1, (8,))
 
 
-def make_log(seed, entry_count):
+def make_log(seed, entry_count, extra_sources=()):
     """Applies at least `entry_count` random entries to a new machine, and returns their `Scene`."""
     scene = Scene(seed)
-    weights = {source: scene.pick(*source.weights) for source in SOURCES}
+    weights = {source: scene.pick(*source.weights) for source in (*SOURCES, *extra_sources)}
     scene.apply(tasks.configure(scene), *(tasks.register(scene, worker) for worker in WORKERS))
 
     # Some logs begin at lower levels, whose records stay in the state after the upgrade.
@@ -90,6 +92,9 @@ def make_log(seed, entry_count):
         crowds.crowd_maps(scene)
     if seed % 10 == 1 and LEVEL_MAX >= 3:
         crowds.crowd_steps(scene)
+    if seed % 10 == 2 and LEVEL_MAX >= 6:
+        crowds.crowd_ready_tasks(scene)
+        _play(scene, {**weights, PLAIN_SUBMITS: 8}, entry_count // 4)
     return scene
 
 

@@ -130,13 +130,18 @@ class Applier:
         tasks end before their records are written, and unclaimed tasks are not about to end.
         """
         if self.machine.state.counters.claimed == self._claimed:
-            return self._overlay.size >= OVERLAY_SIZE_MAX // 2
+            return self._changed_size >= OVERLAY_SIZE_MAX // 2
         return self.is_full
 
     @property
     def is_full(self) -> bool:
         """Whether the overlay has reached its limit, not counting changes being written."""
-        return self._overlay.size >= OVERLAY_SIZE_MAX * self.write_delay_factor
+        return self._changed_size >= OVERLAY_SIZE_MAX * self.write_delay_factor
+
+    @property
+    def _changed_size(self) -> int:
+        """The size of the overlay's current layer, once the changed pages have been added to it."""
+        return self._overlay.size + self.machine.state.tasks.held_back_size
 
     @property
     def write_delay_factor(self) -> int:
@@ -156,7 +161,8 @@ class Applier:
     def unwritten_size(self) -> int:
         """The approximate size in bytes of the changes that are not on disk yet."""
         # Held-back tasks are not in the overlay yet. Each is counted with `HEAD_SIZE_MAX` bytes.
-        held_back = self.machine.state.tasks.held_back_count * HEAD_SIZE_MAX
+        tasks = self.machine.state.tasks
+        held_back = tasks.held_back_count * HEAD_SIZE_MAX + tasks.held_back_size
         return self._overlay.unwritten_size + held_back
 
     def begin_write(self) -> Callable[[], None]:

@@ -50,6 +50,9 @@ _SMALL_FAMILIES: Final = (
     keys.LISTED,
     keys.LISTED_BY_TIME,
     keys.READY_TIMES,
+    keys.PAGE,
+    keys.OPEN_PAGE,
+    keys.LOCATORS,
 )
 
 
@@ -159,6 +162,7 @@ class Overlay:
             NewestId(keys.FORGOTTEN),
             NewestId(keys.BUNDLE, shared=True),
             NewestId(keys.FORGOTTEN_TOGETHER, shared=True),
+            NewestId(keys.LOCATORS, shared=True),
         ]
         for newest in self._newest:
             self._family_of(newest.family).newest = newest
@@ -354,7 +358,7 @@ class Overlay:
 
     def begin_write(self) -> FrozenLayer:
         """Freezes the current changes and returns them. Later changes go to a new layer."""
-        for held_back in (keys.TASK, keys.READY, keys.CLAIM):
+        for held_back in (keys.TASK, keys.READY, keys.CLAIM, keys.PAGE):
             self._write_out(held_back)
         self._writing_size = self.size
         self.size = 0

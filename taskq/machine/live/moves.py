@@ -142,6 +142,7 @@ def make_ready(state: State, task: Task) -> None:
     A task that still has a `place` (its sort key) returns to that place. Any other task goes behind
     the tasks of its priority. Flow control may put the task into a *line*, which is a sub-queue.
     """
+    is_new = task.state == NEW
     queue = move(state, task, READY)
     if not task.place:
         state.sequence += 1
@@ -155,8 +156,13 @@ def make_ready(state: State, task: Task) -> None:
         state.flow.enter(state, task)
     else:
         place = task.place
-        state.tasks.add_place(task, queue.window.prefix, queue.by_state.ready)
-        queue.window.push(place, task.id)
+        has_key = True
+        if is_new:
+            has_key = state.tasks.add_first_place(task, queue.window.prefix, queue.by_state.ready)
+        else:
+            state.tasks.add_place(task, queue.window.prefix, queue.by_state.ready)
+        if has_key:
+            queue.window.push(place, task.id)
         # Scans for ready tasks begin at `queue.low`, so no task may be before it.
         if place < queue.low:
             queue.low = place

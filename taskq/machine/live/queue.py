@@ -262,6 +262,12 @@ class Queues:
             self._last = queue
         return queue
 
+    def note_place(self, name: str, place: bytes, task_id: bytes) -> None:
+        """Tells a queue's window that one of its ready tasks has got its place key."""
+        queue = self.find(name)
+        assert queue is not None, "a ready task without its queue"
+        queue.window.push(place, task_id)
+
     def names(self) -> list[str]:
         """Returns the sorted queue names. Callers must not modify the list."""
         return self._names

@@ -153,7 +153,13 @@ class State:
         # Queues, workers and tasks.
         self.queues = Queues(view)
         self.workers = Workers(view)
-        self.tasks = TaskStore(view, self.workers.by_id, self.indices[keys.FORGET_DUE])
+        self.tasks = TaskStore(
+            view,
+            self.workers.by_id,
+            self.indices[keys.FORGET_DUE],
+            self.counters.by_state,
+            self.queues.note_place,
+        )
         self.leases = self.tasks.leases
         self.waits = WaitIndex(view)
         # The latest end time of any task that was removed since the state was loaded.

@@ -149,16 +149,12 @@ class _QueryContext:
         low = queue.low
         if line:
             low = self.state.flow.front(self.state, line)[: keys.PLACE_SIZE]
-        # Each scan continues after `places[-1]`, so begin with a dummy item. The dummy is not
-        # returned, and does not count towards `count_max`.
-        places = [keys.before(low)]
-        while len(places) <= count_max and places[-1] < until:
-            count = min(_SCAN_COUNT, count_max + 1 - len(places))
-            found = self.state.view.scan(prefix, prefix + places[-1], count)
-            places += [key[len(prefix) :] for key, _ in found]
-            if len(found) < count:
+        places: list[bytes] = []
+        for place, _ in self.state.tasks.ready_in_order(prefix, low, min(_SCAN_COUNT, count_max)):
+            places.append(place)
+            if place >= until or len(places) == count_max:
                 break
-        return places[1:]
+        return places
 
     def ahead(self, task: Task) -> tuple[int, bool]:
         """Returns the number of ready tasks ahead of a task, and whether that is a lower bound."""

@@ -13,6 +13,8 @@ A forced cancellation is always immediate, even for a running task or a workflow
 
 from __future__ import annotations
 
+from itertools import islice
+
 from taskq import levels
 from taskq.commands import CancelTask, PurgeQueue
 from taskq.errors import Refusal
@@ -154,12 +156,10 @@ def _waiting_ids(state: State, queue: Queue, limit: int) -> tuple[list[bytes], b
     the sub-queues of flow control, and the scheduled or retrying tasks. The sort key belongs to the
     last task from the first source, and is empty if there was none.
     """
-    prefix = queue.window.prefix
-    ready = state.view.scan(prefix, prefix + keys.before(queue.low), limit)
+    ready = list(islice(state.tasks.ready_in_order(queue.window.prefix, queue.low, limit), limit))
     last_place = b""
     if ready:
-        last_key, _ = ready[-1]
-        last_place = last_key[len(prefix) :]
+        last_place, _ = ready[-1]
     ids = [task_id for _, task_id in ready]
     ids += state.flow.ready_ids(state, queue.name, limit - len(ids))
     prefix = keys.waiting_prefix(queue.name)

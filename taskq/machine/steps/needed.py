@@ -22,6 +22,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator
+from itertools import islice
 from typing import Final
 
 from taskq import levels
@@ -141,12 +142,9 @@ class _Search:
             queue = state.queues.find(name)
             if queue is None or self.work_left <= 0:
                 continue
-            prefix = queue.window.prefix
-            # The queue lists some ready tasks, and flow control lists the rest. `queue.low` is a
-            # lower bound on the queue's keys, so the scan starts just before it.
-            start = prefix + keys.before(queue.low)
-            ready = state.view.scan(prefix, start, _READY_COUNT_MAX)
-            task_ids = [task_id for _, task_id in ready]
+            # The queue lists some ready tasks, and flow control lists the rest.
+            ready = state.tasks.ready_in_order(queue.window.prefix, queue.low, _READY_COUNT_MAX)
+            task_ids = [task_id for _, task_id in islice(ready, _READY_COUNT_MAX)]
             task_ids += state.flow.ready_ids(state, name, _READY_COUNT_MAX - len(task_ids))
             for task_id in task_ids:
                 self.work_left -= 1

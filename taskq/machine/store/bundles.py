@@ -19,7 +19,7 @@ from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE, MOMENT_SIZE, by_moment, position_of, split_ids
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
-from taskq.machine.store.task import Task, read_heads
+from taskq.machine.store.task import Task
 from taskq.machine.store.young import YoungTasks
 from taskq.primitives.packing import pack_array, unpack_array
 
@@ -72,17 +72,6 @@ class Bundles:
     def find(self, task_id: bytes) -> Task | None:
         """Returns a bundled task, or None. Callers must not modify the task."""
         return self._bundle_of(task_id).find(task_id)
-
-    def read(self, ids: list[bytes]) -> dict[bytes, Task]:
-        """Reads the existing tasks among up to `HEADS_AT_ONCE` ids, bundled or not."""
-        found: dict[bytes, Task] = {}
-        for task_id in ids:
-            task = self.find(task_id)
-            if task is not None:
-                found[task_id] = task
-        unbundled = [task_id for task_id in ids if task_id not in found]
-        found.update(read_heads(self._view, unbundled))
-        return found
 
     def first(self, task_id: bytes) -> Task | None:
         """Returns the task if it is the oldest in its bundle, and otherwise None.

@@ -11,7 +11,7 @@ record is deferred (see `late_writes.py`). All leases are also in memory.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from heapq import nsmallest
 from typing import Any
 
@@ -275,10 +275,26 @@ def _begin_run(task: Task, lease: Lease) -> None:
 class Leases:
     """Holds all leases, indexed by token, by task id and by deadline."""
 
-    __slots__ = ("_changed", "_deadlines", "_holding", "_order", "_writes", "by_task", "by_token")
+    __slots__ = (
+        "_changed",
+        "_deadlines",
+        "_holding",
+        "_order",
+        "_read_task",
+        "_writes",
+        "by_task",
+        "by_token",
+    )
 
-    def __init__(self, writes: LateWrites, workers: Mapping[bytes, Worker]) -> None:
+    def __init__(
+        self,
+        writes: LateWrites,
+        workers: Mapping[bytes, Worker],
+        read_task: Callable[[bytes], Task | None],
+    ) -> None:
+        """Loads all leases. `read_task` reads a task as it was stored before it was claimed."""
         self._writes = writes
+        self._read_task = read_task
         self.by_token: dict[int, Lease] = {}
         self.by_task: dict[bytes, Lease] = {}
         self._order = SortedKeys()  # the sorted keys of `by_task`
@@ -407,9 +423,8 @@ class Leases:
         """Returns the task of a lease. Every call returns the same object."""
         task = lease.task
         if task is None:
-            head = self._writes.view.get(keys.TASK + lease.task_id)
-            assert head is not None, "a lease without a task"
-            task = Task.decode(lease.task_id, head)
+            task = self._read_task(lease.task_id)
+            assert task is not None, "a lease without a task"
             # A claim does not rewrite the task's record, so apply the claim's changes again.
             task.state = LEASED
             _begin_run(task, lease)

@@ -25,7 +25,6 @@ from taskq.limits import (
     PRIORITY_DEFAULT,
 )
 from taskq.machine.records import keys
-from taskq.machine.records.view import View
 from taskq.messages.terms import Terms, stored_terms
 from taskq.primitives.hints import mypyc_attr
 from taskq.primitives.packing import pack_array, unpack_array
@@ -139,6 +138,7 @@ class Task:
         "renewed_wall",
         "result_size",
         "retries",
+        "row",
         "started_ms",
         "started_wall",
         "state",
@@ -213,6 +213,9 @@ class Task:
     has_output: bool  # whether it has records in `output/`
     delayed_size: int  # its size if it is scheduled far ahead (`rules/schedule.py`), or 0
 
+    # The task's address if it is stored in a page (`pages/`), or else 0. A head does not store it.
+    row: int
+
     def __init__(self, task_id: bytes) -> None:
         """Creates a task in the state NEW, with default options.
 
@@ -263,6 +266,7 @@ class Task:
         self.moved_wall = 0
         self.steps = 0
         self.delayed_size = 0
+        self.row = 0
 
     @property
     def size(self) -> int:
@@ -413,16 +417,6 @@ def shown(task_id: bytes) -> str:
 def no_task(task_id: bytes) -> Refusal:
     """Returns the refusal for an unknown task."""
     return refuse(ErrorCode.NOT_FOUND, no_task_text(shown(task_id)))
-
-
-def read_heads(view: View, ids: list[bytes]) -> dict[bytes, Task]:
-    """Reads the heads of tasks, without applying their leases. Ids without a head are omitted."""
-    records = view.get_many([keys.TASK + task_id for task_id in ids])
-    return {
-        ids[position]: Task.decode(ids[position], record)
-        for position, record in enumerate(records)
-        if record is not None
-    }
 
 
 _DEFAULTS: Final[list[Any]] = list(SubmitTask(None, ""))

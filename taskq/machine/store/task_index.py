@@ -41,7 +41,6 @@ from taskq.machine.records.id_sets import IDS, POSITIONS, SET_SIZE, Layout, Plac
 from taskq.machine.records.position import is_timely, position_of, timely_end, timely_position
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
-from taskq.machine.store.bundles import Bundles
 from taskq.machine.store.separate_names import SeparateNames
 from taskq.machine.store.task import (
     CANCELLED,
@@ -79,6 +78,9 @@ _STATES = tuple(sorted({*_INDEXED_AS} - {NEW}))
 
 # The journal lists a new task by its id alone. Other notes have this size: the id, then the origin.
 _NOTE_SIZE = ID_SIZE + 1
+
+# Reads the existing tasks among up to `HEADS_AT_ONCE` ids, without applying their leases.
+ReadTasks = Callable[[list[bytes]], dict[bytes, Task]]
 
 
 class TaskKind(NamedTuple):
@@ -258,7 +260,7 @@ class TaskIndex:
         "timeline",
     )
 
-    def __init__(self, view: View, bundles: Bundles) -> None:
+    def __init__(self, view: View, read: ReadTasks) -> None:
         """Loads the notes from the journal, or starts a new index if the state has none."""
         self._view = view
         self._level: int = levels.TASK_INDEX
@@ -287,14 +289,14 @@ class TaskIndex:
             progress = IndexProgress(*unpack(record))
             self.built_to = progress.built_to
             self.complete = self.built_to == _ALL
-            self._load(bundles, progress)
+            self._load(read, progress)
             self._kinds = self._current.kinds
 
     def follow_level(self, level: int) -> None:
         """Tells the index the cluster's feature level."""
         self._level = level
 
-    def _load(self, bundles: Bundles, progress: IndexProgress) -> None:
+    def _load(self, read: ReadTasks, progress: IndexProgress) -> None:
         """Rebuilds both generations from the journal."""
         # The limit is high enough to read the whole journal. There are two generations, each with
         # fewer than `2 * GENERATION_COUNT` records.
@@ -307,7 +309,7 @@ class TaskIndex:
                 # Keys ascend, so this happens only if the journal begins with generation 0.
                 assert not self._current.records, "generations are out of order"
                 self._current = Generation(number)
-            self._load_record(record, bundles)
+            self._load_record(record, read)
         # The journal still lists the tasks of a partly filed generation. Drop the filed ones.
         if progress.filed_id:
             filed_to = (progress.filed_queue, progress.filed_id)
@@ -321,7 +323,7 @@ class TaskIndex:
             self._previous = self._current
             self._current = Generation(self._current.number + 1)
 
-    def _load_record(self, record: bytes, bundles: Bundles) -> None:
+    def _load_record(self, record: bytes, read: ReadTasks) -> None:
         """Adds the tasks of one journal record to the current generation."""
         generation = self._current
         fresh, changed = unpack(record)
@@ -332,7 +334,7 @@ class TaskIndex:
         generation.noted += len(notes)
         for first in range(0, len(notes), HEADS_AT_ONCE):
             batch = notes[first : first + HEADS_AT_ONCE]
-            tasks = bundles.read([task_id for task_id, _ in batch])
+            tasks = read([task_id for task_id, _ in batch])
             for task_id, origin in batch:
                 self._forget(task_id)  # an id has an earlier note if it was deleted and reused
                 if task_id in tasks:

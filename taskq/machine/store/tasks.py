@@ -1,8 +1,11 @@
 """Loads, saves and deletes tasks, and hides from the command handlers where a task is stored.
 
 A task is in memory if it was submitted recently (`young.py`), is running (`leases.py`), or was
-completed by the current log entry. On disk, a task either has its own record, called its *head*
-(`task.py`), or shares a *bundle* with other completed tasks (`bundles.py`).
+completed by the current log entry. On disk, a task has one of these forms:
+
+- Its own record, called its *head* (`task.py`).
+- A part of a *bundle* of completed tasks (`bundles.py`).
+- A *row* of a page, if it has joined a backlog (`pages/`).
 
 A large payload or result has a separate record. So does a payload that is kept after its task has
 ended.
@@ -13,7 +16,7 @@ A caller that changes a task must save it.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from heapq import merge
+from heapq import heappop, heappush, merge
 from typing import Final
 
 from taskq import levels
@@ -24,10 +27,14 @@ from taskq.machine.records.record import pack_raw, unpack_raw
 from taskq.machine.records.view import View, pairs_of
 from taskq.machine.store import tag_index, timeline
 from taskq.machine.store.bundles import Bundles
+from taskq.machine.store.counters import StateCounts
 from taskq.machine.store.forgotten_ids import ForgottenIds
 from taskq.machine.store.late_writes import LateWrites
 from taskq.machine.store.leases import Leases, Worker
-from taskq.machine.store.task import COMPLETED, DEAD, HEADS_AT_ONCE, LEASED, READY, Task, read_heads
+from taskq.machine.store.pages.locators import POINTER
+from taskq.machine.store.pages.page import is_payload_in_page
+from taskq.machine.store.pages.rows import OnPlace, Rows, wants_row
+from taskq.machine.store.task import COMPLETED, DEAD, HEADS_AT_ONCE, LEASED, READY, Task
 from taskq.machine.store.task_index import TaskIndex, TaskKind, Wanted
 from taskq.machine.store.young import YoungTasks
 from taskq.messages.terms import NO_TERMS, Terms
@@ -45,6 +52,8 @@ Upcoming = Callable[[int], list[bytes]]
 
 def has_payload_record(task: Task) -> bool:
     """Returns whether the payload of a task is stored in a separate record."""
+    if is_payload_in_page(task):
+        return False
     if task.state >= COMPLETED and task.state != DEAD:
         return task.payload_size > 0 and task.keeps_payload
     return task.payload_size > CONTENT_SIZE_IN_HEAD
@@ -58,13 +67,28 @@ def _content_of(record: bytes | None) -> bytes:
 class TaskStore:
     """Provides access to all tasks, wherever they are stored."""
 
-    def __init__(self, view: View, workers: Mapping[bytes, Worker], forget_due: DueIndex) -> None:
+    def __init__(
+        self,
+        view: View,
+        workers: Mapping[bytes, Worker],
+        forget_due: DueIndex,
+        counts: StateCounts,
+        on_place: OnPlace,
+    ) -> None:
+        """Loads the leases.
+
+        - `counts`: the numbers of the cluster's tasks, which the caller keeps up to date.
+        - `on_place`: is called if a ready task gets its place key later than in `add_place`.
+        """
         self._view = view
+        self._counts = counts
         self._late = LateWrites(view, self._write_out)
         self._young = YoungTasks(self._late)
         self._bundles = Bundles(view, self._young)
-        self._prefetched: dict[bytes, Task] = {}  # cleared after each log entry
-        self.leases = Leases(self._late, workers)
+        self._rows = Rows(self._late, on_place)
+        self._has_pages = False  # whether the feature level allows pages
+        self._prefetched: dict[bytes, Task] = {}  # never rows; cleared after each log entry
+        self.leases = Leases(self._late, workers, self._read_stored)
         self.forgotten_ids = ForgottenIds(view, forget_due)
         self.index: TaskIndex | None = None  # None at feature level 1
         self._is_loaded = False  # whether `follow_level` has been called before
@@ -73,8 +97,9 @@ class TaskStore:
         """Activates the components of a feature level. Called at startup and at each upgrade."""
         self._late.follow_level(level)
         self.forgotten_ids.follow_level(level)
+        self._has_pages = level >= levels.PAGES
         if self.index is None and level >= levels.TASK_INDEX:
-            self.index = TaskIndex(self._view, self._bundles)
+            self.index = TaskIndex(self._view, self._read_all_stored)
         if self.index is not None and self.index.timeline is None and level >= levels.TIMELINE:
             self.index.timeline = timeline.Timeline(self._view)
             if self._is_loaded:
@@ -106,17 +131,33 @@ class TaskStore:
 
     def load(self, task_id: bytes) -> Task | None:
         """Returns the current version of a task, or None if the task does not exist."""
-        task = self._in_memory(task_id)
+        return self._in_memory(task_id) or self._read_stored(task_id)
+
+    def _read_stored(self, task_id: bytes) -> Task | None:
+        """Reads a task in any of its stored forms, without applying its lease."""
+        task = self._rows.cached(task_id)
         if task is not None:
             return task
         head = self._view.get(keys.TASK + task_id)
         if head is None:
-            return self._bundles.find(task_id)
+            return self._rows.located(task_id) or self._bundles.find(task_id)
+        if head[0] == POINTER:
+            return self._rows.pointed_to(head)
         return Task.decode(task_id, head)
+
+    def _read_all_stored(self, ids: list[bytes]) -> dict[bytes, Task]:
+        """Works like `_read_stored` for up to `HEADS_AT_ONCE` ids, and omits missing tasks."""
+        found: dict[bytes, Task] = {}
+        for task_id in ids:
+            task = self._rows.find(task_id) or self._bundles.find(task_id)
+            if task is not None:
+                found[task_id] = task
+        found.update(self._read_heads([task_id for task_id in ids if task_id not in found]))
+        return found
 
     def load_next(self, task_id: bytes, upcoming: Upcoming, count: int) -> Task | None:
         """Loads a waiting task. If that needs a read, it prefetches up to `count` tasks in all."""
-        task = self._in_memory(task_id) or self._prefetched.get(task_id)
+        task = self._in_memory(task_id) or self._prefetched.get(task_id) or self._rows.find(task_id)
         if task is None:
             next_ids = upcoming(min(count, HEADS_AT_ONCE) - 1)
             self._prefetched = self._read([task_id, *next_ids])
@@ -128,7 +169,12 @@ class TaskStore:
 
         The caller must delete the task before it loads another task.
         """
-        task = self._prefetched.get(task_id) or self._bundles.first(task_id)
+        task = (
+            self._prefetched.get(task_id)
+            or self._rows.cached(task_id)
+            or self._bundles.first(task_id)
+            or self._rows.find(task_id)
+        )
         if task is None:
             ids = [task_id, *upcoming(min(count, HEADS_AT_ONCE) - 1)]
             # Skip bundled tasks, to avoid searching the disk for heads that do not exist.
@@ -145,9 +191,22 @@ class TaskStore:
 
     def _read(self, ids: list[bytes]) -> dict[bytes, Task]:
         """Reads the heads of the tasks that are not in memory."""
-        return read_heads(
-            self._view, [task_id for task_id in ids if self._in_memory(task_id) is None]
+        return self._read_heads(
+            [
+                task_id
+                for task_id in ids
+                if self._in_memory(task_id) is None and not self._rows.is_cached(task_id)
+            ]
         )
+
+    def _read_heads(self, ids: list[bytes]) -> dict[bytes, Task]:
+        """Reads heads, without applying their leases. Ids without a head are omitted."""
+        records = self._view.get_many([keys.TASK + task_id for task_id in ids])
+        return {
+            ids[position]: Task.decode(ids[position], record)
+            for position, record in enumerate(records)
+            if record is not None and record[0] != POINTER
+        }
 
     def _in_memory(self, task_id: bytes) -> Task | None:
         # Recent tasks are in `held` until their heads are written, and in `written` afterwards.
@@ -163,10 +222,30 @@ class TaskStore:
         """Returns whether the id belongs to a task, or is still remembered for deduplication."""
         return (
             task_id in self._young.held
+            or self._rows.is_cached(task_id)
             or self._view.get(keys.TASK + task_id) is not None
+            or self._rows.located(task_id) is not None
             or self._bundles.has(task_id)
             or self.forgotten_ids.has(task_id)
         )
+
+    def ready_in_order(
+        self, prefix: bytes, low: bytes, scan_count: int
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Yields (place, id) of the ready tasks whose keys start with `prefix`, in order.
+
+        No such task may have a place below `low`. Each scan reads `scan_count` keys.
+        """
+        # A heap of the rows behind the fronts that were yielded. These rows have no keys.
+        rows: list[tuple[bytes, bytes]] = []
+        for key, task_id in pairs_of(self._view, prefix, prefix + keys.before(low), scan_count):
+            place = key[len(prefix) :]
+            while rows and rows[0][0] < place:
+                yield heappop(rows)
+            yield place, task_id
+            for row in self._rows.behind(task_id):
+                heappush(rows, row)
+        yield from sorted(rows)
 
     def find(self, wanted: Wanted, after: bytes, count: int) -> Iterator[bytes]:
         """Yields the ids of tasks that may match a filter, in ascending order after `after`.
@@ -227,6 +306,8 @@ class TaskStore:
 
     def payload_of(self, task: Task) -> bytes:
         """Returns a task's payload. The task must be unfinished, dead, or have `keeps_payload`."""
+        if is_payload_in_page(task):
+            return self._rows.payload_of(task)
         # A large payload always has its own record. A small payload may have one after the task has
         # ended, but only if the task has options (`terms`).
         if task.payload_size > CONTENT_SIZE_IN_HEAD or (task.terms and has_payload_record(task)):
@@ -245,6 +326,11 @@ class TaskStore:
 
     def add(self, task: Task, payload: bytes) -> None:
         """Saves a new task, which must already have been moved to its first state."""
+        if task.row:
+            self._rows.add_payload(task, payload)
+            if not is_payload_in_page(task):
+                self._view.create(keys.PAYLOAD + task.id, pack_raw(payload))
+            return
         is_large = task.payload_size > CONTENT_SIZE_IN_HEAD
         if not is_large:
             task.content = payload
@@ -260,6 +346,11 @@ class TaskStore:
         """Saves a changed task. For a running task, only `cancel_requested` is saved."""
         if self._prefetched:
             self._prefetched.pop(task.id, None)
+        if task.row and task.state != LEASED:
+            if task.state == COMPLETED and not task.steps and not task.has_output:
+                self._rows.complete(task)
+                return
+            self._evict(task)
         if task.state == COMPLETED and self.index is not None and self.index.complete:
             self._bundles.completed[task.id] = task
         elif task.state == LEASED:
@@ -269,18 +360,49 @@ class TaskStore:
 
     def save_progress(self, task: Task) -> None:
         """Saves a running task's `steps`, `has_output`, failure counts and TTL."""
+        if task.row:
+            self._evict(task)
         self._young.change_running_head(task)
+
+    def _evict(self, task: Task) -> None:
+        """Replaces a task's row by the records that its submit would have created without pages.
+
+        The payload is left out if `release_payload` has deleted it.
+        """
+        payload = b""
+        if is_payload_in_page(task) and (task.state < COMPLETED or task.state == DEAD):
+            payload = self._rows.payload_of(task)
+        submitted = self._rows.evict(task)
+        if len(payload) > CONTENT_SIZE_IN_HEAD:
+            self._view.create(keys.PAYLOAD + task.id, pack_raw(payload))
+        elif payload:
+            submitted.content = payload
+            task.content = payload
+        self._view.create(keys.TASK + task.id, submitted.encode())
 
     def add_place(self, task: Task, prefix: bytes, ready_count: int) -> None:
         """Inserts a task among the `ready_count` ready tasks whose keys start with `prefix`."""
         self._young.create_place(task, prefix, ready_count)
 
+    def add_first_place(self, task: Task, prefix: bytes, ready_count: int) -> bool:
+        """Works like `add_place` for a new task. Returns False if it gets its key only later."""
+        if self._has_pages and wants_row(task, ready_count, self._counts.ready):
+            # Listings find a row only through the index.
+            index = self.index
+            if index is not None and index.complete:
+                return self._rows.add(task)
+        self._young.create_place(task, prefix, ready_count)
+        return True
+
     def delete_place(self, task: Task, prefix: bytes) -> None:
-        """Deletes the key that `add_place` created."""
-        self._young.delete_place(task, prefix)
+        """Takes a task out of the ready tasks whose keys start with `prefix`."""
+        if not task.row or not self._rows.leave_queue(task):
+            self._young.delete_place(task, prefix)
 
     def replace_payload(self, task: Task, payload: bytes) -> None:
         """Replaces the payload of a waiting task. The caller must save the task."""
+        if task.row:
+            self._evict(task)
         if len(payload) > CONTENT_SIZE_IN_HEAD:
             self._view.put(keys.PAYLOAD + task.id, pack_raw(payload))
             task.content = b""
@@ -320,7 +442,7 @@ class TaskStore:
             self._view.delete(keys.PAYLOAD + task.id)
 
     def _delete_payload(self, task: Task) -> None:
-        if task.payload_size > CONTENT_SIZE_IN_HEAD:
+        if task.payload_size > CONTENT_SIZE_IN_HEAD and not is_payload_in_page(task):
             self._view.delete(keys.PAYLOAD + task.id)
         task.content = b""
 
@@ -341,16 +463,16 @@ class TaskStore:
         The id is remembered for deduplication until `known_until`, unless that is 0. The caller
         must call `forgotten_ids.save` before its command ends.
         """
-        # A completed task came from `load_oldest`, which took it either from `_prefetched` or from
-        # the front of its bundle.
-        is_bundled = task.state == COMPLETED and task.id not in self._prefetched
+        # A completed task came from `load_oldest`, which took it from its row, from `_prefetched`
+        # or from the front of its bundle.
+        is_bundled = task.state == COMPLETED and not task.row and task.id not in self._prefetched
         if is_bundled:
             self._bundles.drop_first()
         self._delete(task, known_until, is_bundled)
 
     def delete_ended(self, task: Task, known_until: int) -> None:
         """Works like `delete`, but accepts any ended task that `load` returned."""
-        is_bundled = task.state == COMPLETED and self._bundles.remove(task.id)
+        is_bundled = task.state == COMPLETED and not task.row and self._bundles.remove(task.id)
         self._delete(task, known_until, is_bundled)
 
     def _delete(self, task: Task, known_until: int, is_bundled: bool) -> None:
@@ -358,7 +480,11 @@ class TaskStore:
         task_id = task.id
         if self.index is not None:
             self.index.removed(task)
-        if not is_bundled:
+        # Whether the task shares a record with tasks whose ids have about the same time.
+        has_neighbours = is_bundled
+        if task.row:
+            has_neighbours = self._rows.remove(task)
+        elif not is_bundled:
             self._prefetched.pop(task_id, None)
             view.delete(keys.TASK + task_id)
         if has_payload_record(task):
@@ -374,13 +500,14 @@ class TaskStore:
             for number in range(max(1, task.attempt - ATTEMPT_HISTORY_MAX), task.attempt + 1):
                 view.delete(keys.attempt_key(task_id, number))
         if known_until:
-            self.forgotten_ids.add_removed(task_id, known_until, is_bundled)
+            self.forgotten_ids.add_removed(task_id, known_until, has_neighbours)
 
     def end_entry(self) -> None:
         """Writes the changes that were buffered during a log entry."""
         self._prefetched.clear()
         self.leases.save()
         self._bundles.save()
+        self._rows.save()
         if self.index is not None:
             self.index.save()
         self._late.end_entry()
@@ -390,11 +517,20 @@ class TaskStore:
         """The number of new tasks whose heads have not been written yet."""
         return len(self._young.held)
 
+    @property
+    def held_back_size(self) -> int:
+        """The approximate bytes of the changed pages that have not been written yet."""
+        return self._rows.unwritten_size
+
     def _write_out(self, family: bytes) -> None:
         """Flushes the deferred writes of the keys whose first byte is `family`."""
         if not self._late.may_wait:
             return  # no writes are deferred; this is also the case while the state is loading
         if family == keys.CLAIM:
             self.leases.write_out()
+        elif family == keys.PAGE:
+            self._rows.write_out()
         else:
             self._young.write_out(family)
+            if family == keys.READY:
+                self._rows.write_places()

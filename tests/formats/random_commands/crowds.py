@@ -16,6 +16,15 @@ def crowd_maps(scene):
         scene.apply(maps.SetKey("crowd", "large", bytes(size)))
 
 
+def crowd_ready_tasks(scene):
+    """Builds a backlog in a queue that no worker serves, and a short one in the other queues."""
+    bounds = ("queue_depth_threshold", "queue_bytes_threshold")
+    scene.apply(commands.Configure(dict.fromkeys(bounds, UNLIMITED)))
+    for queue in ["crowd"] * 83 + ["q", "r", "s"]:
+        tasks = [commands.SubmitTask(scene.new_id(), queue) for _ in range(100)]
+        scene.apply(commands.SubmitTasks(tasks))
+
+
 def crowd_steps(scene):
     """Gives a workflow more signals, children and expired children than one entry acts on."""
     from taskq.messages import actions, steps  # Version 0.2.0 lacks them.

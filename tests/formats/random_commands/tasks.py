@@ -3,7 +3,7 @@
 from taskq import commands
 from taskq.messages import flow
 from tests.formats.random_commands.options import plain_task, submit_terms
-from tests.formats.random_commands.scene import LIMITS, QUEUES, UNKNOWN_RUN, WORKERS
+from tests.formats.random_commands.scene import LIMITS, QUEUES, TASK_NAMES, UNKNOWN_RUN, WORKERS
 
 UNLIMITED = 1 << 30
 CLAIMED_QUEUES = (["q"], ["q"], ["r"], ["s", "q"], ["q", "r", "s"], ["taskq.webhooks", "r"])
@@ -49,6 +49,23 @@ def submit(scene):
         return flow.Enqueue(with_terms, atomic=scene.chance(0.3))
     plain = [task for task, _ in batch]
     return plain[0] if count == 1 else commands.SubmitTasks(plain)
+
+
+def submit_plain(scene):
+    """Returns a batch of tasks without terms, a delay or a TTL."""
+    batch = [
+        commands.SubmitTask(
+            scene.new_id(),
+            scene.pick(*QUEUES),
+            scene.pick(*TASK_NAMES),
+            scene.random.randbytes(scene.pick(0, 5, 200, 200, 1_500, 20_000)),
+            priority=scene.pick(150, 150, 200),
+            timeout_ms=scene.pick(None, None, None, 2_000),
+            headers=scene.pick({}, {}, {"trace": str(scene.next_number())}),
+        )
+        for _ in range(scene.pick(1, 3, 9))
+    ]
+    return commands.SubmitTasks(batch)
 
 
 def claim(scene):

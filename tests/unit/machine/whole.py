@@ -16,10 +16,13 @@ from taskq.machine.features import FAMILIES
 from taskq.machine.live.state import load_level
 from taskq.machine.records import keys
 from taskq.machine.records.position import is_timely, position_of
-from taskq.machine.records.record import unpack
+from taskq.machine.records.record import pack_raw, unpack
 from taskq.machine.records.view import MemoryView
 from taskq.machine.store import separate_names
 from taskq.machine.store.bundles import Bundle
+from taskq.machine.store.pages.page import GONE, QUEUED, Page, is_payload_in_page
+from taskq.machine.store.pages.payloads import decode_payloads, payloads_key
+from taskq.machine.store.pages.tally import is_page_record
 from taskq.machine.store.task import (
     CANCELLED,
     COMPLETED,
@@ -46,8 +49,9 @@ SINGLE = (keys.SETTINGS, keys.COUNTERS, keys.CLOCKS, keys.LEVEL, keys.WALL_MOVED
 
 def check_whole(view: MemoryView) -> None:
     """Asserts all of it, and that `Account` finds nothing wrong with it."""
+    assert mistakes_in(view.values) == []
     families: dict[bytes, dict[bytes, bytes]] = {letter: {} for letter in FAMILIES}
-    for key, value in view.values.items():
+    for key, value in without_pages(view.values).items():
         assert key[:1] in FAMILIES, f"the family of {key!r} is not declared"
         families[key[:1]][key] = value
     for letter in SINGLE:
@@ -65,16 +69,48 @@ def check_whole(view: MemoryView) -> None:
     if families[keys.CLOCKS]:
         _check_counts(families, tasks)
         _check_clocks(families, tasks)
+
+
+def mistakes_in(values: dict[bytes, bytes]) -> list[str]:
+    """Returns what `Account` finds wrong with a state."""
     account = Account()
-    for key, value in sorted(view.values.items()):
+    for key, value in sorted(values.items()):
         account.take(key, value)
-    assert list(account.mistakes()) == []
+    return list(account.mistakes())
+
+
+def without_pages(values: dict[bytes, bytes]) -> dict[bytes, bytes]:
+    """Returns the records of a state, with a head, a place and a payload in place of each row."""
+    records = {key: value for key, value in values.items() if not is_page_record(key, value)}
+    for key, record in values.items():
+        if key[:1] == keys.PAGE:
+            page = Page.decode(keys.from_u64(key[1:]), record)
+            assert page.kept_count, "a page without rows"
+            for row, row_state in enumerate(page.states):
+                if row_state != GONE:
+                    records.update(_records_of_row(page, row, values))
+    return records
+
+
+def _records_of_row(page: Page, row: int, values: dict[bytes, bytes]) -> dict[bytes, bytes]:
+    records = {}
+    task = page.task(row)
+    if task.state == READY and is_payload_in_page(task):
+        payload = decode_payloads(values[payloads_key(page.number)])[row]
+        if len(payload) > CONTENT_SIZE_IN_HEAD:
+            records[keys.PAYLOAD + task.id] = pack_raw(payload)
+        else:
+            task.content = payload
+    if page.states[row] == QUEUED:
+        records[page.prefix + task.place] = task.id
+    records[keys.TASK + task.id] = task.encode()
+    return records
 
 
 def tasks_of(view: MemoryView) -> list[Task]:
     """All tasks as they are: a head says nothing of the run that is under way."""
     tasks = {}
-    for key, value in view.values.items():
+    for key, value in without_pages(view.values).items():
         if key[:1] == keys.TASK:
             task = tasks[key[1:]] = Task.decode(key[1:], value)
             assert task.state != LEASED, "a head that says it is leased"

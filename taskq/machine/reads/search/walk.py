@@ -26,8 +26,9 @@ from taskq.machine.reads.search.plan import Plan
 from taskq.machine.reads.search.text import Needle
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.position import position_of, submitted_at
-from taskq.machine.store.task import RETRYING, SUSPENDED, Task
+from taskq.machine.store.task import ENDED_STATES, RETRYING, SUSPENDED, Task
 from taskq.machine.store.task_index import Wanted
+from taskq.machine.store.tasks import CONTENT_SIZE_IN_HEAD
 from taskq.messages.search import (
     CountPage,
     CountTasks,
@@ -296,7 +297,8 @@ class _Walk:
         """Returns the current task's payload, or None if it is hidden or has been deleted."""
         payload = shown_payload(self._state, task)
         if payload:
-            is_inline = payload is task.content  # then it was read together with the task
+            # A small payload needs no read of its own, unless it was kept after its task's end.
+            is_inline = len(payload) <= CONTENT_SIZE_IN_HEAD and task.state not in ENDED_STATES
             self._charge(len(payload), count=0 if is_inline else 1)
         return payload
 
