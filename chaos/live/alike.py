@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+from collections import Counter
 from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from typing import Any
 
 from chaos.live.cluster import LiveCluster, NotWhole
 from chaos.live.node import STOP_SECS
 from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import StorageError
+from cluster.storage.member_stores import MemberStores
 from taskq.commands import GetStats, ListTasks
+from taskq.machine.records import keys
+from taskq.machine.store.pages.page import Page
 
 # The log need not come to rest: for minutes after a load, an entry a second drops the receipts of
 # changes of maps.
@@ -98,26 +103,37 @@ async def _said(cluster: LiveCluster, name: str) -> dict[str, Any]:
         question = question._replace(after=after)
 
 
+@contextmanager
+def _opened(cluster: LiveCluster, name: str) -> Iterator[MemberStores]:
+    """Opens the databases of a node that does not run."""
+    with closing(DataDirectory.open(cluster.nodes[name].folder, name)) as directory:
+        stores = directory.open_member_stores(listed=True)
+        with closing(stores.log), closing(stores.state):
+            yield stores
+
+
 def _held(cluster: LiveCluster, name: str) -> dict[str, Any]:
     """Index and content of the state on the disk of a node that does not run: the number of its
     pairs and a digest of them."""
     try:
-        directory = DataDirectory.open(cluster.nodes[name].folder, name)
-        try:
-            stores = directory.open_member_stores(listed=True)
-            try:
-                digest = hashlib.sha256()
-                for chunk in _chunks(stores.state.export()):
-                    digest.update(chunk)
-                loss = {"loss": stores.loss} if stores.loss else {}
-                return {"index": stores.state.index, "pairs": digest.hexdigest(), **loss}
-            finally:
-                stores.state.close()
-                stores.log.close()
-        finally:
-            directory.close()
+        with _opened(cluster, name) as stores:
+            digest = hashlib.sha256()
+            for chunk in _chunks(stores.state.export()):
+                digest.update(chunk)
+            loss = {"loss": stores.loss} if stores.loss else {}
+            return {"index": stores.state.index, "pairs": digest.hexdigest(), **loss}
     except StorageError as error:
         return {"error": f"{name}: {error}"}
+
+
+def stored_rows(cluster: LiveCluster) -> Counter[str]:
+    """Counts the pages and rows on a node's disk. Call it after `differences` has found none."""
+    counts: Counter[str] = Counter()
+    with _opened(cluster, next(iter(cluster.nodes))) as stores:
+        for key, record in stores.state.iterate(keys.PAGE):
+            counts["pages"] += 1
+            counts["rows"] += Page.decode(keys.from_u64(key[1:]), record).kept_count
+    return counts
 
 
 def _chunks(export: Any) -> Iterator[bytes]:

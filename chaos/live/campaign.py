@@ -21,7 +21,8 @@ from pathlib import Path
 from typing import Any
 
 from chaos.history import Call, History
-from chaos.live.alike import differences
+from chaos.live.alike import differences, stored_rows
+from chaos.live.backlog_load import BacklogLoad
 from chaos.live.cluster import LiveCluster, NotWhole
 from chaos.live.feature_load import FeatureLoad
 from chaos.live.giving_out import give_out
@@ -65,6 +66,9 @@ GIVEN_UP = (
 )
 TOLD_COUNT_MAX = 2_000
 
+# A workload that checks itself, and whose calls are not in the history.
+OtherLoad = WorkflowLoad | FeatureLoad | OrderLoad | BacklogLoad
+
 
 @dataclass
 class Round:
@@ -73,7 +77,7 @@ class Round:
     after `secs`. `equipped`: with disks that can fail. `links`: by what they are harmed. `struck`:
     what was begun of the plan; `strikes`: what was carried out; `missed`: what met
     nobody; `workflows`: how many ran, and how they ended; `features`: what occurred in
-    `feature_load.py` and `order_load.py`."""
+    `feature_load.py`, `order_load.py` and `backlog_load.py`."""
 
     seed: int
     plan: Iterator[Aim]
@@ -132,6 +136,7 @@ async def carry_out(round_: Round, on_strike: Callable[[Strike], None] = lambda 
         load = Load(cluster.urls, recorder, round_.seed, round_.pace_secs, HASTY)
         workflows = WorkflowLoad(cluster.urls, round_.seed, round_.verdict.violations)
         features = FeatureLoad(cluster.url, round_.seed)
+        backlog = BacklogLoad(cluster.url, round_.seed)
         round_.workflows, round_.features = workflows.seen, features.seen
         probe = Probe(cluster.url, recorder)
         scene = Scene(cluster, random.Random(round_.seed), load.submit_large)
@@ -144,6 +149,7 @@ async def carry_out(round_: Round, on_strike: Callable[[Strike], None] = lambda 
         )
         with _noted(round_, "comes_back"):
             await cluster.whole()
+            await backlog.start()
             await features.start()
             load.start()
             workflows.start()
@@ -152,34 +158,41 @@ async def carry_out(round_: Round, on_strike: Callable[[Strike], None] = lambda 
             await _strikes(round_, striker, probe, load, on_strike)
         with _noted(round_, "orders"):
             round_.verdict.violations += await orders.finish()
-        round_.features.update(orders.seen)
         with _noted(round_, "ends"):
             async with asyncio.timeout(STOP_SECS):
                 await load.stop()
                 await probe.stop()
         with _noted(round_, "workflows"):
             await workflows.finish()
-        with _noted(round_, "features"):
-            async with asyncio.timeout(STOP_SECS):
-                round_.verdict.violations += await features.finish()
+        for rule, ending_load in (("features", features), ("backlog", backlog)):
+            with _noted(round_, rule):
+                async with asyncio.timeout(STOP_SECS):
+                    round_.verdict.violations += await ending_load.finish()
+        round_.features.update(orders.seen + backlog.seen)
         round_.acks, round_.late = probe.acks, probe.late
-        with _noted(round_, "read_out"):
-            async with asyncio.timeout(READ_OUT_SECS), AsyncClient(cluster.url) as client:
-                ids = {call.args["id"] for call in round_.history.of("submit")}
-                round_.history.final = await read_out(client, ids)
-        final = round_.history.final
-        if final is not None:
-            workflows.leave_out(final)
-            features.leave_out(final)
-            orders.leave_out(final)
-            with _noted(round_, "gives_out"):
-                async with asyncio.timeout(GIVE_OUT_SECS), AsyncClient(cluster.url) as client:
-                    final.given = await give_out(client, final)
-        if not round_.verdict.violations:
-            with _noted(round_, "alike"):
-                round_.verdict.violations += await differences(cluster)
+        await _check_nodes(round_, cluster, [workflows, features, orders, backlog])
     round_.wall_secs = time.monotonic() - round_.started
     _judge(round_)
+
+
+async def _check_nodes(round_: Round, cluster: LiveCluster, other_loads: list[OtherLoad]) -> None:
+    """Reads all tasks, claims the remaining ones, and compares the nodes."""
+    with _noted(round_, "read_out"):
+        async with asyncio.timeout(READ_OUT_SECS), AsyncClient(cluster.url) as client:
+            ids = {call.args["id"] for call in round_.history.of("submit")}
+            round_.history.final = await read_out(client, ids)
+    final = round_.history.final
+    if final is not None:
+        for other_load in other_loads:
+            other_load.leave_out(final)
+        with _noted(round_, "gives_out"):
+            async with asyncio.timeout(GIVE_OUT_SECS), AsyncClient(cluster.url) as client:
+                final.given = await give_out(client, final)
+    if not round_.verdict.violations:
+        with _noted(round_, "alike"):
+            round_.verdict.violations += await differences(cluster)
+    if not round_.verdict.violations:
+        round_.features.update(stored_rows(cluster))
 
 
 @contextmanager

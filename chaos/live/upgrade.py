@@ -26,7 +26,8 @@ from typing import Any
 import click
 
 from chaos.history import History
-from chaos.live.alike import differences
+from chaos.live.alike import differences, stored_rows
+from chaos.live.backlog_load import BacklogLoad
 from chaos.live.cluster import LiveCluster
 from chaos.live.ending import finish
 from chaos.live.feature_load import FeatureLoad
@@ -78,7 +79,8 @@ with Client(sys.argv[1]) as client:
 @dataclass
 class Run:
     """`earlier`, `later`: the folders of the versions, None for this tree; `new_call`: a line of
-    Python that needs the later level; `rounds`: how often it is rolled forth and back.
+    Python that needs the later level; `rounds`: how often it is rolled forth and back;
+    `has_backlog`: whether `backlog_load.py` runs, too.
     `seen`: when, the members' versions, the level, and what all could; `rolls`: when each
     began, and when the cluster was whole again; `acks`: the probe's; `features`: what occurred in
     `feature_load.py` and `order_load.py`."""
@@ -88,6 +90,7 @@ class Run:
     later: Path | None = None
     new_call: str = 'client.limits.put("upgrade", concurrency=1)'
     rounds: int = 1
+    has_backlog: bool = False
     seed: int = 6
     history: History = field(default_factory=History)
     seen: list[tuple[str, dict[str, str], int, int]] = field(default_factory=list)
@@ -117,6 +120,9 @@ async def run_upgrade(run: Run) -> None:
         recorder = Recorder(run.history)
         load = Load(cluster.urls, recorder, run.seed, PACE_SECS)
         probe = Probe(cluster.url, recorder)
+        backlog = BacklogLoad(cluster.url, run.seed) if run.has_backlog else None
+        if backlog is not None:
+            await backlog.start()
         load.start()
         probe.start()
         features = await _start_features(cluster, run.seed)
@@ -124,6 +130,9 @@ async def run_upgrade(run: Run) -> None:
         if features is not None:
             run.violations += await features.finish()
             run.features = features.seen
+        if backlog is not None:
+            run.violations += await backlog.finish()
+            run.features.update(backlog.seen)
         load.check()
         await load.stop()
         await probe.stop()
@@ -135,13 +144,15 @@ async def run_upgrade(run: Run) -> None:
         async with AsyncClient(cluster.url) as client:
             ids = {call.args["id"] for call in run.history.of("submit")}
             run.history.final = await read_out(client, ids)
-        if features is not None:
-            features.leave_out(run.history.final)
-        orders.leave_out(run.history.final)
+        for other_load in (features, backlog, orders):
+            if other_load is not None:
+                other_load.leave_out(run.history.final)
         said = await asyncio.to_thread(_client, OLD_CLIENT, run.earlier, cluster.url)
         if said != "result COMPLETED":
             run.violations.append(f"compatible: a client of the earlier version said {said}")
         run.violations += await differences(cluster)
+        if not run.violations:
+            run.features.update(stored_rows(cluster))
     run.violations += judged(run.history).violations
 
 
@@ -311,10 +322,11 @@ def main(version: str, rounds: int, keep: bool) -> None:
     """Roll nodes of a released version to this one and back. Exit code 1: a broken promise."""
     home = Path(tempfile.mkdtemp(prefix="taskq-upgrade-"))
     try:
-        run = Run(home, earlier=RELEASES[version].unpack(home / "released"), rounds=rounds)
+        earlier = RELEASES[version].unpack(home / "released")
     except NoHistory as error:
         home.rmdir()
         raise click.ClickException(str(error)) from error
+    run = Run(home, earlier, rounds=rounds, has_backlog=True)
     gc.disable()  # a full collection of the history would stop the probe for 0.1 s
     asyncio.run(run_upgrade(run))
     finish("upgrade", {"from": version, **summary(run)}, run.violations, run.home, keep=keep)

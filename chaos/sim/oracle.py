@@ -91,6 +91,11 @@ class Oracle:
         """That of the newest entry."""
         return self._wall
 
+    @property
+    def records(self) -> dict[bytes, bytes]:
+        """The state after the newest entry."""
+        return self._view.values
+
     def learn(
         self, node: str, index: int, term: int, entry: bytes | None, result: Applied | None
     ) -> None:

@@ -30,6 +30,7 @@ MUST_HAPPEN = (
     *("recovered", "loss found", "kill", "power cut", "pause", "write failed", "disks compared"),
     *("entries applied slowly", "leader still applying", "log bound passed", "snapshot requested"),
     *("members changed", "fault: members"),
+    *("pages", "rows completed", "rows evicted or removed"),
     *("large tasks", "get large ok", "parts of messages", "fault: one way to clients"),
     *("fault: stop", "maps compared", "orders compared", "complete ok", "stale status ok"),
     *("keys met", "rate used up", "concurrency used up", "lane used up", "due times checked"),

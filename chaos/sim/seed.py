@@ -25,6 +25,7 @@ from chaos.sim.lines import Line
 from chaos.sim.machine import Machine
 from chaos.sim.node_loop import NodeLoop
 from chaos.sim.operator import Operator
+from chaos.sim.pages import count_rows, pages_without_backlog
 from chaos.sim.plan import (
     FEW_MEMBERS_WEIGHTS,
     LAZY_WEIGHTS,
@@ -269,6 +270,7 @@ class Run:
                 machine.process.end(vanish=True)
         self.loop.kill()
         self.world.counts["orders compared"] += self.checks.oracle.order.compared
+        count_rows(self.world, self.checks.oracle.records)
 
 
 def run_seed(
@@ -305,7 +307,13 @@ def run_seed(
         outcome.faults.sort(key=lambda fault: fault.at)
     load = load or LOADS[seed % len(LOADS)]
     world = World(seed, tracing=tracing)
-    with watching(world), small_pieces(), slow_applying(world), small_log_bound(world):
+    with (
+        watching(world),
+        small_pieces(),
+        slow_applying(world),
+        small_log_bound(world),
+        pages_without_backlog(world),
+    ):
         run = Run(world, nodes, lazy=lazy, founders=founders, load=load)
         try:
             run.go(outcome.faults)

@@ -19,11 +19,13 @@ from taskq.results import Upgraded
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
 
+NEWEST = list(RELEASES)[-1]
+
 
 def rolled(old: str, home: Path) -> Run:
     release, new = RELEASES[old], OWN_BUILD.version
     try:
-        run = Run(home, earlier=release.unpack(home / "released"))
+        run = Run(home, earlier=release.unpack(home / "released"), has_backlog=old == NEWEST)
     except NoHistory as error:
         pytest.skip(str(error))
     asyncio.run(run_upgrade(run))
@@ -60,6 +62,8 @@ def test_nothing_is_lost_while_the_features_of_level_2_are_in_use(old: str, tmp_
     wanted = {"joining joined", "debounced joined", "successor", "replaced", "limited", "alone"}
     assert wanted <= set(+run.features)
     assert run.features["tick"] > 20
+    if old == NEWEST:
+        assert run.features["rows"] > 0
 
 
 async def test_0_1_refuses_long_questions_that_it_does_not_know(tmp_path: Path) -> None:

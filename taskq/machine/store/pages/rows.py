@@ -32,7 +32,7 @@ QUEUE_READY_MIN = 32
 HEAD_SIZE_MAX: Final = 2_048
 
 # A page takes no more rows at this number of rows, at this `content_size`, or after this time.
-ROW_COUNT_MAX = 64
+ROWS_PER_PAGE_MAX = 64
 CONTENT_SIZE_MAX: Final[int] = 64 * KIB
 OPEN_MS_MAX: Final = 4_000
 # An open page is rewritten with each write of the state. A page that has been open for this long
@@ -65,7 +65,7 @@ def _takes_rows(page: Page, wall: int) -> bool:
     open_ms = wall - page.first_wall  # negative if the clocks were set back
     size_max = CONTENT_SIZE_MAX if open_ms < SLOW_OPEN_MS else SLOW_CONTENT_SIZE_MAX
     return (
-        len(page.ids) < ROW_COUNT_MAX
+        len(page.ids) < ROWS_PER_PAGE_MAX
         and page.content_size < size_max
         and 0 <= open_ms <= OPEN_MS_MAX
     )

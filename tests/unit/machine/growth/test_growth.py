@@ -14,6 +14,7 @@ from taskq import commands as c
 from taskq.levels import CATALOGUE, LEVEL_MAX, RUNNING_CODE
 from taskq.machine.machine import HANDLERS, QUESTIONS
 from taskq.machine.store import task_index
+from taskq.machine.store.pages import cache, rows
 from taskq.messages import (
     actions,
     catalogue,
@@ -331,6 +332,7 @@ PIECES = {
     "SPARSE_COUNT_MAX": 4,
     "GENERATION_COUNT": 8,
     "ROW_COUNT_MAX": 16,
+    "ROWS_PER_PAGE_MAX": 4,
     "REST_COUNT_MAX": 8,
     "READ_COUNT": 8,
     "WORK_MAX": 8,
@@ -416,6 +418,16 @@ def test_no_request_grows_with_the_state(make_id, level, monkeypatch):
     found = growing(make_id, level, monkeypatch)
     lines = [f"{when}: {row}: {both}" for (when, row), both in found.items()]
     assert not lines, "\n".join(lines)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("make_id", [uuid7, uuid4])
+def test_no_request_grows_with_a_state_that_has_pages(make_id, monkeypatch):
+    monkeypatch.setattr(rows, "CLUSTER_READY_MIN", 0)
+    monkeypatch.setattr(rows, "QUEUE_READY_MIN", 0)
+    # Otherwise the small state would fit into the cache, and cost no reads.
+    monkeypatch.setattr(cache, "CACHED_ROW_COUNT_MAX", 0)
+    assert growing(make_id, LEVEL_MAX, monkeypatch) == {}
 
 
 @pytest.mark.slow

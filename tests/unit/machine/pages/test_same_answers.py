@@ -83,7 +83,7 @@ def use_pages_for_all_plain_tasks(monkeypatch, seed):
     monkeypatch.setattr(rows, "CLUSTER_READY_MIN", 0)
     monkeypatch.setattr(rows, "QUEUE_READY_MIN", 0)
     if seed % 2:
-        monkeypatch.setattr(rows, "ROW_COUNT_MAX", 5)
+        monkeypatch.setattr(rows, "ROWS_PER_PAGE_MAX", 5)
         monkeypatch.setattr(locators, "LOCATOR_COUNT_MAX", 7)
         monkeypatch.setattr(locators, "PAGE_COUNT_MAX", 3)
         monkeypatch.setattr(cache, "CACHED_ROW_COUNT_MAX", 20)
