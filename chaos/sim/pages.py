@@ -28,7 +28,6 @@ def pages_without_backlog(world: World) -> Iterator[None]:
     with ExitStack() as stack:
         if chance.random() < PAGES_CHANCE:
             stack.enter_context(patch.object(rows, "CLUSTER_READY_MIN", 0))
-            stack.enter_context(patch.object(rows, "QUEUE_READY_MIN", 0))
             stack.enter_context(patch.object(rows, "ROWS_PER_PAGE_MAX", chance.choice(ROW_COUNTS)))
         if chance.random() < 0.5:
             stack.enter_context(patch.object(cache, "CACHED_ROW_COUNT_MAX", SMALL_CACHED_ROW_COUNT))

@@ -12,8 +12,8 @@ from taskq.machine.records import keys
 from taskq.machine.store.late_writes import LateWrites
 from taskq.machine.store.pages.page import GONE, Page, open_key, open_name
 
-# The number of rows in the unchanged pages that stay in memory. They take about 10 MiB.
-CACHED_ROW_COUNT_MAX = 49_152
+# The number of rows in the unchanged pages that stay in memory. They take about 7 MiB.
+CACHED_ROW_COUNT_MAX = 32_768
 # A page takes as much memory as this many rows, in addition to its own rows.
 _PAGE_WEIGHT: Final = 8
 

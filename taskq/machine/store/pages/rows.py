@@ -24,10 +24,12 @@ from taskq.machine.store.task import NO_TTL, RECORD_SIZE, Task
 
 # The limits below decide which records a log entry writes, so changing one needs a feature level.
 
-# A new task gets a row only if this many tasks are ready in the cluster, and in its queue. With
-# fewer, it usually ends before any of its records is written (`young.py`).
+# A new task gets a row only if this many tasks are ready in the cluster. With fewer, it usually
+# ends before any of its records is written (`young.py`).
 CLUSTER_READY_MIN = 8_192
-QUEUE_READY_MIN = 32
+# Its queue must hold at least one in this many of those tasks, so at most this many queues fill
+# pages at a time. With more, a node would rewrite a whole page for nearly every new row.
+PAGED_QUEUE_COUNT_MAX = 256
 # A task with a larger `head_size` gets no row.
 HEAD_SIZE_MAX: Final = 2_048
 
@@ -51,7 +53,7 @@ def wants_row(task: Task, queue_ready_count: int, cluster_ready_count: int) -> b
     """Returns whether a new, ready task joins a backlog, and has only what a row can store."""
     return (
         cluster_ready_count >= CLUSTER_READY_MIN
-        and queue_ready_count >= QUEUE_READY_MIN
+        and queue_ready_count * PAGED_QUEUE_COUNT_MAX >= cluster_ready_count
         and task.terms is None
         and task.ttl_left == NO_TTL
         and not task.steps

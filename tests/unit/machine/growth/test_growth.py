@@ -424,7 +424,7 @@ def test_no_request_grows_with_the_state(make_id, level, monkeypatch):
 @pytest.mark.parametrize("make_id", [uuid7, uuid4])
 def test_no_request_grows_with_a_state_that_has_pages(make_id, monkeypatch):
     monkeypatch.setattr(rows, "CLUSTER_READY_MIN", 0)
-    monkeypatch.setattr(rows, "QUEUE_READY_MIN", 0)
+    monkeypatch.setattr(rows, "PAGED_QUEUE_COUNT_MAX", 1 << 30)
     # Otherwise the small state would fit into the cache, and cost no reads.
     monkeypatch.setattr(cache, "CACHED_ROW_COUNT_MAX", 0)
     assert growing(make_id, LEVEL_MAX, monkeypatch) == {}

@@ -19,13 +19,16 @@ PAGE_FAMILIES = (keys.PAGE, keys.PAGE_PAYLOADS, keys.OPEN_PAGE, keys.LOCATORS)
 
 def test_tasks_get_rows_only_in_a_backlog_of_the_cluster_and_of_their_queue(monkeypatch):
     monkeypatch.setattr(rows, "CLUSTER_READY_MIN", 100)
+    monkeypatch.setattr(rows, "PAGED_QUEUE_COUNT_MAX", 10)
     backlog = Backlog()
     backlog.submit(99)
     assert backlog.row_counts() == []
-    backlog.submit(rows.QUEUE_READY_MIN - 1, queue="short")
+    backlog.submit(10, queue="short")
     assert backlog.row_counts() == []
     backlog.submit(5)
     assert backlog.row_counts() == [5]
+    backlog.submit(2, queue="short")  # the second one gives this queue a tenth of the backlog
+    assert backlog.row_counts() == [5, 1]
 
 
 @pytest.mark.usefixtures("backlog")

@@ -81,7 +81,7 @@ def contents_of(view):
 def use_pages_for_all_plain_tasks(monkeypatch, seed):
     """Lowers the limits, so that short logs reach them. Odd seeds also get tiny caches."""
     monkeypatch.setattr(rows, "CLUSTER_READY_MIN", 0)
-    monkeypatch.setattr(rows, "QUEUE_READY_MIN", 0)
+    monkeypatch.setattr(rows, "PAGED_QUEUE_COUNT_MAX", 1 << 30)
     if seed % 2:
         monkeypatch.setattr(rows, "ROWS_PER_PAGE_MAX", 5)
         monkeypatch.setattr(locators, "LOCATOR_COUNT_MAX", 7)
