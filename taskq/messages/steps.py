@@ -395,7 +395,7 @@ class StepPage(NamedTuple):
         Count, "in LoadSteps, maximum bytes of a payload; 0: the node is older"
     ] = 0
     may_linger: Annotated[
-        Flag, "in LoadSteps, true: the run may wait for its next signal with `wait_ms`"
+        Flag, "in LoadSteps, true: the run may wait for its next result with `wait_ms`"
     ] = False
 
 
@@ -574,7 +574,7 @@ class LoadSteps(NamedTuple):
     case, discard all cached steps except the signals after `read_to`. The remaining and the newly
     loaded signals must add up to `signal_count`. If they do not, load all steps again.
 
-    If a reply has `may_linger` set, the run may keep its lease and wait for its next signal with
+    If a reply has `may_linger` set, the run may keep its lease and wait for its next result with
     `wait_ms`. If the next reply does not have `may_linger` set, ignore that reply, and end the run
     with Wait.
     """

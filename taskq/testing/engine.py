@@ -274,7 +274,7 @@ class Engine:
         if type(reply) in (Explained, TaskDetails):
             return reply._replace(wall_ms=self.wall_ms)
         if type(reply) is StepPage and reply.may_linger:
-            # `may_linger` lets a workflow stay on its worker for a while, in case a signal arrives.
+            # `may_linger` lets a workflow stay on its worker for a while, in case a result arrives.
             # Disable that, because the virtual clock would never end the wait.
             return reply._replace(may_linger=False)
         if type(reply) is QueuePage:

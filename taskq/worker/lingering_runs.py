@@ -1,4 +1,4 @@
-"""Lets running workflows wait briefly for a signal without being suspended.
+"""Lets running workflows wait briefly for a signal or a child without being suspended.
 
 This is called lingering (see `taskq/workflows/runs/linger.py`). The workflow sends a long-polling
 read, and keeps occupying one of the worker's slots. The worker interrupts the read if a claimed

@@ -23,7 +23,7 @@ class RunRequests:
     - `uplink`: the connection to the cluster.
     - `held`: the tasks that the worker has claimed.
     - `output`: sends the text that the runs write.
-    - `lingering`: sends the requests that wait for a workflow's next signal.
+    - `lingering`: sends the requests that wait for a workflow's next signal or child.
     - `ending`: set when the worker begins to shut down.
     """
 
@@ -67,7 +67,7 @@ class RunRequests:
         if self._client is None or self._output.may_have(command.token):
             return None
         if type(command) is LoadSteps and command.wait_ms > 0:
-            return None  # only the worker's loop can interrupt a wait for a signal
+            return None  # only the worker's loop can interrupt a lingering read
         reply = step_requests.ask_directly(self._client.channel, self._held, command)
         return self._with_drain_notice(reply)
 

@@ -4,8 +4,8 @@ A *run* is one call of the workflow's function. A plain function does one thing 
 request to the cluster blocks until its reply arrives. If the function waits for a result that does
 not exist yet, the run *halts*: `Suspended` unwinds the function, which is called again later.
 
-A workflow that receives many signals may *linger* before it halts: it waits briefly in its worker
-for the next signal (`runs/linger.py`).
+A workflow with many signals or children may *linger* before it halts: it waits briefly in its
+worker for the next one (`runs/linger.py`).
 """
 
 from __future__ import annotations

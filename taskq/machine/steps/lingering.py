@@ -1,8 +1,8 @@
-"""Decides whether a workflow may stay on its worker while it waits for the next signal.
+"""Decides whether a workflow may stay on its worker while it waits for a signal or a child.
 
 A *run* is one execution of a workflow's function, under a lease. Normally a wait ends the run, and
-a worker claims the task again when the signal arrives. A run that *lingers* keeps its lease
-instead, so it does not have to end and be claimed again.
+a worker claims the task again when the wait is over. A run that *lingers* keeps its lease instead,
+so it does not have to end and be claimed again.
 
 Lingering is allowed only if the new claim would be granted immediately, and if no other task needs
 the run's slot on the worker.
@@ -36,7 +36,7 @@ def may_linger(state: State, lease: Lease, head: StepsHead, yields_to: list[str]
 
     `yields_to` names the queues whose ready tasks need the run's slot.
     """
-    if not head.signal_count or state.lacks(levels.RUNS_LINGER):
+    if not _has_signals_or_ended_children(head) or state.lacks(levels.RUNS_LINGER):
         return False
     # Do not linger if the workflow has a cancellation request, if earlier tasks still store some of
     # its signals (`backlog`), or if its worker is stopping.
@@ -70,8 +70,12 @@ def awaited(state: State, query: LoadSteps) -> list[bytes]:
 
 def notify_run(state: State, head: StepsHead) -> None:
     """Ends the long poll of a lingering run, by reporting a key from `awaited` as changed."""
-    if head.signal_count:  # Only workflows with signals can linger.
+    if _has_signals_or_ended_children(head):  # No other workflow can linger.
         state.written.add(HEAD + head.id)
+
+
+def _has_signals_or_ended_children(head: StepsHead) -> bool:
+    return head.signal_count > 0 or head.ended > 0
 
 
 def _is_too_old(state: State, lease: Lease, task: Task) -> bool:

@@ -12,7 +12,7 @@ is stored. These modules decide what a run stores and reads. A *driver* (`blocki
     pending    the new steps that have not been sent
     cancel     where a cancellation is raised
     waits      what a run can wait for, and the command that suspends it
-    linger     when a run waits for a signal without being suspended
+    linger     when a run waits for a signal or a child without being suspended
     mailbox    the signals that a run reads and answers
     attempts   the calls of a step's function, and its retries
     results    what is stored when a step ends

@@ -6,6 +6,7 @@ code can run in a worker, in tests and in the simulator.
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -85,6 +86,8 @@ class Host:
         self.payload_size_max = VALUE_SIZE_MAX
         # The (queue, task name) pairs that this process has announced to the cluster as workflows.
         self.announced: set[tuple[str, str]] = set()
+        # When a run of this process last lingered without saving any replay, by `clock`.
+        self.lingered_in_vain_at = -math.inf
 
     def learn(self, page: StepPage) -> None:
         """Updates the feature level and the size limits from the reply to a read."""

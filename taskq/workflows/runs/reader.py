@@ -67,6 +67,8 @@ class StepReader:
         self.linger_ms = 0
         # Whether such a read was declined, or has returned nothing.
         self._has_lingered_in_vain = False
+        # Whether such a read has returned a result, and so has saved a replay.
+        self._has_saved_replay = False
         # For how long the task was suspended before this run.
         self.suspended_ms = 0
 
@@ -134,9 +136,12 @@ class StepReader:
         if isinstance(reply, StepPage) and reply.may_linger:
             has_new_results = (reply.ended, reply.told) != self.counts
             if has_new_results:
+                self._has_saved_replay = True
                 self.add_page(reply)
                 return
         self._has_lingered_in_vain = True
+        if not self._has_saved_replay:
+            self._run.host.lingered_in_vain_at = self._run.host.clock()
         # Clear `is_behind`, so that the run is suspended without another read. A cancelled run must
         # still read, because signals that arrived before the cancellation come first.
         if not self._run.cancel.number:

@@ -1,4 +1,4 @@
-"""When a run may keep its lease while it waits for a signal."""
+"""When a run may keep its lease while it waits for a signal or a child."""
 
 import pytest
 
@@ -17,6 +17,16 @@ def waiting_read(runs, **fields):
     return LoadSteps(run.task_id, run.token, wait_ms=100, known_count=1, yields_to=["other"])
 
 
+def read_for_child(runs, ended_count=1):
+    """Returns the read of a run that waits for its last child. The earlier ones have ended."""
+    run = runs.start()
+    for number in range(ended_count):
+        runs.put(run, children=[runs.child(f"child {number}")])
+        runs.finish(runs.run("children"))
+    runs.put(run, children=[runs.child("last")])
+    return LoadSteps(run.task_id, run.token, wait_ms=100, known_count=ended_count)
+
+
 def lingers(runs, read):
     may_linger = runs.machine.ask(read).may_linger
     assert bool(runs.machine.awaited(read)) == may_linger
@@ -29,6 +39,27 @@ def test_a_signal_ends_the_wait(runs):
     runs.signal(read.task_id, "2")
     assert not runs.machine.awaited(read)
     assert runs.machine.ask(read).may_linger
+
+
+def test_the_end_of_a_child_ends_the_wait(runs):
+    read = read_for_child(runs)
+    awaited_keys = set(runs.machine.awaited(read))
+    assert lingers(runs, read)
+    runs.finish(runs.run("children"))
+    assert awaited_keys & runs.applied.written
+    assert not runs.machine.awaited(read)
+    assert runs.machine.ask(read).may_linger
+
+
+def test_a_run_without_signals_or_ended_children_does_not_linger(runs):
+    assert not lingers(runs, read_for_child(runs, ended_count=0))
+
+
+def test_a_parent_yields_to_its_child_until_another_worker_claims_it(runs):
+    read = read_for_child(runs)._replace(yields_to=["children"])
+    assert not lingers(runs, read)
+    runs.run("children")
+    assert lingers(runs, read)
 
 
 @pytest.mark.parametrize("command", [commands.PauseQueue("q"), BlockTasks("flow")])
