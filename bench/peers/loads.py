@@ -64,7 +64,7 @@ def passing_queue(system: System) -> Iterator[Queue]:
 
 def life_cycles(system: System, queue: Queue, size: int, secs: float) -> Figures:
     """Two producers and two workers: completed tasks per second, and the processor time of each
-    task in nodes and clients."""
+    task in nodes and clients. `confirmed` counts all submits, also those of the warm-up."""
     context = multiprocessing.get_context("fork")
     counts = context.RawArray("q", len(PRODUCERS) + len(WORKERS))
     clients = [
@@ -96,7 +96,12 @@ def life_cycles(system: System, queue: Queue, size: int, secs: float) -> Figures
             client.join(2)
             client.kill()
     each_us = 1e6 / max(count, 1)
-    return {"rate": count / taken, "nodes_us": nodes * each_us, "clients_us": own * each_us}
+    return {
+        "rate": count / taken,
+        "nodes_us": nodes * each_us,
+        "clients_us": own * each_us,
+        "confirmed": sum(counts[number] for number in PRODUCERS),
+    }
 
 
 def _client(queue: Queue, number: int, counts: Any, size: int) -> None:

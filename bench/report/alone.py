@@ -100,13 +100,11 @@ def waits(row: Row) -> Iterator[Line]:
         "from the end of the last of 1, 10 or 100 children until their parent resumes",
         ", ".join(f"{ms:.1f}" for ms in delays) + " ms",
     )
-    for kind in "children", "sleeps":
-        secs = ours[f"{kind}_1000_secs"]
-        ratio = secs / ours[f"{kind}_100_secs"]
-        yield Line(
-            f"a workflow with 1,000 consecutive {kind}",
-            f"{secs:.1f} s, {ratio:.1f} x the time of 100",
-        )
+    secs = ours["sleeps_1000_secs"]
+    ratio = secs / ours["sleeps_100_secs"]
+    yield Line(
+        "a workflow with 1,000 consecutive sleeps", f"{secs:.1f} s, {ratio:.1f} x the time of 100"
+    )
 
 
 def sleepers(row: Row) -> Iterator[Line]:

@@ -21,16 +21,20 @@ def aged(row: Row) -> Iterator[Line]:
             fresh_figures[name.removesuffix(FRESH)] = summary
         else:
             aged_figures[name] = summary
+    fresh_rate = fresh_figures[OURS]["rate"]
+    share = aged_figures[OURS]["rate"] / fresh_rate
     yield compared_line(
         f"an aged cluster: {row['waiting']:,} tasks waiting in 20 queues, mixed payloads, full"
         " retention",
         aged_figures,
         "rate",
         _RATE,
-        note=f" ({fresh_figures[OURS]['rate']:,.0f}/s when fresh)",
+        note=f" ({share:.2f} x the {fresh_rate:,.0f}/s when fresh)",
     )
+    yield from _memory("in the aged cluster", aged_figures)
     if "against" in row:
         yield compared_line("the same load on a fresh cluster", fresh_figures, "rate", _RATE)
+        yield from _memory("in the fresh cluster", fresh_figures)
 
 
 def large_batches(row: Row) -> Iterator[Line]:
@@ -40,19 +44,80 @@ def large_batches(row: Row) -> Iterator[Line]:
         "rate",
         "{rate:,.0f}/s ({written_1:.2f}, {written_2:.2f} and {written_3:.2f} bytes)",
     )
+    yield from _memory("with batches of 10 KiB tasks", row["figures"])
 
 
 def many_queues(row: Row) -> Iterator[Line]:
+    # The slowest submit of all runs counts, and not the median.
     figures = {
-        name: {**summary, "worst_ms": max(each_run(summary, "longest_submit_ms"))}
+        name: {**summary, "longest_submit_ms": max(each_run(summary, "longest_submit_ms"))}
         for name, summary in row["figures"].items()
     }
     yield compared_line(
         f"tasks completed while {row['waiting']:,} wait in 1,000 queues; uuid4 ids",
         figures,
         "rate",
-        "{rate:,.0f}/s (slowest submit: {worst_ms:,.0f} ms)",
+        "{rate:,.0f}/s (slowest submit: {longest_submit_ms:,.0f} ms)",
     )
+    if "against" in row:
+        what = "the slowest submit with 1,000 queues"
+        yield compared_line(what, figures, "longest_submit_ms", "{longest_submit_ms:,.0f} ms")
+    yield from _memory("with 1,000 queues", figures)
+
+
+def one_at_a_time(row: Row) -> Iterator[Line]:
+    figures = row["figures"]
+    yield compared_line(
+        f"a loop of `submit()` and a worker with four processes, while {row['waiting']:,} tasks"
+        " wait",
+        figures,
+        "rate",
+        _RATE,
+    )
+    what = "CPU time of the three nodes for a task of that loop"
+    yield compared_line(what, figures, "nodes_us", "{nodes_us:,.0f} µs")
+    yield from _memory("during that loop", figures)
+
+
+def catch_up(row: Row) -> Iterator[Line]:
+    what = f"from a follower's start until it has the {row['count']:,} tasks that it has missed"
+    yield compared_line(what, row["figures"], "secs", "{secs:.1f} s")
+    yield from _memory("while a follower catches up", row["figures"])
+
+
+def _memory(when: str, figures: Row) -> Iterator[Line]:
+    """Yields a line that compares the memory of taskq's versions, if the result has that figure."""
+    if "memory_mib" in figures[OURS]:
+        versions = {name: figures[name] for name in figures if name.startswith(OURS)}
+        what = f"the most memory of a node {when}"
+        yield compared_line(what, versions, "memory_mib", "{memory_mib:.0f} MiB", quantity="memory")
+
+
+def children(row: Row) -> Iterator[Line]:
+    for kind, workflow in ("plain", "a workflow"), ("async", "an async workflow"):
+        key = f"{kind}_secs"
+        figures = {
+            name: {
+                **summary,
+                "secs": summary[key],
+                "growth": summary[key] / summary[f"{kind}_few_secs"],
+            }
+            for name, summary in row["figures"].items()
+        }
+        yield compared_line(
+            f"{workflow} with {row['count']:,} consecutive children",
+            figures,
+            key,
+            "{secs:.1f} s ({growth:.1f} x the time of " + f"{row['few_count']:,})",
+        )
+    for crowd in row["crowds"]:
+        yield compared_line(
+            f"workflows with {crowd['count']:,} consecutive children, {crowd['parents']} at a time,"
+            f" in a worker with `--concurrency {crowd['slots']}`",
+            crowd["figures"],
+            "secs",
+            "{secs:.1f} s",
+        )
 
 
 def asks(row: Row) -> Iterator[Line]:
@@ -85,7 +150,10 @@ LINES = {
     "aged": aged,
     "batches-10k": large_batches,
     "many-queues": many_queues,
+    "one-at-a-time": one_at_a_time,
+    "catch-up": catch_up,
     "asks": asks,
+    "children": children,
     "loop": loop,
     "imports": imports,
 }

@@ -14,6 +14,8 @@ from bench.peers import installed, ours
 from bench.report.record import circumstances, finish
 from bench.report.speed import print_figures
 from bench.speed import clusters, programs
+from bench.speed.catch_up import catch_up
+from bench.speed.one_at_a_time import one_at_a_time
 from bench.speed.plan import Plan
 from bench.workflows import systems
 from bench.workflows.tables import TEMPORAL
@@ -22,10 +24,13 @@ from bench.workflows.tables import TEMPORAL
 _PARTS = {
     "imports": programs.imports,
     "loop": programs.loop,
-    "batches-10k": clusters.large_batches,
+    "one-at-a-time": one_at_a_time,
     "asks": programs.asks,
+    "children": programs.children,
+    "batches-10k": clusters.large_batches,
     "aged": clusters.aged,
     "many-queues": clusters.many_queues,
+    "catch-up": catch_up,
 }
 
 
@@ -50,7 +55,7 @@ def main(
     """Measure a cluster that is in use, in turns with another version and with other systems."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # Stop the servers on SIGTERM, too.
     parts = only or tuple(_PARTS)
-    if peers and "aged" in parts:
+    if peers and ("aged" in parts or "batches-10k" in parts):
         installed.check(installed.FOLDER, [installed.RABBITMQ, installed.NATS])
     if peers and "asks" in parts:
         systems.check(systems.FOLDER, [TEMPORAL])

@@ -17,7 +17,7 @@ from bench.harness.earlier import ROOT
 from bench.peers import jetstream, ours, rabbitmq
 from bench.peers.loads import Figures, life_cycles, passing_queue
 from bench.peers.running import RunningProgram
-from bench.peers.system import System
+from bench.peers.system import Connect, System
 from bench.speed import steady
 from bench.speed.shapes import SHAPES, Traffic
 
@@ -44,7 +44,13 @@ def main() -> None:
     if part in SHAPES:
         _serve_steady(name, address, Traffic(SHAPES[part]))
     else:
-        _serve_batches(System(name, "", address, ours.Batches.connect, list(map(int, pids))))
+        _serve_batches(System(name, "", address, _connect_of(name), list(map(int, pids))))
+
+
+def _connect_of(name: str) -> Connect:
+    if name == ours.NAME:
+        return ours.Batches.connect
+    return rabbitmq.connect if name == rabbitmq.NAME else jetstream.connect
 
 
 def _serve_batches(system: System) -> None:

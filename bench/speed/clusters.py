@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 import tempfile
-import time
 from collections.abc import Mapping
 from contextlib import ExitStack
 from functools import partial
@@ -21,6 +20,7 @@ from bench.peers.system import NODE_COUNT, System, cpu_secs
 from bench.report.markdown import Row
 from bench.report.speed import FRESH
 from bench.speed.client import LARGE_SIZE, Client
+from bench.speed.nodes import PeakMemory, rest
 from bench.speed.plan import Plan
 from bench.speed.shapes import SHAPES
 from bench.speed.steady import TIMEOUT_SECS
@@ -32,10 +32,6 @@ _MANY_WAITING = 1_000_000
 _RETENTION_MIB = 32
 _DEDUP_WINDOW_SECS = 18
 _AGEING_STEP_SECS = 3
-# Nodes are at rest when they use less than this share of a core during one poll.
-_RESTING_SHARE = 0.12
-_REST_POLL_SECS = 0.5
-_REST_SECS_MAX = 10
 
 
 def aged(plan: Plan) -> Row:
@@ -54,7 +50,7 @@ def aged(plan: Plan) -> Row:
             client.run(f"work {_AGEING_STEP_SECS}")
             while name in plan.trees and not _total(client.system, "removed"):
                 client.run(f"work {_AGEING_STEP_SECS}")
-            _rest(client.system)
+            rest(client.system)
             client.run("count")
         turns = {name: partial(_turn, clients[name], "aged", plan.secs) for name in clients}
         for name, tree in plan.trees.items():
@@ -76,7 +72,7 @@ def many_queues(plan: Plan) -> Row:
         for name, tree in plan.trees.items():
             client = _start(stack, tree, "many-queues", settings)
             fill_rates[name] = _fill(name, client, waiting)
-            _rest(client.system)
+            rest(client.system)
             turns[name] = partial(_turn, client, "many-queues", plan.secs)
         figures = medians_of(turns, plan.rounds)
     return {"waiting": waiting, "fill_rates": fill_rates, "figures": figures}
@@ -85,11 +81,15 @@ def many_queues(plan: Plan) -> Row:
 def large_batches(plan: Plan) -> Row:
     """Measures the load of `batches` with payloads of 10 KiB."""
     with ExitStack() as stack:
-        turns = {
-            name: partial(_batches_turn, _start(stack, tree, "batches-10k", {}), plan.secs)
-            for name, tree in plan.trees.items()
+        peers = _start_peers(stack) if plan.has_peers else []
+        part = "batches-10k"
+        clients = {name: _start(stack, tree, part, {}) for name, tree in plan.trees.items()}
+        clients |= {peer.name: Client(stack, ROOT, peer, part) for peer in peers}
+        turns = {name: partial(_batches_turn, clients[name], plan.secs) for name in clients}
+        return {
+            "versions": {peer.name: peer.version for peer in peers},
+            "figures": medians_of(turns, plan.rounds),
         }
-        return {"figures": medians_of(turns, plan.rounds)}
 
 
 def _start(stack: ExitStack, tree: Path, part: str, settings: Mapping[str, Any]) -> Client:
@@ -125,14 +125,16 @@ def _turn(client: Client, part: str, secs: float) -> Figures:
     written_before = system.written_sizes()
     nodes_before = system.cpu_secs()
     client_before = cpu_secs([client.caller.pid])
-    figures = client.run(f"work {secs}")
+    with PeakMemory(system.pids) as memory:
+        figures = client.run(f"work {secs}")
     count = figures.pop("count")
+    figures["memory_mib"] = memory.mib
     figures["nodes_us"] = (system.cpu_secs() - nodes_before) * 1e6 / count
     figures["clients_us"] = (cpu_secs([client.caller.pid]) - client_before) * 1e6 / count
     figures |= _written(system, written_before, count * mean(SHAPES[part].sizes))
     if SHAPES[part].has_probe:
         figures["longest_submit_ms"] = max(run["longest_submit_ms"] for run in (warm_up, figures))
-    _rest(system)
+    rest(system)
     return figures | client.run("count")
 
 
@@ -140,10 +142,16 @@ def _batches_turn(client: Client, secs: float) -> Figures:
     """Counts bytes until the nodes are at rest, so that postponed writes are included."""
     system = client.system
     written_before = system.written_sizes()
-    submitted_before = _total(system, "submitted")
-    figures = client.run(f"work {secs}")
-    _rest(system)
-    count = _total(system, "submitted") - submitted_before
+    is_taskq = system.name == ours.NAME
+    submitted_before = _total(system, "submitted") if is_taskq else 0
+    with PeakMemory(system.pids) as memory:
+        figures = client.run(f"work {secs}")
+    rest(system)
+    # The peers keep no total, so their count lacks the submits that were under way at the end.
+    count = figures.pop("confirmed")
+    if is_taskq:
+        count = _total(system, "submitted") - submitted_before
+    figures["memory_mib"] = memory.mib
     return figures | _written(system, written_before, count * LARGE_SIZE)
 
 
@@ -158,14 +166,3 @@ def _written(system: System, before: list[int], payload_size: float) -> Figures:
 def _total(system: System, name: str) -> int:
     with taskq.Client(system.address, timeout=TIMEOUT_SECS) as client:
         return client.stats().totals[name]
-
-
-def _rest(system: System) -> None:
-    """Waits until the nodes are idle, so that their background work does not slow the next turn."""
-    deadline = time.monotonic() + _REST_SECS_MAX
-    while time.monotonic() < deadline:
-        before = system.cpu_secs()
-        time.sleep(_REST_POLL_SECS)
-        if system.cpu_secs() - before < _RESTING_SHARE * _REST_POLL_SECS:
-            return
-    print(f"{system.name} is still busy {_REST_SECS_MAX} s after its load", file=sys.stderr)

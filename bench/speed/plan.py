@@ -16,7 +16,7 @@ class Plan(NamedTuple):
     rounds: int
     # The length of a turn on a cluster, without its warm-up.
     secs: float
-    # The factor for backlogs, retention and the number of asks.
+    # The factor for backlogs, retention and the numbers of asks and children.
     scale: float
 
     def scaled(self, count: int) -> int:

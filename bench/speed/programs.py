@@ -1,4 +1,4 @@
-"""The parts that time an ordinary program: `asks`, `loop` and `imports`."""
+"""The parts that time an ordinary program: `asks`, `children`, `loop` and `imports`."""
 
 from __future__ import annotations
 
@@ -17,11 +17,18 @@ from bench.peers.loads import Figures
 from bench.report.markdown import Row
 from bench.speed.plan import Plan
 from bench.workflows import systems
+from bench.workflows.programs.loads import AT_ONCE
 from bench.workflows.tables import TEMPORAL
 
 _ASK_COUNT = 1_000
 # Asks of another workflow beforehand. A cold start would flatter the ratio of last to first.
 _WARM_UP_ASK_COUNT = 20
+_CHILD_COUNT = 1_000
+# Parents compete with their children for the slots of one worker. Each pair has the number of
+# parents and the number of slots.
+_CROWDS = ((1, 1), (4, 2), (4, 4))
+# The children of each such parent. Only those after the first 100 can make it linger.
+_CROWD_CHILD_COUNT = 250
 # Short loads vary more, so they get this many turns in each round.
 _SHORT_TURNS = 3
 # The arguments of Python for each figure.
@@ -47,6 +54,32 @@ def asks(plan: Plan) -> Row:
             "versions": {name: program.version for name, program in running.items()},
             "figures": medians_of(turns, plan.rounds),
         }
+
+
+def children(plan: Plan) -> Row:
+    """Measures workflows with consecutive children: alone, and with too few slots."""
+    count = plan.scaled(_CHILD_COUNT)
+    few_count = max(count // 10, 1)
+    crowd_count = plan.scaled(_CROWD_CHILD_COUNT)
+    load = f"children {few_count} {count}"
+    row = {"count": count, "few_count": few_count, "figures": _in_turns(plan, load, AT_ONCE)}
+    crowds = []
+    for parent_count, slot_count in _CROWDS:
+        figures = _in_turns(plan, f"parents {parent_count} {crowd_count}", slot_count)
+        crowds.append(
+            {"parents": parent_count, "slots": slot_count, "count": crowd_count, "figures": figures}
+        )
+    return row | {"crowds": crowds}
+
+
+def _in_turns(plan: Plan, load: str, slot_count: int) -> Row:
+    """Runs a load of `with_taskq.py` on each version, with a worker that has so many slots."""
+    with ExitStack() as stack:
+        turns = {
+            name: partial(systems.on_taskq(stack, tree, slot_count).run, load)
+            for name, tree in plan.trees.items()
+        }
+        return medians_of(turns, plan.rounds)
 
 
 def loop(plan: Plan) -> Row:

@@ -46,12 +46,12 @@ class Program(RunningProgram):
         self.run("warm-up")
 
 
-def on_taskq(stack: ExitStack, tree: Path) -> Program:
-    """Nodes, worker and caller all run the sources in this folder. Like DBOS, the worker has a
-    thread for each workflow."""
+def on_taskq(stack: ExitStack, tree: Path, slot_count: int = AT_ONCE) -> Program:
+    """Nodes, worker and caller all run the sources in this folder. By default, the worker has a
+    thread for each workflow, like DBOS."""
     cluster = stack.enter_context(cluster_of(tree, NODE_COUNT))
     worker = [str(Path(sys.executable).with_name("taskq")), "worker", "with_taskq:app"]
-    worker += ["--executor=thread", f"--concurrency={AT_ONCE}", "--log-level=warning"]
+    worker += ["--executor=thread", f"--concurrency={slot_count}", "--log-level=warning"]
     variables = {"TASKQ_URL": cluster.url, "PYTHONPATH": str(tree)}
     return Program(stack, ours.build_of(tree), [sys.executable, "with_taskq.py"], worker, variables)
 

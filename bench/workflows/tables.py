@@ -84,12 +84,11 @@ def _waits(row: Row) -> Iterator[str]:
             wanted = goal(f"{WAKE_GOAL_MS} ms", median(taken) <= WAKE_GOAL_MS)
             title = f"from the end of the last child of {count} until its parent goes on, ms"
             yield line(title, name, shown(taken, ".1f"), wanted)
-        for kind in "children", "sleeps":
-            few, many = (each_run(figures, f"{kind}_{count}_secs") for count in (100, 1_000))
-            longer = ratios(many, few)
-            text = f"{shown(many, '.2f')} s, which is {shown(longer, '.1f')} x the time of 100"
-            wanted = goal(f"{WAITS_GOAL} x", median(longer) <= WAITS_GOAL)
-            yield line(f"1,000 {kind} in a row", name, text, wanted)
+        many = each_run(figures, "sleeps_1000_secs")
+        longer = ratios(many, each_run(figures, "sleeps_100_secs"))
+        text = f"{shown(many, '.2f')} s, which is {shown(longer, '.1f')} x the time of 100"
+        wanted = goal(f"{WAITS_GOAL} x", median(longer) <= WAITS_GOAL)
+        yield line("1,000 sleeps in a row", name, text, wanted)
 
 
 def _sleepers(row: Row) -> Iterator[str]:

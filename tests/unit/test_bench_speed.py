@@ -48,7 +48,7 @@ CASES = {
             "NATS, synced": summary(rate=[100]),
             "RabbitMQ": summary(rate=[301]),
         },
-        "300/s (900/s when fresh)",
+        "300/s (0.33 x the 900/s when fresh)",
         "1.50 x the rate",
     ),
     "batches-10k": (
@@ -63,6 +63,26 @@ CASES = {
         },
         "13/s (slowest submit: 251 ms)",
         "1.30 x the rate (0.10 to 1.30)",
+    ),
+    "one-at-a-time": (
+        {"taskq": summary(rate=[130], nodes_us=[80]), OLD: summary(rate=[100], nodes_us=[100])},
+        "130/s",
+        "1.30 x the rate",
+    ),
+    "catch-up": (
+        {"taskq": summary(secs=[10]), OLD: summary(secs=[25])},
+        "10.0 s",
+        "0.40 x the time",
+    ),
+    "children": (
+        {
+            "taskq": summary(
+                plain_few_secs=[1], plain_secs=[9], async_few_secs=[2], async_secs=[16]
+            ),
+            OLD: summary(plain_few_secs=[1], plain_secs=[18], async_few_secs=[2], async_secs=[40]),
+        },
+        "16.0 s (8.0 x the time of 4)",
+        "0.40 x the time",
     ),
     "asks": (
         {
@@ -91,6 +111,8 @@ def result(part: str, figures: Row) -> Row:
         "figures": figures,
         "waiting": 80,
         "count": 40,
+        "few_count": 4,
+        "crowds": [],
         "version": "1.2.0",
         "when": "2027-01-01 10:00",
         "load_average": 1,
@@ -110,6 +132,40 @@ def test_a_part_shows_its_figures_and_ratios(part: str, capsys: pytest.CaptureFi
     assert ratio in capsys.readouterr().out
 
 
+@pytest.mark.parametrize(
+    "part", ["aged", "batches-10k", "many-queues", "one-at-a-time", "catch-up"]
+)
+def test_memory_is_compared_only_between_versions_of_taskq(part: str) -> None:
+    figures = {}
+    for name, medians in CASES[part][0].items():
+        mib = 100 if OLD in name else 110
+        runs = [{**run, "memory_mib": mib} for run in medians["runs"]]
+        figures[name] = {**medians, "memory_mib": mib, "runs": runs}
+    row = {**result(part, figures), "against": OLD}
+    lines = [line for line in speed.LINES[part](row) if "memory" in line.what]
+    assert lines
+    for line in lines:
+        assert line.figure == "110 MiB"
+        assert line.earlier[0].ratio.startswith("1.10 x the memory")
+        assert not line.rivals
+
+
+def test_the_slowest_submit_of_all_runs_is_compared() -> None:
+    row = {**result("many-queues", CASES["many-queues"][0]), "against": OLD}
+    _, slowest = speed.many_queues(row)
+    assert slowest.figure == "251 ms"
+    assert slowest.earlier[0].ratio == "25.10 x the time (1.00 to 25.10)"
+
+
+def test_parents_on_few_slots_are_compared() -> None:
+    figures = {"taskq": summary(secs=[3]), OLD: summary(secs=[4])}
+    crowd = {"parents": 4, "slots": 2, "count": 250, "figures": figures}
+    row = {**result("children", CASES["children"][0]), "crowds": [crowd]}
+    *_, crowded = speed.children(row)
+    assert "4 at a time, in a worker with `--concurrency 2`" in crowded.what
+    assert crowded.earlier[0].ratio == "0.75 x the time"
+
+
 def test_the_plot_the_figures_and_the_ratio_agree() -> None:
     # The median of the rounds' ratios is 1.11, which would contradict the bars.
     figures = {
@@ -119,7 +175,9 @@ def test_the_plot_the_figures_and_the_ratio_agree() -> None:
         OLD: summary(rate=[50, 50, 50]),
     }
     results = {"speed": [result("aged", figures)]}
-    cells = "| 200/s (900/s when fresh) | RabbitMQ: 250/s | 0.80 x the rate (0.50 to 1.20) |"
+    cells = (
+        "| 200/s (0.22 x the 900/s when fresh) | RabbitMQ: 250/s | 0.80 x the rate (0.50 to 1.20) |"
+    )
     assert cells in page(results, "1.2.0")
     bars = ElementTree.fromstring(plot(results, "1.2.0")).findall("{*}g/{*}g")
     assert [(name.text, figure.text) for name, _, figure in bars] == [

@@ -3,6 +3,7 @@
 import time
 from functools import partial
 from statistics import median
+from typing import Any
 
 from loads import (  # type: ignore[import-not-found]
     STEP_COUNT,
@@ -65,6 +66,37 @@ def children(count: int) -> int:
     return sum(part.options(step=f"child {index}").submit(1).result() for index in range(count))
 
 
+@app.workflow(name="async_children")
+async def async_children(count: int) -> int:
+    number = 0
+    for index in range(count):
+        handle = await part.options(step=f"child {index}").submit_async(1)
+        number += await handle
+    return number
+
+
+def run_at_once(workflow: taskq.Task[[int], Any], workflow_count: int, count: int) -> int:
+    """Runs so many workflows at once, and returns the sum of their results."""
+    handles = [workflow.submit(count) for _ in range(workflow_count)]
+    return sum(handle.result(TIMEOUT_SECS) for handle in handles)
+
+
+def children_in_a_row(few_count: int, count: int) -> dict[str, float]:
+    """Times a plain and an async workflow, each with few and with many children."""
+    figures = {}
+    for kind, workflow in ("plain", children), ("async", async_children):
+        figures[f"{kind}_few_secs"] = timed(partial(run_at_once, workflow, 1, few_count), few_count)
+        figures[f"{kind}_secs"] = timed(partial(run_at_once, workflow, 1, count), count)
+    return figures | {"rate": count / figures["plain_secs"]}
+
+
+def parents(parent_count: int, count: int) -> dict[str, float]:
+    """Times several workflows that run at once, each with `count` children."""
+    total_count = parent_count * count
+    secs = timed(partial(run_at_once, children, parent_count, count), total_count)
+    return {"secs": secs, "rate": total_count / secs}
+
+
 @app.workflow(name="sleeps")
 def sleeps(count: int) -> int:
     for index in range(count):
@@ -77,13 +109,9 @@ def waits() -> dict[str, float]:
     for count in CHILD_COUNTS:
         taken = (parent.submit(count).result(TIMEOUT_SECS) for _ in range(WAKE_COUNT))
         figures[f"wake_{count}_ms"] = median(taken) * 1000
-    for workflow in children, sleeps:
-        for count in WAIT_COUNTS:
-            figures[f"{workflow.name}_{count}_secs"] = timed(
-                lambda: workflow.submit(count).result(TIMEOUT_SECS),  # noqa: B023
-                count,
-            )
-    return figures | {"rate": WAIT_COUNTS[-1] / figures[f"children_{WAIT_COUNTS[-1]}_secs"]}
+    for count in WAIT_COUNTS:
+        figures[f"sleeps_{count}_secs"] = timed(partial(run_at_once, sleeps, 1, count), count)
+    return figures | {"rate": WAIT_COUNTS[-1] / figures[f"sleeps_{WAIT_COUNTS[-1]}_secs"]}
 
 
 if hasattr(taskq, "Value"):  # `--against` also runs this program on earlier versions
@@ -124,4 +152,6 @@ if __name__ == "__main__":
         waits=waits,
         talking=talking,
         asks=asks,
+        children=children_in_a_row,
+        parents=parents,
     )
