@@ -6,18 +6,31 @@ task needs the slot, or if a shutdown begins.
 
 A worker whose slots are all occupied may stop claiming, and would then not notice new tasks. So in
 such a worker, a read also asks the cluster to watch the worker's queues. The cluster ends the read
-as soon as a task is ready in one of them.
+as soon as a task is ready in one of them. If the last slot is taken during a read, as by the
+workflow's own child, the read is sent again in that form, and the first reply counts.
 """
 
 from __future__ import annotations
 
 import asyncio
+from dataclasses import dataclass
+from functools import partial
 
 from taskq.client.leases.held import Held
 from taskq.client.leases.link import WorkerLink
 from taskq.errors import TaskqError
 from taskq.messages.steps import YIELD_QUEUE_COUNT_MAX, LoadSteps, StepPage
 from taskq.workflows.runs.host import Done
+
+
+@dataclass(eq=False)
+class _Read:
+    """The wait of one lingering run."""
+
+    # The request that was sent last.
+    command: LoadSteps
+    # Receives the reply or an exception, once.
+    done: Done
 
 
 class LingeringRuns:
@@ -28,8 +41,8 @@ class LingeringRuns:
         self._held = held
         self._concurrency = concurrency
         self._queues = queues
-        # The reads in progress, each with the callback for its reply.
-        self._reads: dict[asyncio.Future[StepPage], Done] = {}
+        # The reads in progress, oldest first.
+        self._reads: list[_Read] = []
         self._is_draining = False
 
     def read(self, command: LoadSteps, done: Done) -> None:
@@ -37,27 +50,29 @@ class LingeringRuns:
 
         A failed read is not retried, because the workflow can be suspended instead.
         """
+        read = _Read(command, done)
+        self._reads.append(read)
         if self._is_draining or self._free_slot_count() < 0:
-            _decline(done)
-            return
-        if self._free_slot_count() == 0:
-            # Ask the cluster to watch the worker's queues. A request can list only so many queues.
-            if len(self._queues) > YIELD_QUEUE_COUNT_MAX:
-                _decline(done)
-                return
-            command = command._replace(yields_to=self._queues)
-        try:
-            future = self._link.request(command)
-        except Exception as error:  # noqa: BLE001 - the caller must always get an answer
-            done(error)
-            return
-        self._reads[future] = done
-        future.add_done_callback(self._answered)
+            self._decline(read)
+        elif self._free_slot_count() == 0:
+            self._watch_queues(read)
+        else:
+            self._send(read)
 
     def yield_slots(self) -> None:
-        """Interrupts all reads if a claimed task has no slot."""
-        if self._reads and self._free_slot_count() < 0:
+        """Makes the lingering runs give way to other tasks. Call it after each claim.
+
+        If a claimed task has no slot, all reads are interrupted. If the last slot has just been
+        taken, they begin to watch the worker's queues.
+        """
+        if not self._reads:
+            return
+        if self._free_slot_count() < 0:
             self._decline_all()
+        elif self._free_slot_count() == 0:
+            for read in list(self._reads):
+                if not read.command.yields_to:
+                    self._watch_queues(read)
 
     def drain(self) -> None:
         """Interrupts all reads, and declines further ones."""
@@ -68,22 +83,38 @@ class LingeringRuns:
         """Returns the number of free slots. It is negative if claimed tasks are waiting for one."""
         return self._concurrency - self._held.unfinished_count()
 
-    def _decline_all(self) -> None:
-        while self._reads:
-            _, done = self._reads.popitem()
-            _decline(done)
+    def _watch_queues(self, read: _Read) -> None:
+        """Sends a read that also ends when a task is ready in one of the worker's queues."""
+        if len(self._queues) > YIELD_QUEUE_COUNT_MAX:  # A request can list only so many queues.
+            self._decline(read)
+            return
+        read.command = read.command._replace(yields_to=self._queues)
+        self._send(read)
 
-    def _answered(self, future: asyncio.Future[StepPage]) -> None:
-        has_failed = future.cancelled() or future.exception() is not None
-        done = self._reads.pop(future, None)
-        if done is None:
-            return  # `_decline_all` has already answered this read
-        if has_failed:
-            _decline(done)
+    def _send(self, read: _Read) -> None:
+        try:
+            future = self._link.request(read.command)
+        except Exception as error:  # noqa: BLE001 - the caller must always get an answer
+            self._finish(read, error)
+            return
+        future.add_done_callback(partial(self._answered, read))
+
+    def _answered(self, read: _Read, future: asyncio.Future[StepPage]) -> None:
+        if future.cancelled() or future.exception() is not None:
+            self._decline(read)
         else:
-            done(future.result())
+            self._finish(read, future.result())
 
+    def _decline_all(self) -> None:
+        for read in list(self._reads):
+            self._decline(read)
 
-def _decline(done: Done) -> None:
-    """Tells a workflow that it may not linger, so that it is suspended instead."""
-    done(TaskqError("the run cannot wait in its slot"))
+    def _decline(self, read: _Read) -> None:
+        """Tells a workflow that it may not linger, so that it is suspended instead."""
+        self._finish(read, TaskqError("the run cannot wait in its slot"))
+
+    def _finish(self, read: _Read, reply: StepPage | Exception) -> None:
+        """Passes a reply to the workflow, unless the read already has one."""
+        if read in self._reads:
+            self._reads.remove(read)
+            read.done(reply)

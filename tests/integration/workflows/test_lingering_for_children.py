@@ -60,6 +60,20 @@ async def coroutine(count):
 def chained(count):
     return taskq.chain(increment.spec(0), *[increment] * (count - 1)).submit().result()
 
+@app.task(name="blocked")
+def blocked():
+    pathlib.Path("begun").touch()
+    while not pathlib.Path("released").exists():
+        time.sleep(0.01)
+
+@app.workflow(name="patient")
+def patient():
+    for number in range(linger.CHILD_COUNT_MIN):
+        part.submit(number).result()
+    # The delay makes sure that the wait begins while the child's slot is still free.
+    blocked.options(delay=0.2).submit().result()
+    return "done"
+
 @app.workflow(name="stuck")
 def stuck(timeout=None):
     for number in range(linger.CHILD_COUNT_MIN):
@@ -110,6 +124,18 @@ def test_parents_give_the_only_slot_to_their_children(
     handles = [lab.submit(name, CHILD_COUNT) for name in ("plain", "async", "async")]
     for handle in handles:
         assert handle.result(timeout=30) == RESULTS
+
+
+@pytest.mark.slow
+def test_a_parent_gives_way_after_its_child_has_taken_the_last_slot(lab: Lab) -> None:  # noqa: F811
+    lab.write(parents=PARENTS)
+    lab.work("parents:app", "--executor", "thread", "--concurrency", "2", "--prefetch", "0")
+    parent = lab.running("patient")
+    other = lab.submit("increment", 1)
+    assert other.result(timeout=15) == 2  # The read itself would last for the client's timeout.
+    assert state_of(parent) == "SCHEDULED"
+    (lab.folder / "released").touch()
+    assert parent.result(timeout=30) == "done"
 
 
 @pytest.mark.slow
