@@ -112,8 +112,8 @@ def children(row: Row) -> Iterator[Line]:
         )
     for crowd in row["crowds"]:
         yield compared_line(
-            f"workflows with {crowd['count']:,} consecutive children, {crowd['parents']} at a time,"
-            f" in a worker with `--concurrency {crowd['slots']}`",
+            f"workflows with {crowd['count']:,} consecutive children of {crowd['child_ms']} ms,"
+            f" {crowd['parents']} at a time, in a worker with `--concurrency {crowd['slots']}`",
             crowd["figures"],
             "secs",
             "{secs:.1f} s",

@@ -24,9 +24,12 @@ _ASK_COUNT = 1_000
 # Asks of another workflow beforehand. A cold start would flatter the ratio of last to first.
 _WARM_UP_ASK_COUNT = 20
 _CHILD_COUNT = 1_000
-# Parents compete with their children for the slots of one worker. Each pair has the number of
-# parents and the number of slots.
-_CROWDS = ((1, 1), (4, 2), (4, 4))
+# Loads in which parents compete with their children for the slots of one worker.
+_CROWDS = (
+    {"parents": 1, "slots": 1, "child_ms": 0},
+    {"parents": 4, "slots": 2, "child_ms": 0},
+    {"parents": 3, "slots": 4, "child_ms": 20},
+)
 # The children of each such parent. Only those after the first 100 can make it linger.
 _CROWD_CHILD_COUNT = 250
 # Short loads vary more, so they get this many turns in each round.
@@ -64,11 +67,10 @@ def children(plan: Plan) -> Row:
     load = f"children {few_count} {count}"
     row = {"count": count, "few_count": few_count, "figures": _in_turns(plan, load, AT_ONCE)}
     crowds = []
-    for parent_count, slot_count in _CROWDS:
-        figures = _in_turns(plan, f"parents {parent_count} {crowd_count}", slot_count)
-        crowds.append(
-            {"parents": parent_count, "slots": slot_count, "count": crowd_count, "figures": figures}
-        )
+    for crowd in _CROWDS:
+        load = f"parents {crowd['parents']} {crowd_count} {crowd['child_ms']}"
+        figures = _in_turns(plan, load, crowd["slots"])
+        crowds.append({**crowd, "count": crowd_count, "figures": figures})
     return row | {"crowds": crowds}
 
 

@@ -159,7 +159,7 @@ def test_the_slowest_submit_of_all_runs_is_compared() -> None:
 
 def test_parents_on_few_slots_are_compared() -> None:
     figures = {"taskq": summary(secs=[3]), OLD: summary(secs=[4])}
-    crowd = {"parents": 4, "slots": 2, "count": 250, "figures": figures}
+    crowd = {"parents": 4, "slots": 2, "child_ms": 0, "count": 250, "figures": figures}
     row = {**result("children", CASES["children"][0]), "crowds": [crowd]}
     *_, crowded = speed.children(row)
     assert "4 at a time, in a worker with `--concurrency 2`" in crowded.what

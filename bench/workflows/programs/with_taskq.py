@@ -61,6 +61,12 @@ def parent(count: int) -> float:
     return time.monotonic() - max(ends)
 
 
+@app.task(name="nap")
+def nap(duration_ms: int) -> int:
+    time.sleep(duration_ms / 1000)
+    return 1
+
+
 @app.workflow(name="children")
 def children(count: int) -> int:
     return sum(part.options(step=f"child {index}").submit(1).result() for index in range(count))
@@ -75,25 +81,35 @@ async def async_children(count: int) -> int:
     return number
 
 
-def run_at_once(workflow: taskq.Task[[int], Any], workflow_count: int, count: int) -> int:
-    """Runs so many workflows at once, and returns the sum of their results."""
-    handles = [workflow.submit(count) for _ in range(workflow_count)]
-    return sum(handle.result(TIMEOUT_SECS) for handle in handles)
+@app.workflow(name="naps")
+def naps(count: int, duration_ms: int) -> int:
+    return sum(nap.submit(duration_ms).result() for _ in range(count))
+
+
+def time_one(workflow: taskq.Task[[int], Any], count: int) -> float:
+    """Returns the seconds that a workflow needs for `count` children or sleeps."""
+    secs: float = timed(lambda: workflow.submit(count).result(TIMEOUT_SECS), count)
+    return secs
 
 
 def children_in_a_row(few_count: int, count: int) -> dict[str, float]:
     """Times a plain and an async workflow, each with few and with many children."""
     figures = {}
     for kind, workflow in ("plain", children), ("async", async_children):
-        figures[f"{kind}_few_secs"] = timed(partial(run_at_once, workflow, 1, few_count), few_count)
-        figures[f"{kind}_secs"] = timed(partial(run_at_once, workflow, 1, count), count)
+        figures[f"{kind}_few_secs"] = time_one(workflow, few_count)
+        figures[f"{kind}_secs"] = time_one(workflow, count)
     return figures | {"rate": count / figures["plain_secs"]}
 
 
-def parents(parent_count: int, count: int) -> dict[str, float]:
-    """Times several workflows that run at once, each with `count` children."""
+def parents(parent_count: int, count: int, child_ms: int) -> dict[str, float]:
+    """Times workflows that run at once, each with `count` children that last for `child_ms`."""
+
+    def run_all() -> int:
+        handles = [naps.submit(count, child_ms) for _ in range(parent_count)]
+        return sum(handle.result(TIMEOUT_SECS) for handle in handles)
+
     total_count = parent_count * count
-    secs = timed(partial(run_at_once, children, parent_count, count), total_count)
+    secs = timed(run_all, total_count)
     return {"secs": secs, "rate": total_count / secs}
 
 
@@ -110,7 +126,7 @@ def waits() -> dict[str, float]:
         taken = (parent.submit(count).result(TIMEOUT_SECS) for _ in range(WAKE_COUNT))
         figures[f"wake_{count}_ms"] = median(taken) * 1000
     for count in WAIT_COUNTS:
-        figures[f"sleeps_{count}_secs"] = timed(partial(run_at_once, sleeps, 1, count), count)
+        figures[f"sleeps_{count}_secs"] = time_one(sleeps, count)
     return figures | {"rate": WAIT_COUNTS[-1] / figures[f"sleeps_{WAIT_COUNTS[-1]}_secs"]}
 
 
