@@ -16,7 +16,8 @@ from chaos.sim.oracle import Oracle
 from chaos.sim.world import World
 from cluster.storage.errors import DataDamaged
 from cluster.storage.state.state_records import DATA
-from cluster.storage.state.state_store import read_state_head
+from cluster.storage.state.state_store import read_state_head, read_volumes
+from cluster.storage.state.volumes.records import value_of
 from taskq.commands import AddMember, RemoveMember
 from taskq.machine.features import FAMILIES
 from taskq.machine.machine import Applied
@@ -128,7 +129,7 @@ class Checks:
     def state_on_disk(self, machine: Machine) -> None:
         """What a node's disk holds is the state at exactly the index that it names."""
         files = machine.disk.folders.get("state")
-        if files is None or files.rotten:
+        if files is None or files.is_rotten:
             return
         view = machine.view_of_state()
         try:
@@ -137,10 +138,15 @@ class Checks:
             return
         if any(not record.readable for record in files.records()):
             return
-        pairs = view.iterate(DATA, keys_end(DATA))
-        self.oracle.check_map(
-            f"the disk of {machine.name}", index, {key[1:]: value for key, value in pairs}
-        )
+        try:
+            read_volumes(view)
+            records = view.iterate(DATA, keys_end(DATA))
+            values = {key[1:]: value_of(view, key[1:], record) for key, record in records}
+        except DataDamaged as damage:
+            if not files.has_lost_volumes:
+                self._world.violate(f"L5: the disk of {machine.name} lacks a payload: {damage}")
+            return
+        self.oracle.check_map(f"the disk of {machine.name}", index, values)
         self._world.counts["disks compared"] += 1
 
 

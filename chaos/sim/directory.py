@@ -14,7 +14,7 @@ from typing import Any
 
 from chaos.sim.disk import GONE, TORN, Disk, Fence, Interrupted, SimWitness, WitnessFile
 from chaos.sim.leveldb import Files, Handle, SimDatabase, packed
-from chaos.sim.sorted_map import SortedMap
+from chaos.sim.volumes import LIMITS, SimVolumeFiles
 from cluster.storage.errors import DataDamaged, StorageFailed
 from cluster.storage.folder.identity import Identity
 from cluster.storage.folder.witness import Attestation
@@ -25,8 +25,9 @@ from cluster.storage.log.log_records import Head, encode_head, encode_tail
 from cluster.storage.log.log_store import LogStore, Opened, _mark_uncertain
 from cluster.storage.member_policy import Found, LogFound, StateFound, Step, plan_member
 from cluster.storage.member_stores import MemberStores
-from cluster.storage.state.state_records import DATA, encode_state_head
-from cluster.storage.state.state_store import StateStore, read_state_head
+from cluster.storage.state.incoming_state import SnapshotWriter
+from cluster.storage.state.state_records import VOLUMES_FORMAT, encode_state_head
+from cluster.storage.state.state_store import StateStore, read_state_head, read_volumes
 from taskq.primitives.pairs import unpack_pairs
 
 LOG, STATE = "log", "state"
@@ -125,7 +126,9 @@ class SimDirectory:
             files, self.path / name, self._before_write(), self._disk.spoils
         )
         handle.fence = self._fence
-        return SimDatabase(handle, self.path / name, files, self._before_write())
+        database = SimDatabase(handle, self.path / name, files, self._before_write())
+        database.volume_files = SimVolumeFiles(self.path / name, files, self._disk, self._fence)
+        return database
 
     def _view(self, name: str) -> SimDatabase:
         """The database as an opening would find it, for checks; nothing is changed."""
@@ -201,7 +204,8 @@ class SimDirectory:
         examine(self._disk.folders[STATE], self.state)
         view = self._view(STATE)
         number, floor, index, *_ = read_state_head(view)
-        check_batches(view, floor, number)
+        check_batches(view, floor, number, VOLUMES_FORMAT)
+        read_volumes(view)
         return number, index
 
     def _create_state(self) -> None:
@@ -209,7 +213,17 @@ class SimDirectory:
 
     def _open_state(self) -> StateStore:
         torn = any(not record.readable for record in self._disk.folders[STATE].records())
-        return StateStore(self._open(STATE), torn=torn)
+        state = StateStore(self._open(STATE), torn=torn)
+        state.volumes.limits = LIMITS
+        move_values = state.move_values
+
+        def counted_move(values: Any) -> None:
+            move_values(values)
+            if values:
+                self._disk.noticed("payloads moved")
+
+        state.move_values = counted_move  # type: ignore[method-assign]
+        return state
 
     # --- both -------------------------------------------------------------------------------------
 
@@ -281,7 +295,7 @@ class SimDirectory:
         """A state that arrives in chunks; blocking, in an executor."""
         self._fence.check()
         self._disk.folders[INCOMING] = Files()
-        return SimIncoming(self._disk, self._fence, index, terms, digest)
+        return SimIncoming(self._disk, self._fence, self._open(INCOMING), (index, terms, digest))
 
 
 def examine(files: Files, directory: Path) -> bool:
@@ -306,6 +320,10 @@ class InterruptibleHandle(Handle):
                 self._files.write_aheads[-1].records[-1].readable = False
         raise Interrupted
 
+    def compact_range(self, start: bytes | None = None, stop: bytes | None = None) -> None:
+        self.fence.check()
+        super().compact_range(start, stop)
+
 
 def view_of(files: Files, directory: Path) -> SimDatabase:
     """Reads what an opening would read."""
@@ -321,40 +339,37 @@ class SimIncoming:
     """As `IncomingState`."""
 
     def __init__(
-        self, disk: Disk, fence: Fence, index: int, terms: tuple[int, int], digest: int
+        self,
+        disk: Disk,
+        fence: Fence,
+        database: SimDatabase,
+        header: tuple[int, tuple[int, int], int],
     ) -> None:
-        self.index, self.terms, self.digest = index, terms, digest
+        self.index, self.terms, self.digest = header
         self.size = 0
         self.open, self.finished = True, False
         self._disk = disk
         self._fence = fence
-        self._content = SortedMap()
+        self._files = disk.folders[INCOMING]
+        self._writer = SnapshotWriter(database)
+        self._writer.volumes.limits = LIMITS
         self._last_key: bytes | None = None
-
-    def _take(self, size: int) -> None:
-        self._fence.check()
-        try:
-            self._disk.take(size)
-        except OSError as error:
-            raise StorageFailed(f"writing a received state failed: {error}") from error
 
     def add(self, chunk: bytes) -> None:
         """One batch. Raises ValueError for a malformed chunk, StorageFailed."""
         assert self.open
         pairs = unpack_pairs(chunk, self._last_key)
-        self._take(len(chunk))
-        self._content.apply((DATA + key, value) for key, value in pairs)
+        self._writer.add(pairs)
         self._last_key = pairs[-1][0]
         self.size += len(chunk)
 
     def finish(self) -> None:
         """Ready for the next opening."""
         assert self.open
-        self._take(0)
-        head = encode_state_head(1, self.index, self.terms, self.digest)
-        self._content.apply([(batch_key(1), head)])
+        self._writer.finish(self.index, self.terms, self.digest)
+        self._files.recover()
         folders = self._disk.folders
-        folders[RECEIVED] = Files(self._content.values)
+        folders[RECEIVED] = self._files
         folders.pop(INCOMING, None)
         self.open, self.finished = False, True
         self._disk.step()

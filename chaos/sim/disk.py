@@ -23,6 +23,7 @@ SYNC_BUSY_SECS = (0.02, 0.12)
 BUSY_CHANCE = 0.01
 SPACE = 1 << 30
 BLOCK_COUNT = 8  # keys in a block of a table
+FLIP_SPACING = 1_000  # bytes between the flipped bits of a rotten volume
 # Of what an interrupted write leaves.
 GONE, TORN, WHOLE = "gone", "torn", "whole"
 
@@ -132,8 +133,12 @@ class Disk:
         """Whether LevelDB takes writes again after one that failed."""
         return self._chance.random() < 0.7
 
+    def toss(self) -> bool:
+        """Returns true in half of the cases."""
+        return self._chance.random() < 0.5
+
     def noticed(self, kind: str, text: str = "") -> None:
-        """Something happened at an opening."""
+        """Counts an event on this disk, and adds it to the trace."""
         self._world.note(kind, self.name, text)
 
     def step(self) -> None:
@@ -171,7 +176,8 @@ class Disk:
         """Bad bits where data rests; what was done, "" where there was nothing to damage.
 
         `kind`: log-end, log-middle, log-cut, log-gone, state-end, state-middle, state-table,
-        state-last (the last block of its tables), state-gone, witness, witness-slot.
+        state-last (the last block of its tables), state-gone, state-volume, state-volumes-gone,
+        witness, witness-slot.
         """
         name, _, how = kind.partition("-")
         if name == "witness":
@@ -182,6 +188,8 @@ class Disk:
         if how == "gone":
             del self.folders[name]
             return f"{name} removed"
+        if how.startswith("volume"):
+            return self._damage_volumes(files, is_gone=how == "volumes-gone")
         if how in ("table", "last"):
             keys = sorted(key for key in files.tables.values if key[:1] in b"de")
             if not keys:
@@ -201,6 +209,24 @@ class Disk:
         offset = self._chance.randrange(len(content))
         content[offset] ^= 1
         return f"{name}: byte {offset} of entry file {number}"
+
+    def _damage_volumes(self, files: Files, *, is_gone: bool) -> str:
+        numbers = [number for number, content in files.volumes.items() if content]
+        if not numbers:
+            return ""
+        if is_gone:
+            files.volumes.clear()
+            files.has_lost_volumes = True
+            self.noticed("volumes missing")
+            return f"state: volumes {numbers} removed"
+        # The oldest volume is the most likely to hold a payload that is still needed.
+        number = min(numbers)
+        content = files.volumes[number]
+        for offset in range(self._chance.randrange(FLIP_SPACING), len(content), FLIP_SPACING):
+            content[offset] ^= 1
+        files.rotten_volumes.add(number)
+        self.noticed("volume rotten")
+        return f"state: volume {number} rotten"
 
     def _damage_witness(self, how: str) -> str:
         if self.witness is None:

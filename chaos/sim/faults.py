@@ -29,7 +29,7 @@ MOMENT_SECS = 1.0
 WRONG_SECS = (-365 * 86_400.0, -3_600.0, 3_600.0, 365 * 86_400.0)
 DAMAGES = (
     *("log-end", "log-middle", "log-cut", "log-gone", "log-table", "state-end", "state-middle"),
-    *("state-gone", "state-table", "witness", "witness-slot"),
+    *("state-gone", "state-table", "state-volume", "state-volumes-gone", "witness", "witness-slot"),
 )
 # A large value takes this long on a narrow wire. The election time-out is one second.
 CROSSING_SECS = (0.8, 2.0, 3.5)
@@ -368,7 +368,7 @@ class Faults:
             core, disk = process.core, one.disk
             if disk.failing or disk.room is not None:
                 continue
-            rotten = any(files.rotten for files in disk.folders.values())
+            rotten = any(files.is_rotten for files in disk.folders.values())
             whole = not loss_in(core.log.flags) and core.raft.applied_index >= wanted and not rotten
             if whole or not self._owes(one):
                 del self._impaired[one.name]

@@ -87,7 +87,17 @@ class Files:
         self.tables = SortedMap(tables)
         self.rotten: set[bytes] = set()
         self.side_files: dict[int, bytearray] = {}
+        self.volumes: dict[int, bytearray] = {}
+        self.rotten_volumes: set[int] = set()  # the volumes in which a bit was flipped
+        self.has_lost_volumes = False  # whether a fault has removed volumes
+        # The volumes whose deletion is not durable yet, because the folder was not synced since.
+        self.deleted_volumes: dict[int, bytearray] = {}
         self.write_aheads = [WriteAhead()]
+
+    @property
+    def is_rotten(self) -> bool:
+        """Whether there is damage that only a read would reveal."""
+        return bool(self.rotten or self.rotten_volumes)
 
     @property
     def size(self) -> int:
@@ -99,7 +109,11 @@ class Files:
         return [record for one in self.write_aheads for record in one.records]
 
     def lose_power(self, chance: random.Random) -> int:
-        """How many records were lost."""
+        """How many records were lost. Deleted volumes may be there again."""
+        for number, content in self.deleted_volumes.items():
+            if chance.random() < 0.5:
+                self.volumes[number] = content
+        self.deleted_volumes.clear()
         return sum(one.lose_power(chance) for one in self.write_aheads)
 
     def is_torn(self, directory: Path) -> bool:
@@ -318,6 +332,10 @@ class Handle:
         self._writes_since_full += 1
         if self._writes_since_full < TABLES_AFTER:
             return
+        self._flush_closed_files()
+
+    def _flush_closed_files(self) -> None:
+        files = self._files
         self._writes_since_full = 0
         while len(files.write_aheads) > 1:
             for record in files.write_aheads.pop(0).records:
@@ -342,7 +360,11 @@ class Handle:
         return handle
 
     def compact_range(self, start: bytes | None = None, stop: bytes | None = None) -> None:
-        """Space is not modelled that finely."""
+        """Moves all batches into tables. Space is not modelled that finely."""
+        if self._stuck or self._files.write_aheads[-1].spoiled:
+            return  # LevelDB reports this only at the next write
+        self._files.write_aheads.append(WriteAhead())
+        self._flush_closed_files()
 
     def approximate_size(self, start: bytes, stop: bytes) -> int:
         """As LevelDB: of tables only, so next to nothing in a minute."""
@@ -366,7 +388,8 @@ class SimDatabase(Database):
         before_write: Callable[[int], None] = lambda size: None,
     ) -> None:
         super().__init__(handle, directory)
-        self.side_files = SimSideFiles(files.side_files, before_write)
+        self.side_files = SimSideFiles(f"{directory}/{{}}.entries", files.side_files, before_write)
+        self.volume_files = SimSideFiles(f"{directory}/{{}}.volume", files.volumes, before_write)
         self._files = files
 
     def merge_size(self) -> int:

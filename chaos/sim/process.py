@@ -31,7 +31,7 @@ from cluster.replication.members.founding_record import claim_folder
 from cluster.replication.peers.trust import Trust
 from cluster.replication.replica import Replica
 from cluster.server.connections.tcp import BrokerServer
-from cluster.storage.errors import StorageFailed
+from cluster.storage.errors import DataDamaged, StorageFailed
 from taskq.commands import AddMember, RegisterWorker, RemoveMember
 from taskq.machine.settings import Settings
 
@@ -49,11 +49,17 @@ TIGHT_SETTINGS = replace(SETTINGS, steps_size_max=1_000)
 TRUST = Trust(bytes(32))
 PORT = 7000
 HAND_OVER_SECS = 5.0
+COMPACT_SECS = 2.0
 
 
 def is_tight(world: World) -> bool:
     """Whether the nodes of this seed have `TIGHT_SETTINGS`."""
     return world.generator("limits").random() < 0.25
+
+
+def is_compacting(world: World) -> bool:
+    """Whether the nodes of this seed compact, which empties volumes and finds damage early."""
+    return world.generator("compaction").random() < 0.5
 
 
 @dataclass
@@ -126,7 +132,7 @@ class Process:
             INTERVAL_POLICY if machine.lazy else POLICY,
             DiskSpace(directory.free_bytes, RESERVE_BYTES),
             TIGHT_SETTINGS if is_tight(machine.world) else SETTINGS,
-            compact_secs=None,
+            compact_secs=COMPACT_SECS if is_compacting(machine.world) else None,
             group=GroupSettings(machine.name, machine.members, machine.name, PORT, TRUST),
             environment=self.environment(),
         )
@@ -262,7 +268,7 @@ class Process:
     def _carry_out(self, task: Callable[[], Any]) -> bool:
         try:
             task()
-        except (Interrupted, StorageFailed):
+        except (Interrupted, StorageFailed, DataDamaged):
             return True
         return True
 

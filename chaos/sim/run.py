@@ -40,6 +40,7 @@ MUST_HAPPEN = (
     *("workflows completed", "workflows dead", "workflows cancelled", "workflow runs lost"),
     *("Restart ok", "RedriveFrom ok"),
     *("output compared", "output again", "output gap"),
+    *("volume written", "volume deleted", "payloads moved"),
 )
 # So many seeds are enough for all of it.
 ENOUGH_SEEDS = 30

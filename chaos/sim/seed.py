@@ -185,7 +185,7 @@ class Run:
         self._check_calendar()
         for machine in machines:
             assert machine.process is not None
-            if any(files.rotten for files in machine.disk.folders.values()):
+            if any(files.is_rotten for files in machine.disk.folders.values()):
                 continue  # nobody has read those bytes yet: the daily scrub would
             applier = machine.process.core.applier
             self.checks.compare(machine.name, applier.index, applier)

@@ -21,6 +21,8 @@ RUN_AT_SECS = (-10.0, 1.0, 5.0)
 # Values and wires are to scale: real sizes would only cost processor time. A large value is a
 # hundred times the size of the others, and takes seconds on a narrow wire.
 LARGE_SIZE = 32_000
+# This share of the payloads has over 1 KiB. Each gets its own record, which goes into a volume.
+OWN_RECORD_SHARE = 0.2
 
 
 def ageing_queues() -> list[CreateQueue]:
@@ -34,7 +36,7 @@ def new_task(chance: random.Random, wall_secs: float) -> SubmitTask:
     task = SubmitTask(
         task_id,
         chance.choice(QUEUES),
-        payload=task_id.hex().encode() * chance.randint(1, 12),
+        payload=task_id.hex().encode() * _repeat_count(chance),
         priority=chance.choice(PRIORITIES),
         backoff_ms=BACKOFF_MS,
     )
@@ -47,6 +49,12 @@ def new_task(chance: random.Random, wall_secs: float) -> SubmitTask:
     if chance.random() < 0.1:
         task = task._replace(ttl_ms=chance.choice(TTL_MS))
     return task
+
+
+def _repeat_count(chance: random.Random) -> int:
+    """Returns how often a payload repeats its task's id, which has 32 characters."""
+    is_in_own_record = chance.random() < OWN_RECORD_SHARE
+    return chance.randint(33, 40) if is_in_own_record else chance.randint(1, 12)
 
 
 def submitted(task: SubmitTask) -> dict[str, Any]:

@@ -140,6 +140,7 @@ class Core:
         # Large entries may be stored in separate files once the cluster's feature level (the
         # version of its data formats) allows that.
         self.log.may_use_files = lambda: machine.level >= levels.ENTRY_FILES
+        self.state.may_use_volumes = lambda: machine.level >= levels.VOLUMES
         self.raft = Raft(
             node_id,
             LogJournal(self.log),

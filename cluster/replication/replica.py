@@ -89,7 +89,7 @@ class Replica:
             directory,
             policy,
             self._environment,
-            lambda core: Upkeep(core, space, compact_secs),
+            lambda core: Upkeep(core, space, compact_secs, self._environment.executor("upkeep")),
             on_open=self._opened,
             on_leadership=self._leadership_changed,
             on_leader=self._leader_changed,
@@ -578,8 +578,8 @@ class Replica:
         """Returns the state's size on disk, and the last measured size of its live records."""
         if self._core is None or self._core.driver.stopped:
             return 0, 0
-        compactor = self._core.state.compactor
-        return compactor.disk_size(), compactor.live_size
+        state = self._core.state
+        return state.disk_size(), state.live_size()
 
     def in_flight_bytes(self) -> int:
         """Returns the bytes of entries that wait for the disk."""

@@ -1,6 +1,7 @@
 """Runs the background maintenance of the two LevelDB databases: the Raft log and the state.
 
-- *Compaction* frees the disk space of deleted records (rule L7 in `cluster/DESIGN.md`).
+- *Compaction* frees the disk space of deleted records (rule L7 in `cluster/DESIGN.md`). It also
+  empties the state's wasteful volumes, and deletes the unused ones.
 - The *scrub* reads all data to detect silent corruption (rule L3).
 - The *gap search* finds ranges of deleted keys, so that scans can skip them.
 
@@ -10,7 +11,9 @@ The work runs slowly, in its own thread. LevelDB releases the interpreter lock w
 from __future__ import annotations
 
 import asyncio
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterator
+from concurrent.futures import Executor
+from itertools import chain
 
 import structlog
 
@@ -56,14 +59,17 @@ DELETE_PAUSE_SECS = 0.01
 class Upkeep:
     """Runs compaction, the scrub and the gap search on an open data folder.
 
-    `compact_secs` is the longest interval between compactions. None disables them.
+    - `compact_secs`: the longest interval between compactions. None disables them.
+    - `executor`: runs one step at a time. `run` shuts it down.
     """
 
-    def __init__(self, core: Core, space: DiskSpace, compact_secs: float | None) -> None:
+    def __init__(
+        self, core: Core, space: DiskSpace, compact_secs: float | None, executor: Executor
+    ) -> None:
         self._core = core
         self._space = space
         self._compact_secs = compact_secs
-        self._executor = ThreadPoolExecutor(1, "upkeep")
+        self._executor = executor
         # The stores whose last compaction failed, usually for lack of space.
         self._stuck: set[LogStore | StateStore] = set()
 
@@ -73,7 +79,11 @@ class Upkeep:
         Raises `DataDamaged` if it finds corruption, and `StorageFailed` if the folder must be
         reopened.
         """
-        duties = [asyncio.create_task(self._scrub_daily()), asyncio.create_task(self._search())]
+        duties = [
+            asyncio.create_task(self._scrub_daily()),
+            asyncio.create_task(self._search()),
+            asyncio.create_task(self._delete_volumes()),
+        ]
         # `applies` is false while the node runs with a damaged state.
         if self._compact_secs is not None and self._core.raft.applies:
             duties.append(asyncio.create_task(self._compact_regularly(self._compact_secs)))
@@ -117,14 +127,30 @@ class Upkeep:
             # Start with the log. Compacting it needs little space, and frees space for the state.
             await self._delete_entries()
             try:
-                work_secs = await self._compact(self._core.log)
+                raft_log = self._core.log
+                work_secs = await self._compact(raft_log, raft_log.compactor.steps(space.free))
                 if loop.time() >= space.compact_after:
-                    work_secs += await self._compact(self._core.state)
+                    work_secs += await self._compact(self._core.state, self._state_steps())
             except DataDamaged as damage:
                 self._core.on_damage(damage)
                 return
             ended_at = loop.time()
             log.debug("compacted", secs=round(work_secs, 3))
+
+    def _state_steps(self) -> Iterator[None]:
+        """Returns the steps of a pass over the state. Volumes come first: they need less space."""
+        state = self._core.state
+        free = self._space.free
+        is_urgent = self._space.refusal is not None
+        return chain(state.reclaimer.steps(free, is_urgent=is_urgent), state.compactor.steps(free))
+
+    async def _delete_volumes(self) -> None:
+        """Deletes unused volumes between the compactions, if they take much space."""
+        state = self._core.state
+        while True:
+            await asyncio.sleep(LOOK_SECS)
+            if state.reclaimer.wants_deletion(self._space.free_bytes):
+                await self._compact(state, state.reclaimer.deletion_steps(self._space.free))
 
     async def _delete_entries(self) -> None:
         """Deletes the entries that the log no longer needs from the disk, in batches."""
@@ -142,12 +168,11 @@ class Upkeep:
             core.driver.wake()
             await asyncio.sleep(DELETE_PAUSE_SECS)
 
-    async def _compact(self, store: LogStore | StateStore) -> float:
-        """Compacts one store step by step. Returns the seconds spent, not counting pauses."""
+    async def _compact(self, store: LogStore | StateStore, steps: Iterator[None]) -> float:
+        """Runs the steps that compact a store. Returns the seconds spent, not counting pauses."""
         loop = asyncio.get_running_loop()
         space = self._space
         work_secs = 0.0
-        steps = store.compactor.steps(space.free)
         try:
             is_done: bool | None = False
             while not is_done:

@@ -5,7 +5,7 @@ The folder's main contents are:
     lock         keeps other processes out
     node.json    the identity: the node and the cluster to which the folder belongs
     log/         the Raft log, a LevelDB database
-    state/       the result of applying the log, also a LevelDB database
+    state/       the result of applying the log, also a LevelDB database, with volumes for payloads
     witness      the number of the log's last synced write batch, for detecting a truncated log
     set-aside/   damaged or replaced data, which is moved here instead of being deleted
 

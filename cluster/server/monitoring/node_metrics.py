@@ -128,7 +128,7 @@ class NodeMetrics:
             ),
             ("tq_disk_free_bytes", "Free space for the data folder.", self._free_size()),
             ("tq_state_disk_bytes", "Size of the state on disk.", disk_size),
-            ("tq_state_live_bytes", "Size of its live records; 0 until measured.", live_size),
+            ("tq_state_live_bytes", "Size of its live records, as last measured.", live_size),
             (
                 "tq_growth_refused",
                 "1 while free disk space is below the reserve.",

@@ -74,7 +74,7 @@ class Batches:
                 self._target = self._marks.popleft()
 
 
-def newest_batch(database: OrderedStore) -> tuple[int, bytes]:
+def newest_batch(database: OrderedStore, format_max: int = FORMAT) -> tuple[int, bytes]:
     """Returns the number and the record of the newest batch.
 
     Raises StorageFailed, or the errors of `check_format`.
@@ -83,28 +83,33 @@ def newest_batch(database: OrderedStore) -> tuple[int, bytes]:
     if found is None:
         raise DataDamaged(database.directory, "it has no batches")
     key, record = found
-    check_format(database, record)
+    check_format(database, record, format_max)
     return batch_number(key), record
 
 
-def check_format(database: OrderedStore, record: bytes) -> None:
-    """Raises NewerFormat, OlderFormat or DataDamaged unless the record starts with `FORMAT`."""
+def check_format(database: OrderedStore, record: bytes, format_max: int = FORMAT) -> None:
+    """Checks that the record starts with a format from `FORMAT` to `format_max`.
+
+    Raises NewerFormat, OlderFormat or DataDamaged.
+    """
     if not record or record[0] == 0:
         raise DataDamaged(database.directory, "a record has no format version")
-    if record[0] > FORMAT:
-        raise NewerFormat(database.directory, record[0], FORMAT)
+    if record[0] > format_max:
+        raise NewerFormat(database.directory, record[0], format_max)
     if record[0] < FORMAT:
         raise OlderFormat(database.directory, record[0], FORMAT)
 
 
-def check_batches(database: OrderedStore, floor: int, number: int) -> None:
+def check_batches(
+    database: OrderedStore, floor: int, number: int, format_max: int = FORMAT
+) -> None:
     """Raises DataDamaged unless every batch from `floor` to `number` has its record.
 
     May also raise StorageFailed, or the errors of `check_format`.
     """
     expected = floor
     for key, record in database.iterate(batch_key(floor), STOP, fill_cache=False):
-        check_format(database, record)
+        check_format(database, record, format_max)
         found = batch_number(key)
         if found != expected:
             raise DataDamaged(database.directory, f"batches {expected} to {found - 1} are missing")

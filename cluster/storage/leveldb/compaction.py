@@ -84,7 +84,7 @@ class Compactor:
         fails or is too full to compact, and DataDamaged if a table is damaged.
         """
         write_count = self._db.write_count
-        self._flush(free)
+        self._flush_if_loose(free)
         if write_count == self._write_count_at_last_pass:
             return  # nothing was written since the last pass
         wasteful_ranges = yield from self._measure()
@@ -106,9 +106,13 @@ class Compactor:
                     yield
                 start = end
         self._write_count_at_last_pass = write_count
-        self._flush(free)
+        self._flush_if_loose(free)
 
-    def _flush(self, free: Callable[[], int]) -> None:
+    def flush(self, free: Callable[[], int]) -> None:
+        """Moves all batches so far from the write-ahead files into tables. Raises as `steps`."""
+        self._compact(_FIRST, _FIRST, size=0, free=free)  # an empty range only flushes
+
+    def _flush_if_loose(self, free: Callable[[], int]) -> None:
         """Flushes LevelDB's write buffer if too much data lies outside the tables in use.
 
         Only data in tables can be measured. The flush also makes LevelDB delete obsolete tables
@@ -116,7 +120,7 @@ class Compactor:
         """
         in_use = self._db.approximate_size(_FIRST, _LAST)
         if self._db.file_size(".log", ".ldb") - in_use > LOOSE_SIZE_MAX:
-            self._compact(_FIRST, _FIRST, size=0, free=free)  # an empty range only flushes
+            self.flush(free)
 
     def _measure(self) -> Generator[None, None, list[_Range]]:
         """Reads all records and sets `live_size`. Returns the ranges that are worth compacting."""

@@ -26,7 +26,12 @@ from cluster.storage.folder.files import is_missing_or_empty
 from cluster.storage.folder.held_folder import HeldDatabase
 from cluster.storage.leveldb.binding import plyvel
 from cluster.storage.leveldb.manifest import read_manifest, table_path
-from cluster.storage.leveldb.side_files import DiskSideFiles, SideFiles
+from cluster.storage.leveldb.side_files import (
+    ENTRIES_SUFFIX,
+    VOLUME_SUFFIX,
+    DiskSideFiles,
+    SideFiles,
+)
 from cluster.storage.leveldb.table import check_table
 from taskq.limits import MIB
 
@@ -56,10 +61,13 @@ class OrderedStore(Protocol):
     @property
     def side_files(self) -> SideFiles: ...
     @property
+    def volume_files(self) -> SideFiles: ...
+    @property
     def failed(self) -> bool: ...
     @property
     def write_count(self) -> int: ...
     def fail(self, reason: str) -> None: ...
+    def check_writable(self) -> None: ...
     def write(self, puts: Iterable[tuple[bytes, bytes]], deletes: Iterable[bytes] = ()) -> None: ...
     def get(self, key: bytes) -> bytes | None: ...
     def reading(self) -> AbstractContextManager[Any]: ...
@@ -158,7 +166,8 @@ class Database:
         self._folder = folder
         self._failure: str | None = None  # why writes are refused, or None
         self.directory = directory
-        self.side_files: SideFiles = DiskSideFiles(directory)
+        self.side_files: SideFiles = DiskSideFiles(directory, ENTRIES_SUFFIX)  # only a log has any
+        self.volume_files: SideFiles = DiskSideFiles(directory, VOLUME_SUFFIX)  # only a state
         self.write_count = 0  # batches written since the database was opened
 
     @classmethod
@@ -211,6 +220,14 @@ class Database:
         """Refuses all further writes. Call this if a related write outside LevelDB has failed."""
         self._failure = self._failure or reason
 
+    def check_writable(self) -> None:
+        """Raises StorageFailed if a write has failed."""
+        if self._failure is not None:
+            raise StorageFailed(
+                f"{self.directory} accepts no writes, because one failed ({self._failure}); reopen"
+                f" it"
+            )
+
     def write(self, puts: Iterable[tuple[bytes, bytes]], deletes: Iterable[bytes] = ()) -> None:
         """Applies all deletes and then all puts, in one atomic, synced batch.
 
@@ -218,11 +235,7 @@ class Database:
         LevelDB found damage while merging tables, which reopening will not fix. After any error,
         all further writes raise StorageFailed.
         """
-        if self._failure is not None:
-            raise StorageFailed(
-                f"{self.directory} accepts no writes, because one failed ({self._failure}); reopen"
-                f" it"
-            )
+        self.check_writable()
         try:
             batch = self._handle.write_batch(sync=True)
             for key in deletes:
@@ -378,8 +391,9 @@ class Database:
         self._folder = None
         used = set() if folder is None else _tables_of(self._handle)
         self._handle.close()
-        with suppress(OSError):  # no data is at risk: each write was synced or has already raised
-            self.side_files.close()
+        for files in (self.side_files, self.volume_files):
+            with suppress(OSError):  # no data is at risk: each write was synced or has raised
+                files.close()
         if folder is None:
             return
         with suppress(StorageError, OSError):

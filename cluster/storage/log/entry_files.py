@@ -22,7 +22,6 @@ from typing import NamedTuple
 from cluster.storage.errors import DataDamaged, StorageFailed
 from cluster.storage.leveldb.batches import check_format
 from cluster.storage.leveldb.database import OrderedStore, error_of_unreadable
-from cluster.storage.leveldb.side_files import side_file_path
 from cluster.storage.log.log_plan import Plan
 from cluster.storage.log.log_records import entry_command, entry_key
 from taskq.limits import KIB, MIB
@@ -70,7 +69,7 @@ def read_command(database: OrderedStore, record: bytes) -> bytes:
         raise DataDamaged(database.directory, "the location of an entry is malformed")
     _format, *fields = _LOCATION.unpack(record)
     location = _Location(*fields)
-    path = side_file_path(database.directory, location.file_number)
+    path = database.side_files.path(location.file_number)
     try:
         command = database.side_files.read(location.file_number, location.offset, location.size)
     except FileNotFoundError as error:
@@ -137,7 +136,7 @@ class EntryFiles:
         """
         missing = self._files.keys() - self._disk.numbers()
         if missing:
-            path = side_file_path(self._database.directory, min(missing))
+            path = self._disk.path(min(missing))
             raise StorageFailed(f"{path} was deleted while it was in use")
 
     def drop_unused(self, plan: Plan) -> list[int]:
@@ -174,7 +173,7 @@ class EntryFiles:
             self._verify(start, stop)
             # After a truncation of the log, a newer file can end at a lower index.
             start = max(start, stop)
-            yield side_file_path(self._database.directory, number)
+            yield self._disk.path(number)
 
     def _verify(self, start: int, stop: int) -> None:
         """Reads a range of entries. Ignores entries that are deleted in the meantime."""

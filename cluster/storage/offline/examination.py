@@ -25,7 +25,8 @@ from cluster.storage.leveldb.wal import scan
 from cluster.storage.log.log_check import check_log, check_witness
 from cluster.storage.log.log_records import Head
 from cluster.storage.offline.salvage import newest_readable_head, readable_runs, salvaged_copy
-from cluster.storage.state.state_store import read_state_head, verify_state
+from cluster.storage.state.state_store import read_state_head, read_volumes, verify_state
+from cluster.storage.state.volumes.scan import verify_values
 
 _NO_STATE = -1  # the value of `StateReport.index` if no consistent state is available
 
@@ -184,6 +185,8 @@ def examine_state(directory: Path) -> StateReport:
 
     def verify(database: Database, condition: Condition) -> None:
         verify_state(database, condition)
+        if read_volumes(database):
+            verify_values(database)
         _number, _floor, report.index, _terms, _digest = read_state_head(database)
 
     try:

@@ -30,6 +30,7 @@ from cluster.storage.log.log_records import (
 )
 from cluster.storage.state.state_records import DATA, after_prefix
 from cluster.storage.state.state_store import read_state_head, verify_state
+from cluster.storage.state.volumes.records import value_of
 
 
 @dataclass
@@ -83,10 +84,13 @@ def _look_at_state(
     def verify(database: Database, condition: Condition) -> None:
         verify_state(database, condition)
         # In the database, each key of the state has the prefix `DATA`.
-        for key, value in database.iterate(DATA, after_prefix(DATA), fill_cache=False):
-            on_pair(key.removeprefix(DATA), value)
+        for database_key, record in database.iterate(DATA, after_prefix(DATA), fill_cache=False):
+            key = database_key.removeprefix(DATA)
+            on_pair(key, value_of(database, key, record))
         _number, _floor, summary.index, summary.terms, _digest = read_state_head(database)
-        summary.records = {key: database.get(DATA + key) for key in wanted}
+        for key in wanted:
+            stored = database.get(DATA + key)
+            summary.records[key] = None if stored is None else value_of(database, key, stored)
 
     try:
         check_folder(received if is_there(received) else path / "state", verify)

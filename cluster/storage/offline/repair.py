@@ -13,7 +13,7 @@ import secrets
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from cluster.storage.errors import FolderRefused, StorageFailed
+from cluster.storage.errors import DataDamaged, FolderRefused, StorageFailed
 from cluster.storage.folder.files import discard_unfinished, is_there, sync_tree
 from cluster.storage.folder.identity import require_identity
 from cluster.storage.folder.lock import FolderLock
@@ -47,6 +47,7 @@ from cluster.storage.offline.examination import (
 from cluster.storage.offline.salvage import salvaged_copy
 from cluster.storage.state.state_records import DATA, after_prefix, encode_state_head
 from cluster.storage.state.state_store import BLOOM_FILTER_BITS, StateStore, read_state_head
+from cluster.storage.state.volumes.records import value_of
 
 # Marks a repaired log, which may lack entries or a vote.
 REPAIRED_FLAG = "repaired"
@@ -212,9 +213,14 @@ def _build_state(directory: Path, state: StateReport) -> None:
 
 
 def _copy_pairs(source: Database, target: Database) -> None:
+    """Copies the readable pairs. Values that `source` keeps in volumes are stored in `target`."""
     chunk: list[tuple[bytes, bytes]] = []
     size = 0
-    for key, value in source.iterate(DATA, after_prefix(DATA)):
+    for key, record in source.iterate(DATA, after_prefix(DATA)):
+        try:
+            value = value_of(source, key.removeprefix(DATA), record)
+        except DataDamaged:
+            continue
         chunk.append((key, value))
         size += len(key) + len(value)
         if size >= CHUNK_SIZE:

@@ -16,10 +16,41 @@ from cluster.storage.errors import StorageFailed
 from cluster.storage.folder.files import discard_unfinished, sync_tree
 from cluster.storage.folder.swap import decide_received, drop_received, incoming_name
 from cluster.storage.leveldb.batches import FENCE, batch_key
-from cluster.storage.leveldb.database import Database
+from cluster.storage.leveldb.database import Database, OrderedStore
 from cluster.storage.state.state_records import DATA, encode_state_head
 from cluster.storage.state.state_store import BLOOM_FILTER_BITS
+from cluster.storage.state.volumes.keeper import Volumes
+from cluster.storage.state.volumes.records import volume_key
+from taskq.machine.records import keys
 from taskq.primitives.pairs import unpack_pairs
+
+# Volumes need a feature level, and a snapshot names its level only after the payloads of single
+# tasks. Those payloads therefore stay in LevelDB. Pages exist only at levels that allow volumes.
+_VOLUME_FAMILIES = (keys.PAGE_PAYLOADS,)
+
+
+class SnapshotWriter:
+    """Fills an empty database with the pairs of a snapshot. Its methods raise `StorageFailed`."""
+
+    def __init__(self, database: OrderedStore) -> None:
+        self._db = database
+        # Each key is written once, so no write replaces a record.
+        self.volumes = Volumes(database, {}, read_records=lambda wanted: [None] * len(wanted))
+
+    def add(self, pairs: list[tuple[bytes, bytes]]) -> None:
+        """Writes pairs in one synced batch."""
+        with self.volumes.writing(dict(pairs), _VOLUME_FAMILIES) as placement:
+            pointers = placement.pointers
+            self._db.write((DATA + key, pointers.get(key, value)) for key, value in pairs)
+
+    def finish(self, index: int, terms: tuple[int, int], digest: int) -> None:
+        """Writes the head and the records of the volumes, which complete the state."""
+        volumes = self.volumes.in_use
+        records = [(volume_key(number), volume.encode()) for number, volume in volumes.items()]
+        # The snapshot counts as the database's batch 1, which is also its oldest batch (`floor`).
+        # `FENCE` is an empty record that every database has, right after the heads.
+        head = encode_state_head(1, index, terms, digest, has_volumes=bool(volumes))
+        self._db.write([(batch_key(1), head), FENCE, *records])
 
 
 class IncomingState:
@@ -46,6 +77,11 @@ class IncomingState:
         except OSError as error:
             raise StorageFailed(f"clearing {self._building} failed: {error}") from error
         self._db = self._open_database(create=True)
+        try:
+            self._writer = SnapshotWriter(self._db)
+        except BaseException:
+            self._db.close()
+            raise
 
     def _open_database(self, *, create: bool) -> Database:
         return Database.open(self._building, create=create, bloom_filter_bits=BLOOM_FILTER_BITS)
@@ -62,7 +98,7 @@ class IncomingState:
         if not self.open:
             raise ValueError("a chunk for a state that is finished or discarded")
         pairs = unpack_pairs(chunk, self._last_key)  # also checks that the keys are ascending
-        self._db.write((DATA + key, value) for key, value in pairs)
+        self._writer.add(pairs)
         self._last_key = pairs[-1][0]
         self.size += len(chunk)
 
@@ -76,10 +112,7 @@ class IncomingState:
         """
         if not self.open:
             raise ValueError("this state is finished or discarded")
-        # The snapshot counts as the database's batch 1, which is also its oldest batch (`floor`).
-        # `FENCE` is an empty record that every database has, right after the heads.
-        head = encode_state_head(floor=1, index=self.index, terms=self.terms, digest=self.digest)
-        self._db.write([(batch_key(1), head), FENCE])
+        self._writer.finish(self.index, self.terms, self.digest)
         self._db.close()
         self.open = False
         # Reopening makes LevelDB move the data from its write-ahead log into a checksummed table.

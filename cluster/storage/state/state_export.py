@@ -11,7 +11,14 @@ import threading
 from cluster.storage.errors import DataDamaged, StorageError, StorageFailed
 from cluster.storage.leveldb.batches import PREFIX, check_format
 from cluster.storage.leveldb.database import OrderedStore
-from cluster.storage.state.state_records import DATA, after_prefix, decode_state_head
+from cluster.storage.state.state_records import (
+    DATA,
+    VOLUMES_FORMAT,
+    after_prefix,
+    decode_state_head,
+)
+from cluster.storage.state.volumes.pins import Pin
+from cluster.storage.state.volumes.records import value_of
 from taskq.primitives.pairs import pack_pair
 
 
@@ -23,11 +30,14 @@ class StateExport:
     - `digest`: the state's checksum.
     """
 
-    def __init__(self, database: OrderedStore) -> None:
+    def __init__(self, database: OrderedStore, pin: Pin) -> None:
         """Opens the snapshot and reads its metadata, which blocks for a few milliseconds.
 
-        Raises `DataDamaged` or `StorageFailed` on a disk error.
+        `pin` keeps the snapshot's volumes on disk until `close`. Raises `DataDamaged` or
+        `StorageFailed` on a disk error.
         """
+        self._db = database
+        self._pin = pin
         # Keeps `close` from running during a `read`. LevelDB crashes the process if the database is
         # closed in the middle of an iterator's step.
         self._lock = threading.Lock()
@@ -44,7 +54,7 @@ class StateExport:
                 break
             if key.startswith(PREFIX):
                 head = value
-        check_format(database, head)
+        check_format(database, head, VOLUMES_FORMAT)
         try:
             _, self.index, self.terms, self.digest = decode_state_head(head)
         except ValueError as error:
@@ -71,8 +81,9 @@ class StateExport:
         pieces: list[bytes] = []
         packed_size = 0
         while self._next is not None and packed_size < size:
-            key, value = self._next
-            pieces.append(pack_pair(key[1:], value))  # without the prefix `DATA`
+            database_key, record = self._next
+            key = database_key[1:]  # without the prefix `DATA`
+            pieces.append(pack_pair(key, value_of(self._db, key, record)))
             packed_size += len(pieces[-1])
             self._next = next(self._pairs, None)
         return b"".join(pieces)
@@ -83,3 +94,4 @@ class StateExport:
             self.closed = True
             self._failure = StorageFailed("the state was closed while it was exported")
             self._pairs.close()
+            self._pin.release()

@@ -1,13 +1,14 @@
 """Defines the layout of the LevelDB database that holds the state.
 
-    d + key                a value of the state machine
+    d + key                a value of the state machine, or a pointer to it (`volumes/records.py`)
     b + number (8 bytes)   the head of the write batch with this number
     g                      the header of the hints on where deleted keys are (`gaps/records.py`)
     h + key                one such hint
+    v + number (8 bytes)   the record of a volume
 
 A *head* describes the state after its batch. It consists of these big-endian numbers:
 
-- format (1 byte): the version of this layout.
+- format (1 byte): the version of this layout. It is `VOLUMES_FORMAT` if the state has pointers.
 - floor (8 bytes): the number of the oldest batch whose head is still stored.
 - index (8 bytes): the last Raft log entry that the state includes.
 - terms (2 x 8 bytes): the Raft terms of the entries `index - 1` and `index`.
@@ -24,6 +25,8 @@ import struct
 from cluster.storage.leveldb.batches import FORMAT
 
 DATA = b"d"
+# Versions before 0.6.0 refuse this format. They would take pointers for values.
+VOLUMES_FORMAT = 3
 _HEAD = struct.Struct(">BQQQQI")
 
 
@@ -36,9 +39,18 @@ def after_prefix(prefix: bytes) -> bytes | None:
     return stripped[:-1] + bytes([stripped[-1] + 1])
 
 
-def encode_state_head(floor: int, index: int, terms: tuple[int, int], digest: int) -> bytes:
+def stop_of(prefix: bytes) -> bytes:
+    """Returns the exclusive upper bound of the database keys for the state's keys with `prefix`."""
+    stop = after_prefix(DATA + prefix)
+    assert stop is not None  # only a prefix that consists of 0xff bytes has no upper bound
+    return stop
+
+
+def encode_state_head(
+    floor: int, index: int, terms: tuple[int, int], digest: int, *, has_volumes: bool = False
+) -> bytes:
     """Encodes the head of a batch."""
-    return _HEAD.pack(FORMAT, floor, index, *terms, digest)
+    return _HEAD.pack(VOLUMES_FORMAT if has_volumes else FORMAT, floor, index, *terms, digest)
 
 
 def decode_state_head(record: bytes) -> tuple[int, int, tuple[int, int], int]:

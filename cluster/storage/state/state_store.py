@@ -8,14 +8,17 @@ Each write is one synced, numbered batch. A batch includes a *head*, a record wi
 lost batch. The number of the oldest kept head is called the *floor*. In the database, the key of
 each pair has the one-byte prefix `DATA`.
 
-One thread writes, and other threads may read. Reads raise `DataDamaged` if data is corrupt, and
-`StorageFailed` on other disk errors.
+Large payloads are kept in files next to the database (see `volumes/`). Every read returns the
+values themselves, so callers see no difference.
+
+One thread writes, another may run the maintenance, and any thread may read. Reads raise
+`DataDamaged` if data is corrupt, and `StorageFailed` on other disk errors.
 """
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain
 from pathlib import Path
@@ -32,10 +35,17 @@ from cluster.storage.state.gaps.reader import StateReader
 from cluster.storage.state.state_export import StateExport
 from cluster.storage.state.state_records import (
     DATA,
+    VOLUMES_FORMAT,
     after_prefix,
     decode_state_head,
     encode_state_head,
+    stop_of,
 )
+from cluster.storage.state.volumes.keeper import Placement, Volumes
+from cluster.storage.state.volumes.reader import ValueReader
+from cluster.storage.state.volumes.reclaimer import Reclaimer
+from cluster.storage.state.volumes.records import FAMILIES, Volume, load_volumes, value_of
+from cluster.storage.state.volumes.scan import FoundValue, PointerScan
 
 # Working through a backlog of tasks changes keys throughout the map. With LevelDB's default buffer
 # of 4 MiB, its compactions would then take three times as much CPU time.
@@ -60,22 +70,32 @@ def read_state_head(database: OrderedStore) -> StateHead:
 
     Besides read errors, raises `NewerFormat` or `OlderFormat` if the format is not supported.
     """
-    number, record = newest_batch(database)
+    number, record = newest_batch(database, VOLUMES_FORMAT)
     try:
         return StateHead(number, *decode_state_head(record))
     except ValueError as error:
         raise DataDamaged(database.directory, f"batch {number} is malformed: {error}") from error
 
 
+def read_volumes(database: OrderedStore) -> dict[int, Volume]:
+    """Returns the state's volumes. Raises `DataDamaged` if one is missing or truncated."""
+    _number, record = newest_batch(database, VOLUMES_FORMAT)
+    return load_volumes(database) if record[0] == VOLUMES_FORMAT else {}
+
+
 def verify_state(database: OrderedStore, condition: Condition) -> None:
-    """Checks that no batch's head is missing. The pairs are too numerous to be read here."""
+    """Checks that no batch's head and no volume is missing.
+
+    The pairs are too numerous to be read here.
+    """
     head = read_state_head(database)
     try:
-        check_batches(database, head.floor, head.number)
+        check_batches(database, head.floor, head.number, VOLUMES_FORMAT)
     except DataDamaged as damage:
         # Add the file and the offset at which the readable data ends.
         path, offset = condition.end()
         raise DataDamaged(path, damage.problem, offset=offset) from damage
+    read_volumes(database)
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,13 +112,6 @@ class CheckedState:
         return self.number == 1
 
 
-def _stop_of(prefix: bytes) -> bytes:
-    """Returns the exclusive upper bound of the database keys for `prefix`."""
-    stop = after_prefix(DATA + prefix)
-    assert stop is not None  # only a prefix that consists of 0xff bytes has no upper bound
-    return stop
-
-
 class StateStore:
     """An open state database.
 
@@ -106,6 +119,8 @@ class StateStore:
     - `terms`: the Raft terms of the entries `index - 1` and `index`.
     - `digest`: a checksum of everything that the entries up to `index` wrote.
     - `torn`: whether a partly written last batch was discarded at opening.
+    - `may_use_volumes`: returns whether payloads may be written to volumes, which older versions
+      cannot read.
     """
 
     def __init__(self, database: OrderedStore, *, torn: bool) -> None:
@@ -114,16 +129,24 @@ class StateStore:
         self._exports: list[StateExport] = []
         # Keeps `close` from closing LevelDB while another thread is opening a snapshot in `export`.
         self._exporting = threading.Lock()
+        # Keeps the maintenance from moving values during a `write`.
+        self._writing = threading.Lock()
         head = read_state_head(database)
         self.index = head.log_index
         self.terms = head.terms
         self.digest = head.digest
         self._batches = Batches(head.number, head.floor)
         self._gaps = GapKeeper(database, head.number)  # lets scans skip runs of deleted keys
-        self.compactor = Compactor(database, self._has_open_export)
+        self.compactor = Compactor(database, self.has_open_export)
+        self.may_use_volumes: Callable[[], bool] = lambda: False
+        self.volumes = Volumes(database, read_volumes(database), self._gaps.get_many)
+        self._pins = self.volumes.pins
+        self._pointers = PointerScan(database, self._gaps.iterate, self._pins)
+        self.reclaimer = Reclaimer(database, self.volumes, self._pointers, self.compactor, self)
         self.torn = torn
 
-    def _has_open_export(self) -> bool:
+    def has_open_export(self) -> bool:
+        """Returns whether an export keeps the current files on disk."""
         return any(not export.closed for export in self._exports)
 
     @classmethod
@@ -193,15 +216,24 @@ class StateStore:
 
     def get(self, key: bytes) -> bytes | None:
         """Returns the value of `key`, or None if it is absent."""
-        return self._db.get(DATA + key)
+        if key[:1] not in FAMILIES:
+            return self._db.get(DATA + key)
+        with self._pins.take():
+            record = self._db.get(DATA + key)
+            return None if record is None else value_of(self._db, key, record)
 
     def get_many(self, wanted: Sequence[bytes]) -> list[bytes | None]:
         """Returns the value of each key, or None for a key that is absent."""
-        return self._gaps.get_many([DATA + key for key in wanted])
+        with self._pins.take():
+            records = self._gaps.get_many([DATA + key for key in wanted])
+            return [
+                None if record is None else value_of(self._db, key, record)
+                for key, record in zip(wanted, records, strict=True)
+            ]
 
-    def reader(self) -> StateReader:
+    def reader(self) -> ValueReader:
         """Returns a reader for many single keys. The caller must close it soon."""
-        return StateReader(self._gaps.lookup)
+        return ValueReader(self._db, StateReader(self._gaps.lookup), self._pins.take())
 
     def scan(self, prefix: bytes, after: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
         """Returns the first `limit` pairs whose keys begin with `prefix` and follow `after`."""
@@ -225,19 +257,30 @@ class StateStore:
         Writes after the first step of the iteration are not visible.
         """
         first = DATA + max(prefix, start or b"")
-        for key, value in self._gaps.iterate(first, _stop_of(prefix)):
-            yield key[1:], value  # without the prefix `DATA`
+        return self._pairs_of(self._gaps.iterate(first, stop_of(prefix)), prefix)
 
     def iterate_back(self, prefix: bytes, before: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         """Yields the pairs with `prefix` in descending order, beginning below the key `before`.
 
         If `before` is None, it begins at the last pair.
         """
-        stop = _stop_of(prefix)
+        stop = stop_of(prefix)
         if before is not None:
             stop = min(stop, DATA + before)
-        for key, value in self._gaps.iterate_back(DATA + prefix, stop):
-            yield key[1:], value
+        return self._pairs_of(self._gaps.iterate_back(DATA + prefix, stop), prefix)
+
+    def _pairs_of(
+        self, records: Iterator[tuple[bytes, bytes]], prefix: bytes
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Yields the pairs for a scan of the keys with `prefix`, which must not have begun."""
+        if prefix and prefix[:1] not in FAMILIES:
+            for database_key, value in records:
+                yield database_key[1:], value  # without the prefix `DATA`
+            return
+        with self._pins.take():
+            for database_key, record in records:
+                key = database_key[1:]
+                yield key, value_of(self._db, key, record)
 
     def write(
         self,
@@ -254,9 +297,46 @@ class StateStore:
         """
         if index < self.index:
             raise ValueError(f"state index {index} after {self.index}")
+        families = FAMILIES if self.may_use_volumes() else ()
+        with self._writing, self.volumes.writing(changes, families) as placement:
+            self._write_batch(changes, placement, index, terms, digest)
+
+    def move_values(self, values: Sequence[FoundValue]) -> None:
+        """Writes values again, which moves them to the current volume. Raises as `write` does.
+
+        A value is skipped if its key has changed since it was found. The index stays the same.
+        """
+        with self._writing:
+            records = self._gaps.get_many([DATA + found.key for found in values])
+            changes = {
+                found.key: found.value
+                for found, record in zip(values, records, strict=True)
+                if record == found.record
+            }
+            if changes:
+                with self.volumes.writing(changes, FAMILIES) as placement:
+                    self._write_batch(changes, placement, self.index, self.terms, self.digest)
+
+    def close_volumes(self, numbers: Sequence[int]) -> None:
+        """Makes sure that these volumes get no more values. Raises OSError."""
+        with self._writing:
+            self._db.check_writable()
+            self.volumes.close_current(numbers)
+
+    def _write_batch(
+        self,
+        changes: Mapping[bytes, bytes | None],
+        placement: Placement,
+        index: int,
+        terms: tuple[int, int],
+        digest: int,
+    ) -> None:
+        """Writes a batch whose large values are already in a volume."""
+        pointers = placement.pointers
         number = self._batches.number + 1
         old_heads = self._batches.next_drops()  # the keys of heads that are no longer needed
         floor = self._batches.floor + len(old_heads)
+        head = encode_state_head(floor, index, terms, digest, has_volumes=placement.has_volumes)
         deletes = [DATA + key for key, value in changes.items() if value is None]
         # `size` totals the bytes of the changes, without the keys' prefixes. It starts with the
         # deleted keys, and the generator below adds each written pair.
@@ -268,16 +348,18 @@ class StateStore:
             nonlocal size
             for key, value in changes.items():
                 if value is not None:
-                    size += len(key) + len(value)
-                    yield DATA + key, value
-            yield batch_key(number), encode_state_head(floor, index, terms, digest)
+                    record = pointers.get(key, value)
+                    size += len(key) + len(record)
+                    yield DATA + key, record
+            yield batch_key(number), head
 
         written = (DATA + key for key, value in changes.items() if value is not None)
         # The same batch updates the records that say where the runs of deleted keys (gaps) are.
         with self._gaps.writing(number, written, deletes) as gap_records:
-            gap_puts = [(key, record) for key, record in gap_records.items() if record is not None]
-            gap_deletes = [key for key, record in gap_records.items() if record is None]
-            self._db.write(chain(puts(), gap_puts), old_heads + deletes + gap_deletes)
+            own_records = [*gap_records.items(), *placement.records.items()]
+            own_puts = [(key, record) for key, record in own_records if record is not None]
+            own_deletes = [key for key, record in own_records if record is None]
+            self._db.write(chain(puts(), own_puts), old_heads + deletes + own_deletes)
         self._batches.written(len(old_heads), size)
         self.index = index
         self.terms = terms
@@ -293,7 +375,13 @@ class StateStore:
             if self._closed:
                 raise StorageFailed("the state is closed")
             self._exports = [export for export in self._exports if not export.closed]
-            self._exports.append(StateExport(self._db))
+            pin = self._pins.take()
+            try:
+                self._exports.append(StateExport(self._db, pin))
+            except BaseException:
+                pin.release()
+                raise
+            pin.newest_volume = self.volumes.newest
             return self._exports[-1]
 
     def compact(self, start: bytes = b"", stop: bytes | None = None) -> None:
@@ -318,12 +406,30 @@ class StateStore:
         self._gaps.search()
 
     def size(self, prefix: bytes = b"") -> int:
-        """Estimates how many bytes the pairs with `prefix` occupy in LevelDB's table files."""
-        return self._db.approximate_size(DATA + prefix, _stop_of(prefix))
+        """Estimates how many bytes the pairs with `prefix` occupy in LevelDB's table files.
+
+        Without a prefix, the values in volumes count as well.
+        """
+        table_size = self._db.approximate_size(DATA + prefix, stop_of(prefix))
+        return table_size if prefix else table_size + self.volumes.live_size()
+
+    def disk_size(self) -> int:
+        """Returns the size of the tables in use, the write-ahead files and the volumes."""
+        return self.compactor.disk_size() + self.volumes.disk_size()
+
+    def live_size(self) -> int:
+        """Returns the size of the volumes' values, and of the records at the last compaction."""
+        return self.compactor.live_size + self.volumes.live_size()
 
     def scrub(self) -> Iterator[Path]:
-        """Checks one table file per step of the iterator. Raises `DataDamaged` on corruption."""
-        return self._db.scrub()
+        """Checks one table file per step of the iterator, and then as many bytes of the volumes.
+
+        Raises `DataDamaged` on corruption.
+        """
+        yield from self._db.scrub()
+        if self.volumes.in_use:
+            for _ in self._pointers.steps(self.volumes.in_use):
+                yield self.directory
 
     def close(self) -> None:
         """Closes all exports and the database. A second call does nothing."""

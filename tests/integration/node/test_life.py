@@ -15,6 +15,7 @@ import pytest
 from chaos.live.node import LiveNode
 from cluster.storage.leveldb.batches import FORMAT, batch_key, newest_batch
 from cluster.storage.leveldb.database import Database
+from cluster.storage.state.state_records import VOLUMES_FORMAT
 from taskq import AsyncClient, TaskqError
 from tests.integration.node.filled import (
     Filled,
@@ -77,16 +78,16 @@ async def test_a_taken_port_is_named_with_its_setting(filled: Filled) -> None:
 
 
 @pytest.mark.lengthy
-@pytest.mark.parametrize("name", ["log", "state"])
-async def test_records_of_a_newer_version_are_refused(filled: Filled, name: str) -> None:
+@pytest.mark.parametrize(("name", "newer"), [("log", FORMAT + 1), ("state", VOLUMES_FORMAT + 1)])
+async def test_records_of_a_newer_version_are_refused(
+    filled: Filled, name: str, newer: int
+) -> None:
     folder = filled.data / name
     database = Database.open(folder, create=False)
-    number, record = newest_batch(database)
-    database.write([(batch_key(number + 1), bytes([FORMAT + 1]) + record[1:])])
+    number, record = newest_batch(database, newer - 1)
+    database.write([(batch_key(number + 1), bytes([newer]) + record[1:])])
     database.close()
-    ended = await assert_refused(
-        filled, str(folder), f"format {FORMAT + 1}", "Start the newer version"
-    )
+    ended = await assert_refused(filled, str(folder), f"format {newer}", "Start the newer version")
     assert "repair" not in ended.why, "what is newer is not damaged"
 
 

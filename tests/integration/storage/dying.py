@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from cluster.storage.leveldb.database import Database
+from cluster.storage.leveldb.side_files import DiskSideFiles
 
 
 class Died(BaseException):
@@ -68,6 +69,9 @@ def dying(limit: int) -> Iterator[Steps]:
             patch.setattr(module, name, _stepping(steps, name, getattr(module, name)))
         for method in ("write", "open"):
             patch.setattr(Database, method, _stepping(steps, method, getattr(Database, method)))
+        for method in ("create", "append", "remove"):
+            real = getattr(DiskSideFiles, method)
+            patch.setattr(DiskSideFiles, method, _stepping(steps, method, real))
         patch.setattr(shutil, "rmtree", _removing(steps))
         try:
             yield steps

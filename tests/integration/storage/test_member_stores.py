@@ -18,6 +18,7 @@ from cluster.storage.log.flags import NON_VOTING_FLAG, UNCERTAIN_FLAG
 from cluster.storage.log.log_records import LogBatch
 from cluster.storage.log.log_store import LogStore, Opened
 from cluster.storage.state import state_store
+from cluster.storage.state.state_records import VOLUMES_FORMAT
 from cluster.storage.state.state_store import StateStore
 from tests.integration.storage import damage
 from tests.integration.storage.members import (
@@ -312,7 +313,7 @@ def test_a_newer_format_is_refused_and_nothing_is_set_aside_for_the_other(
             patch.setattr("cluster.storage.log.log_records.FORMAT", FORMAT + 1)
             damage.write_entries(stores.log, ENTRIES + 1, ENTRIES + 1)
         else:
-            patch.setattr("cluster.storage.state.state_records.FORMAT", FORMAT + 1)
+            patch.setattr("cluster.storage.state.state_records.FORMAT", VOLUMES_FORMAT + 1)
             stores.state.write({}, STATE_INDEX + 1, (1, 1), 0)
     other = {"log": "state", "state": "log"}[newer]
     damage.flip(whole / other / "CURRENT", 2)

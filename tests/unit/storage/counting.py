@@ -10,6 +10,7 @@ from functools import partial
 from itertools import groupby
 from pathlib import Path
 
+from chaos.sim.side_files import SimSideFiles
 from cluster.storage.leveldb.batches import FENCE, batch_key
 from cluster.storage.leveldb.database import Database
 from cluster.storage.state.gaps.cursor import DELETED_KEY_SECS
@@ -28,6 +29,7 @@ class CountingDisk:
     def database(self):
         """The real wrapper. By its clocks only deleted keys take time."""
         database = Database(self, Path("counted"))
+        database.volume_files = SimSideFiles("{}.volume", {}, before_write=lambda size: None)
         database.clock = database.work_clock = lambda: self.passed * DELETED_KEY_SECS
         return database
 

@@ -1,0 +1,90 @@
+"""Volumes begin with feature level 6. The last release without them refuses such a folder."""
+
+import subprocess
+import sys
+
+import pytest
+
+import taskq
+from chaos.live.released import RELEASES, NoHistory
+from chaos.live.upgrade import environment
+from taskq.cli.main import run
+from taskq.commands import UpgradeCluster
+from tests.integration.storage.damage import content
+from tests.integration.storage.volumes import volume_paths
+from tests.nodes import clean_environment, serving_node
+
+pytestmark = pytest.mark.slow
+
+PAYLOADS = [bytes([number]) * 20_000 for number in range(3)]
+
+
+@pytest.fixture
+def old(tmp_path):
+    """The environment of a process that runs 0.5.0."""
+    try:
+        return environment(RELEASES["0.5.0"].unpack(tmp_path / "release"))
+    except NoHistory as error:
+        pytest.skip(str(error))
+
+
+def submit_and_stop(node, payload):
+    with taskq.Client(node.url) as client:
+        client.submit("work", payload)
+    node.terminate()
+
+
+def claim_payloads(node):
+    with taskq.Client(node.url) as client:
+        session = client.worker()
+        session.register()
+        return [task.payload for task in session.claim(["work"], max_tasks=10)]
+
+
+def test_volumes_begin_with_the_upgrade_and_backups_hold_their_payloads(tmp_path, old):
+    home = tmp_path / "home"
+    with serving_node(home, environment=old) as node:
+        submit_and_stop(node, PAYLOADS[0])
+    with serving_node(home) as node:
+        submit_and_stop(node, PAYLOADS[1])
+    assert not volume_paths(node.folder)
+    with serving_node(home, environment=old) as node:
+        node.terminate()
+
+    with serving_node(home) as node:
+        with taskq.Client(node.url) as client:
+            client.call(UpgradeCluster())
+        submit_and_stop(node, PAYLOADS[2])
+    assert len(volume_paths(node.folder)) == 1
+
+    backup = str(tmp_path / "backup")
+    with serving_node(home) as node:
+        assert run(["backup", "create", backup, "--url", node.url]) == 0
+        assert claim_payloads(node) == PAYLOADS
+    restored = tmp_path / "restored"
+    place = ["--data-dir", str(restored / "data"), "--form", "single"]
+    assert run(["backup", "restore", backup, *place]) == 0
+    with serving_node(restored) as node:
+        assert claim_payloads(node) == PAYLOADS
+
+
+def test_the_old_version_refuses_a_folder_with_volumes_and_changes_nothing(tmp_path, old):
+    with serving_node(tmp_path / "home") as node:
+        submit_and_stop(node, PAYLOADS[0])
+    folder = str(node.folder)
+    before = content(node.folder / "state")
+    commands = [
+        ["cluster", f"--set=persistence.data_dir={folder}"],
+        ["taskq.cli", "repair", folder, "--yes"],
+    ]
+    for command in commands:
+        process = subprocess.run(
+            [sys.executable, "-m", *command],
+            env=clean_environment(old),
+            capture_output=True,
+            text=True,
+            timeout=60,
+        )
+        assert process.returncode != 0
+        assert "has storage format 3" in process.stdout + process.stderr
+    assert content(node.folder / "state") == before
