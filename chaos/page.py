@@ -33,6 +33,7 @@ FAMILIES = {
     "files damaged: flipped bits, truncated or unreadable": (
         "flipped bits",
         "cut files",
+        "missing volumes",
         "unreadable",
     ),
     "data folder wiped, deleted or moved": ("wipe", "deleted folder", "moved folder"),

@@ -264,7 +264,8 @@ def _report_round(campaign: Campaign, round_: Round, row: dict[str, Any]) -> Non
     """Prints a round's summary. Deletes its data folders if it has passed."""
     calls = sum(sum(outcomes.values()) for outcomes in row["calls"].values())
     broken = sum(row["rules"].values())
-    summary = f"seed {round_.seed}: {len(round_.strikes)} strikes, {calls:,} calls,"
+    summary = f"seed {round_.seed}: {len(round_.strikes)} strikes"
+    summary += f" ({row['strikes_with_volumes']} on nodes with volumes), {calls:,} calls,"
     summary += f" {row['lost']} lost, {row['doubled']} doubled, {broken} broken promises"
     if row["undecided"]:
         summary += f", {row['undecided']} tasks undecided"

@@ -40,9 +40,12 @@ def payload_of(task_id: bytes) -> bytes:
     """Returns a payload that belongs to this id and no other.
 
     Most have 32 to 1,280 bytes. One in 256 has 64 KiB, so that the log uses its entry files.
+    One in 16 has 8 KiB, so that the state uses its volumes.
     """
     if task_id[-1] == 0:
         return task_id.hex().encode() * 2_048
+    if task_id[-1] % 16 == 1:
+        return task_id.hex().encode() * 256
     return task_id.hex().encode() * (1 + task_id[-1] % 40)
 
 

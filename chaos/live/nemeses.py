@@ -20,6 +20,7 @@ from chaos.live.nemesis import ALL, FOLLOWER, LEADER, MAJORITY, MINORITY, Nemesi
 from chaos.live.network_faults import DELAY_AND_LOSS, FLAPPING, NETWORK_FAULTS, PARTITION
 from chaos.live.process_faults import KILL, PAUSE, PROCESS_FAULTS, STOP, WIPE
 from chaos.live.rot_faults import BIT_FLIPS, ROT_FAULTS
+from chaos.live.volume_faults import VOLUME_FAULTS
 
 _ONE = (LEADER, FOLLOWER)
 COMBINATIONS = (
@@ -48,7 +49,7 @@ ALL_NEMESES: Mapping[str, Nemesis] = {
     for one in (
         *MEMBER_FAULTS,
         *(*PROCESS_FAULTS, *DISK_FAULTS, *ROT_FAULTS, *CLOCK_FAULTS, *NETWORK_FAULTS),
-        *(*FOLDER_FAULTS, *COPY_FAULTS, *LOG_FAULTS),
+        *(*FOLDER_FAULTS, *COPY_FAULTS, *LOG_FAULTS, *VOLUME_FAULTS),
         *COMBINATIONS,
     )
 }

@@ -16,12 +16,14 @@ from cluster.storage.errors import DataDamaged
 from cluster.storage.folder.witness import SLOT_SIZE, SLOT_SPACING
 from cluster.storage.leveldb.table import data_blocks
 from cluster.storage.leveldb.wal import HEAD_SIZE, WalReader
+from cluster.storage.state.volumes.keeper import VolumeLimits
 
 # The end of a table tells where its blocks are. Bytes.
 FOOTER_SIZE = 48
 # Into a record's value: behind what LevelDB itself puts there.
 INTO_VALUE = HEAD_SIZE + 30
 FLIP, CUT = "flip", "cut"
+VOLUME_PATTERN = "state/*.volume"
 
 # An offset in a file's content; None where it has no such place.
 Where = Callable[[bytes, random.Random], int | None]
@@ -39,13 +41,14 @@ class Place:
 @dataclass(frozen=True, slots=True)
 class Damage:
     """What was done to a file of `size` bytes: it was cut at `offset`, or, where `bit` is not
-    negative, that bit of the byte there was flipped."""
+    negative, that bit of the byte there was flipped. `original` is that byte before the damage."""
 
     path: Path
     inode: int
     size: int
     offset: int
     bit: int
+    original: int
 
     def __str__(self) -> str:
         what = "cut" if self.bit < 0 else f"bit {self.bit} flipped"
@@ -55,7 +58,13 @@ class Damage:
         """Flips the bit back, where nobody has put another file in its place. Damage in a table is
         met only when that block is read, which may be much later. Raises OSError."""
         try:
-            if self.bit >= 0 and self.path.stat().st_ino == self.inode:
+            if self.bit < 0 or self.path.stat().st_ino != self.inode:
+                return
+            # A new volume may have both the name and the inode of a deleted one.
+            with self.path.open("rb") as file:
+                file.seek(self.offset)
+                is_flipped = file.read(1) == bytes([self.original ^ 1 << self.bit])
+            if is_flipped:
                 _flip(self.path, self.offset, self.bit)
         except FileNotFoundError:
             pass  # removed, or set aside
@@ -73,7 +82,7 @@ def damage(folder: Path, place: Place, how: str, chance: random.Random) -> Damag
             if offset is None:
                 continue
             bit = chance.randrange(8) if how == FLIP else -1
-            done = Damage(path, path.stat().st_ino, len(content), offset, bit)
+            done = Damage(path, path.stat().st_ino, len(content), offset, bit, content[offset])
             if how == CUT:
                 os.truncate(path, offset)
             else:
@@ -82,6 +91,25 @@ def damage(folder: Path, place: Place, how: str, chance: random.Random) -> Damag
         except FileNotFoundError:
             continue
     return None
+
+
+def volumes_in(folder: Path) -> list[Path]:
+    """Returns the volumes of a data folder."""
+    return sorted(folder.glob(VOLUME_PATTERN))
+
+
+def flip_throughout(volume: Path, chance: random.Random) -> list[Damage]:
+    """Flips bits so close together that each payload in the volume has one. Raises OSError."""
+    spacing = VolumeLimits().value_size_min
+    damages = []
+    with volume.open("r+b", buffering=0) as file:
+        stat = os.fstat(file.fileno())
+        for offset in range(chance.randrange(spacing), stat.st_size, spacing):
+            bit = chance.randrange(8)
+            [original] = os.pread(file.fileno(), 1, offset)
+            os.pwrite(file.fileno(), bytes([original ^ 1 << bit]), offset)
+            damages.append(Damage(volume, stat.st_ino, stat.st_size, offset, bit, original))
+    return damages
 
 
 def _flip(path: Path, offset: int, bit: int) -> None:
@@ -151,7 +179,7 @@ def _database(part: str) -> tuple[Place, ...]:
 
 
 LOG_PLACES = (*_database("log"), Place("log: an entry file", "log/*.entries", _anywhere))
-STATE_PLACES = _database("state")
+STATE_PLACES = (*_database("state"), Place("state: a volume", VOLUME_PATTERN, _anywhere))
 WITNESS = Place("a slot of the witness", "witness", _slot)
 # What a snapshot, a backup or a scan could take for the end of the data.
 LAST_BLOCK = Place("state: the last block of a table", "state/*.ldb", _last_block)

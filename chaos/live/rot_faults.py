@@ -120,18 +120,23 @@ async def backed_up(scene: Scene, names: tuple[str, ...]) -> AsyncIterator[None]
         pass
     done = [await _flip_at_the_end(scene, name) for name in names]
     for name in names:
-        contents = Contents()
-        try:
-            async with await open_backup(scene.cluster.url, node=name) as source:
-                async for chunk in source.chunks():
-                    contents.add(chunk)
-        except TaskqError:
-            continue
-        contents.check()
+        await check_backup(scene, name)
     yield
     await scene.whole()
     for one in done:
         one.mend()
+
+
+async def check_backup(scene: Scene, name: str) -> None:
+    """Takes a backup of a node, which may refuse. Raises NotWhole if the backup is incomplete."""
+    contents = Contents()
+    try:
+        async with await open_backup(scene.cluster.url, node=name) as source:
+            async for chunk in source.chunks():
+                contents.add(chunk)
+    except TaskqError:
+        return
+    contents.check()
 
 
 AWAY_SECS = (0.1, 2.0)

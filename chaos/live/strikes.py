@@ -17,6 +17,7 @@ from chaos.live.gaps import first_after, longest_gap
 from chaos.live.nemesis import Missed, Nemesis, Scene, always_ready
 from chaos.live.probe import Probe
 from chaos.live.recorder import Recorder
+from chaos.live.rot import volumes_in
 
 # Nothing happens for so long before a fault: what the machine alone does is seen there.
 CALM_SECS = 1.5
@@ -33,7 +34,7 @@ class Strike:
     """One fault, from `at`. Times are seconds of the monotonic clock, `wall` since 1970: the harm
     was mended between `mending` and `mended`, service was seen to stay until `over`, and every node
     was as before at `whole`; infinite: that never came. `without`: there was service while the harm
-    lasted. `missed`: why it does not count."""
+    lasted. `missed`: why it does not count. `had_volumes`: a harmed node had a volume."""
 
     fault: str
     target: str
@@ -48,6 +49,7 @@ class Strike:
     silent: bool = False
     planned: bool = False
     missed: str = ""
+    had_volumes: bool = False
 
     @property
     def until(self) -> float:
@@ -109,6 +111,7 @@ class Striker:
         nodes = await self._scene.members(target)
         strike = Strike(nemesis.name, target, nodes, time.monotonic(), time.time())
         strike.silent, strike.planned = nemesis.silent, nemesis.planned
+        strike.had_volumes = any(volumes_in(self._cluster.nodes[node].folder) for node in nodes)
         in_flight = self._recorder.in_flight()
         kill = Kill(strike.at, name or f"{nemesis.name}@{target}", in_flight, served=True)
         if nemesis.clock != (1.0, 1.0) or nemesis.clock_jump_secs:

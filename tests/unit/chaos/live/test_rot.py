@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from chaos.live.rot import CUT, FLIP, IDENTITY, PLACES, Place, damage
+from chaos.live.rot import CUT, FLIP, IDENTITY, PLACES, Place, damage, flip_throughout, volumes_in
 from cluster.storage.folder.witness import SLOT_SIZE, SLOT_SPACING
 from cluster.storage.leveldb.database import Database
 from cluster.storage.leveldb.wal import WalReader, frame_records
+from cluster.storage.state.volumes.keeper import VolumeLimits
 
 RECORDS = [bytes([number]) * 500 for number in range(20)]
 
@@ -35,6 +36,7 @@ def folder(tmp_path: Path, table: bytes) -> Path:
         (tmp_path / part / "000005.ldb").write_bytes(table)
         (tmp_path / part / "CURRENT").write_bytes(b"MANIFEST-000003\n")
     (tmp_path / "log" / "000002.entries").write_bytes(RECORDS[1])
+    (tmp_path / "state" / "000001.volume").write_bytes(RECORDS[2] * 20)
     slot = b"s" * SLOT_SIZE
     (tmp_path / "witness").write_bytes(slot.ljust(SLOT_SPACING, b"\0") + slot)
     (tmp_path / "node.json").write_bytes(b"{}")
@@ -86,6 +88,27 @@ def test_what_came_in_its_place_is_left_alone(folder: Path) -> None:
     assert done.path.read_bytes() == b"[]"
     done.path.unlink()
     done.mend()
+
+
+def test_a_file_with_the_same_inode_and_other_bytes_is_not_mended(folder: Path) -> None:
+    done = damage(folder, IDENTITY, FLIP, random.Random(1))
+    assert done is not None
+    done.path.write_bytes(b"\0\0")
+    done.mend()
+    assert done.path.read_bytes() == b"\0\0"
+
+
+def test_every_payload_of_a_volume_gets_a_flipped_bit(folder: Path) -> None:
+    [volume] = volumes_in(folder)
+    before = volume.read_bytes()
+    damages = flip_throughout(volume, random.Random(1))
+    after = volume.read_bytes()
+    size = VolumeLimits().value_size_min
+    for start in range(len(before) - size):
+        assert before[start : start + size] != after[start : start + size]
+    for done in damages:
+        done.mend()
+    assert volume.read_bytes() == before
 
 
 def test_a_cut_file_ends_there(folder: Path) -> None:
