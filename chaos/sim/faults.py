@@ -16,7 +16,7 @@ from chaos.sim.lines import CLIENT
 from chaos.sim.plan import Fault
 from chaos.sim.tasks import LARGE_SIZE
 from chaos.sim.world import World
-from cluster.storage.log.flags import loss_in
+from cluster.storage.log.flags import NON_VOTING_FLAG, loss_in
 from taskq.errors import Refusal
 
 if TYPE_CHECKING:
@@ -140,7 +140,7 @@ class Faults:
 
     def _power_all_without_witness(self, one: Machine, fault: Fault) -> bool | None:
         """All nodes come back uncertain, and by themselves."""
-        if self._over or self._impaired:
+        if self._over or self._impaired or self._has_member_with_first_flag():
             return False
         for place, machine in enumerate(self._machines):
             machine.cut_power()
@@ -148,6 +148,18 @@ class Faults:
             machine.boot_later(min(fault.secs, 3.0) + 0.1 + 0.02 * place)
             self._impaired[machine.name] = self._applied_index()
         return None
+
+    def _has_member_with_first_flag(self) -> bool:
+        """Returns whether a new member has not cleared the flag with which it was added.
+
+        Without its witness it has no vote, so the cluster would need an operator (rule A8).
+        """
+        processes = [machine.process for machine in self._machines if machine.process is not None]
+        cores = [process.core for process in processes if process.core is not None]
+        members = {name for core in cores for name in core.raft.roster.newest.members}
+        return any(
+            core.raft.node_id in members and NON_VOTING_FLAG in core.log.flags for core in cores
+        )
 
     def _crash_while_opening(self, one: Machine, fault: Fault) -> None:
         one.kill()
