@@ -43,8 +43,8 @@ ReadRecords = Callable[[Sequence[bytes]], list[bytes | None]]
 class VolumeLimits(NamedTuple):
     """The sizes that govern volumes, in bytes. The simulator and tests use smaller ones."""
 
-    # A smaller value stays in LevelDB, where it shares a block with its neighbours.
-    value_size_min: int = 4 * KIB
+    # A smaller value stays in LevelDB. Unless it waits long, a volume would cost more CPU time.
+    value_size_min: int = 2 * KIB
     # A volume of this size gets no more values.
     full_size: int = 64 * MIB
     # A volume may always waste this much, as a slice of LevelDB's keys may (`compaction.py`).
