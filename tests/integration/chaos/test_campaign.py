@@ -70,3 +70,15 @@ def test_a_cluster_that_acknowledges_before_its_disks_have_it_is_found_out(tmp_p
     asyncio.run(carry_out(round_))
     row = row_of(round_)
     assert row["lost"] > 0, row["first_violations"]
+
+
+def test_nodes_notice_damaged_volumes_and_lose_nothing(tmp_path: Path) -> None:
+    plan = iter([Aim("flipped bits in volumes", "leader"), Aim("missing volumes", "follower")])
+    round_ = Round(6, plan, tmp_path, Ground())
+    asyncio.run(carry_out(round_))
+    row = row_of(round_)
+    logs = "".join(path.read_text() for path in tmp_path.rglob("node.log"))
+    assert row["rules"] == {}, row["first_violations"]
+    assert row["strikes_with_volumes"] == 2
+    assert "a payload does not match its checksum" in logs
+    assert ".volume is missing" in logs
