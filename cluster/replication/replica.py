@@ -563,11 +563,11 @@ class Replica:
         return 0 if self._core is None else self._core.driver.owed_bytes
 
     def _merge_size(self) -> int:
-        """Returns the free bytes needed for LevelDB's next merge, plus the unwritten bytes."""
+        """Returns the free bytes needed for the next compaction, plus the unwritten bytes."""
         core = self._core
         if core is None or core.driver.stopped:
             return 0
-        size = max(core.log.compactor.merge_size(), core.state.compactor.merge_size())
+        size = max(core.log.compactor.merge_size(), core.state.merge_size())
         return size + core.driver.owed_bytes
 
     def free_bytes(self) -> int:

@@ -417,6 +417,10 @@ class StateStore:
         """Returns the size of the tables in use, the write-ahead files and the volumes."""
         return self.compactor.disk_size() + self.volumes.disk_size()
 
+    def merge_size(self) -> int:
+        """Estimates how many free bytes the next merge of tables, or emptying a volume, needs."""
+        return max(self.compactor.merge_size(), self.reclaimer.move_size())
+
     def live_size(self) -> int:
         """Returns the size of the volumes' values, and of the records at the last compaction."""
         return self.compactor.live_size + self.volumes.live_size()

@@ -15,6 +15,7 @@ from cluster.storage.state.state_store import StateStore
 from cluster.storage.state.volumes import keeper
 from cluster.storage.state.volumes.records import Pointer, volume_key
 from cluster.storage.state.volumes.scan import FoundValue
+from taskq.limits import MIB
 from taskq.primitives.pairs import pack_pair, unpack_pairs
 from tests.integration.storage.volumes import (
     GIB,
@@ -187,6 +188,14 @@ def test_a_full_disk_loses_its_unused_volumes_and_gets_no_copies(state, tmp_path
     reclaim(state, is_urgent=True, free_size=0)
     assert volume_numbers(tmp_path) == [2, 3]
     assert not state.failed
+
+
+def test_the_space_that_is_kept_free_is_enough_to_empty_a_volume(state):
+    write(state, {b"p kept": bytes(4 * MIB), b"p deleted": bytes(2 * MIB)})
+    kept_free = state.merge_size()
+    write(state, {b"p deleted": None})
+    reclaim(state, is_urgent=True, free_size=kept_free)
+    assert state.volumes.disk_size() == state.volumes.live_size()
 
 
 def test_unused_volumes_do_not_wait_for_a_pass_if_they_take_much_space(state):

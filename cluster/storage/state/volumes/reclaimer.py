@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import Protocol
 
 from cluster.storage.errors import StorageFailed
-from cluster.storage.leveldb.compaction import FREE_SIZE_MIN, Compactor
+from cluster.storage.leveldb.compaction import FREE_SIZE_MIN, MERGE_SIZE, Compactor
 from cluster.storage.leveldb.database import OrderedStore
 from cluster.storage.state.volumes.keeper import VolumeLimits, Volumes
 from cluster.storage.state.volumes.records import Volume
@@ -61,6 +61,11 @@ class Reclaimer:
         """Returns whether unused volumes take too much space to wait for the next pass."""
         size_max = UNUSED_VOLUME_COUNT * self._volumes.limits.full_size
         return self._volumes.unused_size() > min(size_max, free_size * FREE_SHARE)
+
+    def move_size(self) -> int:
+        """Returns how many free bytes are enough to empty any one volume."""
+        live_sizes = (volume.live_size for volume in self._volumes.in_use.values())
+        return _space_to_move(max(live_sizes, default=0))
 
     def deletion_steps(self, free: Callable[[], int]) -> Iterator[None]:
         """Deletes the unused volumes, and yields after each. Raises as `steps` does."""
@@ -156,7 +161,7 @@ def _fitting_count(live_sizes: list[int], free_size: int) -> int:
 
     One scan serves all of them, but none of them may be deleted before that scan ends.
     """
-    if live_sizes[0] > free_size // 2:
+    if _space_to_move(live_sizes[0]) > free_size:
         return 0
     count = 1
     total = live_sizes[0]
@@ -166,6 +171,11 @@ def _fitting_count(live_sizes: list[int], free_size: int) -> int:
             break
         count += 1
     return count
+
+
+def _space_to_move(live_size: int) -> int:
+    """Returns the free bytes that moving values needs, with a margin for other writes."""
+    return live_size + min(live_size, MERGE_SIZE)
 
 
 def _size_of(values: list[FoundValue]) -> int:
