@@ -1,5 +1,6 @@
 """Crashes, failing writes and damage never give a state with wrong or missing payloads."""
 
+import errno
 import os
 from pathlib import Path
 
@@ -181,11 +182,40 @@ def test_a_missing_folder_is_not_reported_as_damage(state, root):
 
 def test_a_lack_of_file_descriptors_is_not_reported_as_damage(state, monkeypatch):
     def refuse(*args):
-        raise OSError(24, "Too many open files")
+        raise OSError(errno.EMFILE, "Too many open files")
 
     with monkeypatch.context() as patch:
         patch.setattr(os, "open", refuse)
         with pytest.raises(StorageFailed, match="Too many open files"):
+            state.get(key_of(1))
+
+
+def unreadable(*args):
+    raise OSError(errno.EIO, "Input/output error")
+
+
+def test_a_read_is_repeated_after_an_input_output_error(state, monkeypatch):
+    reads = iter([unreadable, unreadable, os.pread])
+
+    def next_read(*args):
+        read = next(reads)
+        return read(*args)
+
+    monkeypatch.setattr(os, "pread", next_read)
+    assert state.get(key_of(1)) == PAYLOADS[key_of(1)]
+
+
+def test_a_payload_that_stays_unreadable_is_damaged(state, monkeypatch):
+    monkeypatch.setattr(os, "pread", unreadable)
+    with pytest.raises(DataDamaged, match=r"000001\.volume"):
+        state.get(key_of(1))
+
+
+def test_a_disk_that_reads_nothing_is_not_reported_as_damage(state, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "pread", unreadable)
+        patch.setattr(Path, "read_bytes", unreadable)
+        with pytest.raises(StorageFailed, match="Input/output error"):
             state.get(key_of(1))
 
 

@@ -11,18 +11,22 @@ A volume has a record exactly as long as a pointer leads to it.
 
 from __future__ import annotations
 
+import errno
 import struct
+from pathlib import Path
 from typing import NamedTuple
 
 import google_crc32c
 
-from cluster.storage.errors import DataDamaged
-from cluster.storage.leveldb.database import OrderedStore, error_of_unreadable
+from cluster.storage.errors import DataDamaged, StorageFailed
+from cluster.storage.leveldb.database import OrderedStore
 from cluster.storage.state.state_records import VOLUMES_FORMAT
 from taskq.machine.records import keys
 
 # The first bytes of the keys whose values may be in a volume, in ascending order.
 FAMILIES = (keys.PAYLOAD, keys.PAGE_PAYLOADS)
+# How often in a row a value must fail with an input/output error to count as damaged.
+READ_ATTEMPTS = 8
 
 _POINTER_TAG = 0xC1  # msgpack never uses this byte, so no record of the machine starts with it
 _POINTER = struct.Struct(">BQQII")  # the tag, and a `Pointer`
@@ -96,18 +100,39 @@ def value_of(database: OrderedStore, key: bytes, record: bytes) -> bytes:
 
 def read_value(database: OrderedStore, pointer: Pointer) -> bytes:
     """Reads and verifies a value in a volume. Raises DataDamaged or StorageFailed."""
-    files = database.volume_files
-    try:
-        value = files.read(pointer.volume, pointer.offset, pointer.size)
-    except OSError as error:
-        raise _error_of(database, pointer.volume, error) from error
+    value = _read_bytes(database, pointer)
     if len(value) < pointer.size:
         problem = "the file ends within a payload"
     elif checksum_of(value) != pointer.checksum:
         problem = "a payload does not match its checksum"
     else:
         return value
+    raise DataDamaged(database.volume_files.path(pointer.volume), problem, offset=pointer.offset)
+
+
+def _read_bytes(database: OrderedStore, pointer: Pointer) -> bytes:
+    """Reads the bytes to which a pointer leads, and tells a bad sector from a failing disk.
+
+    All nodes read a payload at about the same time. If a passing error of their disks counted as
+    damage, they could all set their states aside.
+    """
+    files = database.volume_files
+    for _ in range(READ_ATTEMPTS):
+        try:
+            return files.read(pointer.volume, pointer.offset, pointer.size)
+        except OSError as error:
+            if error.errno != errno.EIO or not _is_readable(database.directory / "CURRENT"):
+                raise _error_of(database, pointer.volume, error) from error
+    problem = "a payload is unreadable because of an input/output error"
     raise DataDamaged(files.path(pointer.volume), problem, offset=pointer.offset)
+
+
+def _is_readable(path: Path) -> bool:
+    try:
+        path.read_bytes()
+    except OSError:
+        return False
+    return True
 
 
 def load_volumes(database: OrderedStore) -> dict[int, Volume]:
@@ -137,4 +162,4 @@ def _error_of(database: OrderedStore, number: int, error: OSError) -> Exception:
     path = database.volume_files.path(number)
     if isinstance(error, FileNotFoundError):
         return DataDamaged(database.directory, f"the file {path.name} is missing")
-    return error_of_unreadable(path, error)
+    return StorageFailed(f"reading {path} failed: {error}")
