@@ -174,7 +174,7 @@ def test_deleted_payloads_leave_the_current_volume_of_an_idle_state(state, tmp_p
     assert sum(map(os.path.getsize, volume_paths(tmp_path))) == kept_count * VALUE_SIZE
     assert_holds(state, kept)
     open_files = [os.path.realpath(entry) for entry in os.scandir("/dev/fd")]
-    assert not [name for name in open_files if name.endswith(".volume (deleted)")]
+    assert not [name for name in open_files if f"{tmp_path}/" in name and "(deleted)" in name]
 
 
 def test_an_urgent_pass_spares_no_volume(state, tmp_path):
