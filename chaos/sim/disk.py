@@ -99,6 +99,7 @@ class Disk:
         self.room: int | None = None  # bytes left, where the space is nearly used up
         # Durable steps of an opening after which the power fails; None: it does not.
         self.steps_left: int | None = None
+        self.loses_power_in_volume = False  # whether the power fails at the next write to a volume
         self.on_power_failure: Callable[[], None] = lambda: None
 
     @property

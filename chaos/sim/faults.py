@@ -166,6 +166,9 @@ class Faults:
         one.disk.steps_left = fault.number % 6
         one.boot_later(0.05)
 
+    def _power_in_a_volume(self, one: Machine, fault: Fault) -> None:
+        one.disk.loses_power_in_volume = True
+
     def _stop(self, one: Machine, fault: Fault) -> bool | None:
         """As planned: whoever leads hands over, and clients are not left hanging."""
         if one.process is None or not one.process.stop():
@@ -452,6 +455,7 @@ class Faults:
         for one in self._machines:
             one.disk.failing, one.disk.slow, one.disk.room = 0.0, 1.0, None
             one.disk.steps_left = None
+            one.disk.loses_power_in_volume = False
             one.apply_secs = 0.0
             one.resume(slept=False, since=self._world.now)
             one.set_wall_right()

@@ -88,7 +88,7 @@ class Machine:
         self.disk.lose_power()
 
     def _power_failed(self) -> None:
-        """In the middle of an opening."""
+        """In the middle of an opening, or of a write to a volume."""
         assert self.process is not None
         self.process.fence.up = False
         self.world.at(self.world.now, self._off_for_a_while)

@@ -30,6 +30,7 @@ WEIGHTS = {
     "power all": 2,
     "power all without witness": 1,
     "crash while opening": 1,
+    "power in a volume": 3,
     "stop": 2,
     "pause": 2,
     "isolate": 2,

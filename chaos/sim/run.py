@@ -41,6 +41,7 @@ MUST_HAPPEN = (
     *("Restart ok", "RedriveFrom ok"),
     *("output compared", "output again", "output gap"),
     *("volume written", "volume deleted", "payloads moved"),
+    *("volume torn", "crash between volume and batch"),
 )
 # So many seeds are enough for all of it.
 ENOUGH_SEEDS = 30

@@ -15,7 +15,7 @@ LIMITS = VolumeLimits(value_size_min=200, full_size=6_000, tolerated_waste=500)
 
 
 class SimVolumeFiles(SimSideFiles):
-    """The volumes in `files`. The process may die before, within or after each append."""
+    """The volumes in `files`. The process may die within or after each append."""
 
     def __init__(self, directory: Path, files: Files, disk: Disk, fence: Fence) -> None:
         super().__init__(f"{directory}/{{}}.volume", files.volumes, self._take)
@@ -38,17 +38,22 @@ class SimVolumeFiles(SimSideFiles):
 
     def append(self, parts: Iterable[bytes]) -> None:
         data = b"".join(parts)
-        how = self._fence.interrupting
-        # Otherwise the process dies a little later, in the batch that has the pointers.
-        if how in (GONE, TORN) and self._disk.toss():
-            if how == TORN:
-                super().append([data[: len(data) // 2]])
-                self._disk.noticed("volume torn")
+        disk = self._disk
+        is_dying = self._fence.interrupting in (GONE, TORN) or disk.loses_power_in_volume
+        is_torn = is_dying and disk.toss()
+        super().append([data[: len(data) // 2] if is_torn else data])
+        disk.noticed("volume torn" if is_torn else "volume written")
+        if not is_dying:
+            return
+        if not is_torn:
+            disk.noticed("crash between volume and batch")
+        if disk.loses_power_in_volume:
+            disk.loses_power_in_volume = False
+            disk.on_power_failure()
             raise Interrupted
-        super().append([data])
-        self._disk.noticed("volume written")
-        if how:
-            self._disk.noticed("crash between volume and batch")
+        if is_torn:
+            raise Interrupted
+        # The process dies a little later, in the batch that has the pointers.
 
     def remove(self, number: int) -> None:
         content = self._files.volumes.get(number)
