@@ -212,7 +212,8 @@ def _cpu_secs(roles: dict[str, list[int]]) -> Figures:
 
 
 def _size_of(folder: Path) -> int:
-    return sum(file.stat().st_size for file in folder.iterdir() if file.suffix in (".ldb", ".log"))
+    suffixes = (".ldb", ".log", ".volume")
+    return sum(file.stat().st_size for file in folder.iterdir() if file.suffix in suffixes)
 
 
 def _compacted_size(folder: Path) -> int:

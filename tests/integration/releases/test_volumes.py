@@ -1,4 +1,4 @@
-"""Volumes begin with feature level 6. The last release without them refuses such a folder."""
+"""Pages and volumes begin with feature level 6. The last release refuses such a folder."""
 
 import subprocess
 import sys
@@ -9,7 +9,9 @@ import taskq
 from chaos.live.released import RELEASES, NoHistory
 from chaos.live.upgrade import environment
 from taskq.cli.main import run
+from taskq.client.worker_session import completed
 from taskq.commands import UpgradeCluster
+from taskq.machine.store.pages.rows import CLUSTER_READY_MIN
 from tests.integration.storage.damage import content
 from tests.integration.storage.volumes import volume_paths
 from tests.nodes import clean_environment, serving_node
@@ -66,6 +68,32 @@ def test_volumes_begin_with_the_upgrade_and_backups_hold_their_payloads(tmp_path
     assert run(["backup", "restore", backup, *place]) == 0
     with serving_node(restored) as node:
         assert claim_payloads(node) == PAYLOADS
+
+
+def test_a_backlog_in_heads_and_pages_is_restored_in_order(tmp_path, old):
+    payloads = [b"%d" % number * 20 for number in range(CLUSTER_READY_MIN + 500)]
+    tasks = [{"queue": "work", "payload": payload} for payload in payloads]
+    home = tmp_path / "home"
+    with serving_node(home, environment=old) as node, taskq.Client(node.url) as client:
+        client.submit_many(tasks[:CLUSTER_READY_MIN])
+
+    backup = str(tmp_path / "backup")
+    with serving_node(home) as node, taskq.Client(node.url) as client:
+        client.call(UpgradeCluster())
+        client.submit_many(tasks[CLUSTER_READY_MIN:])
+        assert run(["backup", "create", backup, "--url", node.url]) == 0
+    restored = tmp_path / "restored"
+    place = ["--data-dir", str(restored / "data"), "--form", "single"]
+    assert run(["backup", "restore", backup, *place]) == 0
+
+    claimed = []
+    with serving_node(restored) as node, taskq.Client(node.url) as client:
+        assert volume_paths(node.folder), "payloads this small reach a volume only in a page"
+        session = client.worker()
+        while batch := session.claim(["work"], max_tasks=10):
+            claimed += [task.payload for task in batch]
+            session.complete_many([completed(task) for task in batch])
+    assert claimed == payloads
 
 
 def test_the_old_version_refuses_a_folder_with_volumes_and_changes_nothing(tmp_path, old):
