@@ -266,6 +266,7 @@ def _report_round(campaign: Campaign, round_: Round, row: dict[str, Any]) -> Non
     broken = sum(row["rules"].values())
     summary = f"seed {round_.seed}: {len(round_.strikes)} strikes"
     summary += f" ({row['strikes_with_volumes']} on nodes with volumes), {calls:,} calls,"
+    summary += f" {row['rows']:,} rows in pages,"
     summary += f" {row['lost']} lost, {row['doubled']} doubled, {broken} broken promises"
     if row["undecided"]:
         summary += f", {row['undecided']} tasks undecided"

@@ -31,6 +31,7 @@ from taskq.commands import (
     TaskResult,
     TaskResults,
 )
+from taskq.errors import ErrorCode, Refusal
 from taskq.machine.store.pages.rows import CLUSTER_READY_MIN
 from taskq.results import ClaimedTask
 
@@ -50,6 +51,10 @@ WORKER = b"backlog-worker-1"
 LEASE_MS = 600_000
 HEARTBEAT_MS = 3_600_000
 REQUEST_SECS = 60.0
+
+
+def _refusals_in(reply: Any) -> list[Refusal]:
+    return [Refusal(*answer) for is_accepted, answer in reply.answers if not is_accepted]
 
 
 class BacklogLoad:
@@ -112,8 +117,10 @@ class BacklogLoad:
     async def _submit(self, queue: str, count: int) -> None:
         ids = [self._new_id() for _ in range(count)]
         batch = [SubmitTask(task_id, queue, payload=payload_of(task_id)) for task_id in ids]
-        reply = await self._send(SubmitTasks(batch))
-        assert all(is_accepted for is_accepted, _ in reply.answers), reply
+        # A full disk refuses all new tasks of a batch, so sending it again keeps their order.
+        while refusals := _refusals_in(await self._send(SubmitTasks(batch))):
+            assert all(refusal.code == ErrorCode.DISK_FULL for refusal in refusals), refusals
+            await asyncio.sleep(PAUSE_SECS)
         self._ready[queue].extend(ids)
 
     def _new_id(self) -> bytes:
@@ -141,9 +148,8 @@ class BacklogLoad:
     async def _complete(self, tasks: list[ClaimedTask]) -> None:
         if tasks:
             outcomes = [TaskResult(task.task_id, task.token, True) for task in tasks]
-            reply = await self._send(TaskResults(outcomes))
-            if not all(is_accepted for is_accepted, _ in reply.answers):
-                self._violations.append(f"an outcome was refused: {reply}")
+            for refusal in _refusals_in(await self._send(TaskResults(outcomes))):
+                self._violations.append(f"an outcome was refused: {refusal}")
             self.seen["backlog completed"] += len(tasks)
 
     async def _release(self, task: ClaimedTask) -> None:

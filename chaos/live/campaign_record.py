@@ -44,6 +44,7 @@ def row_of(round_: Round) -> dict[str, Any]:
         "workflows": dict(sorted(round_.workflows.items())),
         "features": dict(sorted(round_.features.items())),
         "strikes_with_volumes": sum(strike.had_volumes for strike in round_.strikes),
+        "rows": round_.features["rows"],
         "failed": len(round_.failed),
         **round_.verdict.columns(),
         "wall_secs": round(round_.wall_secs, 1),
@@ -79,7 +80,7 @@ def kept(row: Mapping[str, Any]) -> dict[str, Any]:
     """The line for results/chaos.jsonl: what the page and later campaigns need of `row`."""
     names = ["when", "version", "commit", "machine", "form", "nodes", "seed", "wall_secs"]
     names += ["lost", "doubled", "rules", "first_violations", "load_average"]
-    names += ["strikes_with_volumes"]
+    names += ["strikes_with_volumes", "rows"]
     outcomes = [each for calls in row["calls"].values() for each in calls.values()]
     each_strike = ("fault", "target", "gap", "without")
     return {
