@@ -19,6 +19,7 @@ from taskq.machine.records.view import MemoryView
 from tests.integration.replication.node import running
 
 ROUND_COUNT = 1_000_000  # numbers of one round; no process gets through so many
+NO_CHECKPOINTS = 1 << 40  # a checkpoint size that no victim reaches
 
 
 class Nursery:
@@ -34,8 +35,11 @@ class Nursery:
             text=True,
         )
 
-    def round(self, request: str, secs: float) -> list[str]:
-        """One victim: killed so long after its first acknowledgement; what it said."""
+    def round(self, request: str, secs: float, after: str) -> list[str]:
+        """Starts a victim and returns what it said.
+
+        The victim is killed `secs` after its first line that starts with `after`.
+        """
         stdin, stdout = self._process.stdin, self._process.stdout
         assert stdin is not None
         assert stdout is not None
@@ -44,6 +48,7 @@ class Nursery:
         said: list[str] = []
         killer: threading.Timer | None = None
         pid = 0
+        is_due = False
         for line in stdout:
             text = line.strip()
             if text == "gone":
@@ -52,7 +57,8 @@ class Nursery:
                 pid = int(text[4:])
             else:
                 said.append(text)
-            if pid and said and killer is None:
+                is_due = is_due or text.startswith(after)
+            if pid and is_due and killer is None:
                 killer = threading.Timer(secs, os.kill, (pid, signal.SIGKILL))
                 killer.start()
         assert killer is not None, "the victim died by itself"
@@ -75,12 +81,14 @@ def nursery() -> Iterator[Nursery]:
 def killed(
     nursery: Nursery, path: Path, interval: float, checkpoint_size: int, rounds: int
 ) -> list[list[str]]:
-    """What each of the victims said."""
+    """Returns what each victim said. Every fifth one lives until it has written its state."""
     chance = random.Random(checkpoint_size)
+    late_event = "written" if checkpoint_size == NO_CHECKPOINTS else "shortened"
     return [
         nursery.round(
             f"{path} {number * ROUND_COUNT + 1} {interval} {checkpoint_size}",
-            chance.uniform(0, 0.25) if number % 5 else 1.2,  # at times the state is written, too
+            chance.uniform(0, 0.25),
+            after="a " if number % 5 else late_event,
         )
         for number in range(rounds)
     ]
@@ -96,7 +104,7 @@ def task_id(number: int) -> bytes:
 
 @pytest.mark.timeout(180)
 @pytest.mark.slow
-@pytest.mark.parametrize(("checkpoint_size", "rounds"), [(200_000, 15), (1 << 40, 8)])
+@pytest.mark.parametrize(("checkpoint_size", "rounds"), [(200_000, 15), (NO_CHECKPOINTS, 8)])
 async def test_nothing_acknowledged_is_lost(
     nursery: Nursery, tmp_path: Path, checkpoint_size: int, rounds: int
 ) -> None:

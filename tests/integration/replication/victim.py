@@ -2,7 +2,8 @@
 
 Each line on stdin requests a replica, with its folder, number, sync interval and checkpoint size.
 The reply on stdout is the process id. The child then prints `a <number>` for each acknowledged
-submit, and `c <number>` for each acknowledged completion.
+submit, and `c <number>` for each acknowledged completion. It prints `written` once it has written
+its state, and `shortened` once it has dropped entries from its log.
 """
 
 from __future__ import annotations
@@ -43,12 +44,21 @@ async def work(client: Client, number: int) -> None:
 
 async def serve(folder: Path, number: int, interval: float, checkpoint_size: int) -> None:
     policy = {"sync_interval_secs": interval, "checkpoint_size": checkpoint_size}
-    async with running(folder, **policy) as (_, client):
+    async with running(folder, **policy) as (replica, client):
+        core = replica._core
+        first_index = core.log.first_index
+        written_index = core.applier.written_index
         while True:
             tasks = [asyncio.create_task(submit(client, number + one)) for one in range(20)]
             tasks.append(asyncio.create_task(work(client, number)))
             await asyncio.gather(*tasks)
             number += 20
+            if core.applier.written_index > written_index:
+                written_index = core.applier.written_index
+                say("written")
+            if core.log.first_index > first_index:
+                first_index = core.log.first_index
+                say("shortened")
 
 
 def main() -> None:
