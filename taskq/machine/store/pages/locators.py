@@ -27,6 +27,9 @@ LOCATOR_COUNT_MAX = 1_024
 # different times, and each removal rewrites the whole record.
 PAGE_COUNT_MAX = 32
 
+# After this many vain searches of a record, a set of its ids is cheaper than further searches.
+_MISS_COUNT_MAX: Final = 8
+
 _POINTER_START: Final = bytes((POINTER,))
 _VERSION_AT: Final = 6  # the byte of a UUID whose upper four bits are its version
 
@@ -59,7 +62,7 @@ def _is_uuid7(task_id: bytes) -> bool:
 class _Span:
     """The record of one span, and the changes that the current log entry has made to it."""
 
-    __slots__ = ("_page_numbers", "added", "key", "record", "removed")
+    __slots__ = ("_ids", "_miss_count", "_page_numbers", "added", "key", "record", "removed")
 
     def __init__(self, key: bytes, record: bytes) -> None:
         self.key = key
@@ -67,6 +70,26 @@ class _Span:
         self.added: list[bytes] = []
         self.removed: list[bytes] = []
         self._page_numbers: set[int] | None = None  # of `record` and `added`; computed on demand
+        self._ids: set[bytes] | None = None  # of `record`; computed after many misses
+        self._miss_count = 0
+
+    def address_of(self, task_id: bytes) -> int:
+        """Returns the address in an id's stored locator, or 0."""
+        record = self.record
+        if not record or (self._ids is not None and task_id not in self._ids):
+            return 0
+        offset = record.find(task_id)
+        # Skip false matches, which include bytes of an address.
+        while offset >= 0 and offset % LOCATOR_SIZE != ADDRESS_SIZE:
+            offset = record.find(task_id, offset + 1)
+        if offset >= 0:
+            return self._address_at(offset - ADDRESS_SIZE)
+        # A batch of submits looks for each of its new ids in the same record.
+        self._miss_count += 1
+        if self._miss_count == _MISS_COUNT_MAX:
+            starts = range(ADDRESS_SIZE, len(record), LOCATOR_SIZE)
+            self._ids = {record[start : start + ID_SIZE] for start in starts}
+        return 0
 
     def add(self, address: int, task_id: bytes) -> bool:
         """Adds a locator. Returns False if the record has no room for it."""
@@ -86,9 +109,9 @@ class _Span:
 
     def _stored_page_numbers(self) -> set[int]:
         offsets = range(0, len(self.record), LOCATOR_SIZE)
-        return {self.address_at(offset) >> ROW_BITS for offset in offsets}
+        return {self._address_at(offset) >> ROW_BITS for offset in offsets}
 
-    def address_at(self, offset: int) -> int:
+    def _address_at(self, offset: int) -> int:
         """Returns the address of the stored locator that begins at `offset`."""
         return keys.from_u64(self.record[offset : offset + ADDRESS_SIZE])
 
@@ -123,13 +146,7 @@ class Locators:
         """Returns the address in an id's locator, or 0. It ignores the current entry's changes."""
         if not _is_uuid7(task_id):
             return 0
-        span = self._span_of(task_id)
-        record = span.record
-        offset = record.find(task_id) if record else -1
-        # Skip false matches, which include bytes of an address.
-        while offset >= 0 and offset % LOCATOR_SIZE != ADDRESS_SIZE:
-            offset = record.find(task_id, offset + 1)
-        return 0 if offset < 0 else span.address_at(offset - ADDRESS_SIZE)
+        return self._span_of(task_id).address_of(task_id)
 
     def pointed_to(self, task_id: bytes) -> int:
         """Returns the address in an id's pointer, or 0."""

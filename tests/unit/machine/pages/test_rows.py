@@ -145,6 +145,14 @@ def test_rows_of_many_queues_get_pointers_instead_of_one_large_record(backlog):
     assert len(backlog.records(keys.TASK)) == 50 - locators.PAGE_COUNT_MAX
 
 
+def test_a_repeated_id_is_recognized_after_many_new_ids_of_its_span(backlog):
+    stored_ids = backlog.submit(20)
+    new_ids = [backlog.new_id() for _ in range(20)]
+    tasks = Machine(backlog.view).state.tasks
+    assert not any(tasks.knows(task_id) for task_id in new_ids)
+    assert all(tasks.knows(task_id) for task_id in stored_ids)
+
+
 def test_reading_a_long_backlog_keeps_only_a_few_pages_in_memory(backlog, monkeypatch):
     ids = backlog.submit(640)
     monkeypatch.setattr(cache, "CACHED_ROW_COUNT_MAX", 100)
