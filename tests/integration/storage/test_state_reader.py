@@ -1,5 +1,6 @@
 """A busy overlay reads LevelDB through iterators that stay open until the next write."""
 
+import random
 from contextlib import closing
 
 import pytest
@@ -59,3 +60,15 @@ def test_a_state_can_be_reopened_while_its_reader_is_open(store):
     with closing(StateStore.open(store.directory)) as reopened:
         reader.close()
         assert reopened.get(HEADS[0]) == b"old"
+
+
+def test_a_reader_finds_exactly_the_stored_keys_in_any_order(store):
+    chance = random.Random(1)
+    asked = numbered(keys.PAGE, range(200))
+    stored = {key: key for key in chance.sample(asked, 40)}
+    write(store, stored)
+    with closing(store.reader()) as reader:
+        for _ in range(2_000):
+            first = chance.randrange(len(asked))
+            for key in asked[first : first + chance.randint(1, 4)]:
+                assert reader.get(key) == stored.get(key)

@@ -27,12 +27,13 @@ _NEAR_SIZE: Final = 7
 class Lookup:
     """Finds the values of database keys with one cursor. Ascending keys are the cheapest."""
 
-    __slots__ = ("_asked", "_cursor", "_found")
+    __slots__ = ("_asked", "_cursor", "_empty_from", "_found")
 
     def __init__(self, cursor: Cursor) -> None:
         self._cursor = cursor
         self._asked: bytes = START  # the key that was looked up last
         self._found: bytes = START  # the cursor's position: the first key at or after `_asked`
+        self._empty_from: bytes = START  # no key exists from here up to `_found`
 
     def get(self, key: bytes) -> bytes | None:
         """Returns the value of a key, or None if it is absent."""
@@ -41,9 +42,12 @@ class Lookup:
         # forward. A step is cheaper than a seek.
         if found == self._asked and found < key and key.startswith(found[:_NEAR_SIZE]):
             found = self._cursor.next(found)
-        # No key exists between `_asked` and `found`, so only a key outside that range needs a seek.
-        if found < key or key < self._asked:
+            self._empty_from = key
+        # Only a key outside the range that is known to be empty needs a seek. Random ids mostly lie
+        # inside it, if their kind of key is rare.
+        if found < key or key < self._empty_from:
             found = self._cursor.seek(key)
+            self._empty_from = key
         self._asked = key
         self._found = found
         return self._cursor.value() if found == key else None
