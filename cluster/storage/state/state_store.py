@@ -32,6 +32,7 @@ from cluster.storage.leveldb.database import OrderedStore
 from cluster.storage.leveldb.opening import Condition, check_folder, create_whole, open_folder
 from cluster.storage.state.gaps.keeper import GapKeeper
 from cluster.storage.state.gaps.reader import StateReader
+from cluster.storage.state.state_changes import StateChanges
 from cluster.storage.state.state_export import StateExport
 from cluster.storage.state.state_records import (
     DATA,
@@ -298,8 +299,9 @@ class StateStore:
         if index < self.index:
             raise ValueError(f"state index {index} after {self.index}")
         families = FAMILIES if self.may_use_volumes() else ()
-        with self._writing, self.volumes.writing(changes, families) as placement:
-            self._write_batch(changes, placement, index, terms, digest)
+        batch = StateChanges(changes)
+        with self._writing, self.volumes.writing(batch.payloads, families) as placement:
+            self._write_batch(batch, placement, index, terms, digest)
 
     def move_values(self, values: Sequence[FoundValue]) -> None:
         """Writes values again, which moves them to the current volume. Raises as `write` does.
@@ -314,8 +316,9 @@ class StateStore:
                 if record == found.record
             }
             if changes:
-                with self.volumes.writing(changes, FAMILIES) as placement:
-                    self._write_batch(changes, placement, self.index, self.terms, self.digest)
+                batch = StateChanges(changes)
+                with self.volumes.writing(batch.payloads, FAMILIES) as placement:
+                    self._write_batch(batch, placement, self.index, self.terms, self.digest)
 
     def close_volumes(self, numbers: Sequence[int]) -> None:
         """Makes sure that these volumes get no more values. Raises OSError."""
@@ -325,42 +328,31 @@ class StateStore:
 
     def _write_batch(
         self,
-        changes: Mapping[bytes, bytes | None],
+        changes: StateChanges,
         placement: Placement,
         index: int,
         terms: tuple[int, int],
         digest: int,
     ) -> None:
         """Writes a batch whose large values are already in a volume."""
-        pointers = placement.pointers
+        changes.add_payloads(placement.pointers)
         number = self._batches.number + 1
         old_heads = self._batches.next_drops()  # the keys of heads that are no longer needed
         floor = self._batches.floor + len(old_heads)
         head = encode_state_head(floor, index, terms, digest, has_volumes=placement.has_volumes)
-        deletes = [DATA + key for key, value in changes.items() if value is None]
-        # `size` totals the bytes of the changes, without the keys' prefixes. It starts with the
-        # deleted keys, and the generator below adds each written pair.
-        prefix_bytes = len(deletes) * len(DATA)
-        size = sum(map(len, deletes)) - prefix_bytes
-
-        def puts() -> Iterator[tuple[bytes, bytes]]:
-            """Yields the pairs lazily, because a list would need 50 % more memory."""
-            nonlocal size
-            for key, value in changes.items():
-                if value is not None:
-                    record = pointers.get(key, value)
-                    size += len(key) + len(record)
-                    yield DATA + key, record
-            yield batch_key(number), head
-
-        written = (DATA + key for key, value in changes.items() if value is not None)
+        puts = zip(changes.written_keys, changes.records, strict=True)
+        deletes = changes.deleted_keys
         # The same batch updates the records that say where the runs of deleted keys (gaps) are.
-        with self._gaps.writing(number, written, deletes) as gap_records:
-            own_records = [*gap_records.items(), *placement.records.items()]
+        with self._gaps.writing(number, changes.written_keys, deletes) as gap_records:
+            own_records = [
+                (batch_key(number), head),
+                *gap_records.items(),
+                *placement.records.items(),
+            ]
             own_puts = [(key, record) for key, record in own_records if record is not None]
             own_deletes = [key for key, record in own_records if record is None]
-            self._db.write(chain(puts(), own_puts), old_heads + deletes + own_deletes)
-        self._batches.written(len(old_heads), size)
+            self._db.write(chain(puts, own_puts), old_heads + deletes + own_deletes)
+        self._batches.written(len(old_heads), changes.size)
         self.index = index
         self.terms = terms
         self.digest = digest

@@ -12,7 +12,7 @@ set of gaps is never modified, only replaced.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import islice
@@ -117,7 +117,7 @@ class GapKeeper:
 
     @contextmanager
     def writing(
-        self, number: int, written: Iterator[bytes], deleted: Sequence[bytes]
+        self, number: int, written: Iterable[bytes], deleted: Sequence[bytes]
     ) -> Iterator[dict[bytes, bytes | None]]:
         """Updates the gaps for batch `number`, which the caller writes inside the `with` block.
 
@@ -131,7 +131,8 @@ class GapKeeper:
             revision = Revision(cursor, deleted)
             # To save time, new gaps are looked for only around a sample of the deleted keys.
             revision.delete(samples_of(deleted, number), found)
-        revision.put(written)
+        # Compiled code keeps the interpreter lock. A generator lets other threads take it.
+        revision.put(key for key in written)
         revision.trim()
         next_version = _GapVersion(number, revision.gaps)
         self._versions = (version, next_version)
