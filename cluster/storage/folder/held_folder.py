@@ -124,6 +124,8 @@ class HeldDatabase(HeldFolder):
             )
 
     def _check_names(self) -> None:
+        # Read this before the listing, during which another thread's check may see a newer file.
+        seen_before = self._write_ahead
         names = self._names()
         for name in self._required_names:
             if name not in names:
@@ -131,7 +133,7 @@ class HeldDatabase(HeldFolder):
         # LevelDB deletes a write-ahead file only after creating a newer one, so the highest
         # number never decreases. `newest` is 0 if no write-ahead file exists.
         newest = max(_numbers(_WRITE_AHEAD, names), default=0)
-        if newest < self._write_ahead or not newest:
+        if newest < seen_before or not newest:
             raise StorageFailed(
                 f"the newest write-ahead file of {self.directory} was deleted while it was in use"
             )
