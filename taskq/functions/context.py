@@ -339,7 +339,8 @@ class TaskContext:
         receives `RunStopped` if it is still running after a grace period.
 
         In a workflow step that is not shielded from cancellation, this also becomes true when the
-        workflow is cancelled. The step is not interrupted. Raise any exception to end it.
+        workflow is cancelled or rolls back. The step is not interrupted. Raise any exception to end
+        it.
         """
         if self.stop_reason:
             return True

@@ -184,6 +184,9 @@ class Conductor:
             if self.turns.is_inside:
                 # Yield to the event loop, so that the code below runs outside of the last turn.
                 await real_sleep_async(0)
+            if error is not None:
+                await self.uncaught.prevent_futile_retries(error)
+                run.undos.stop_steps_if_failed(error)
             if self.branches or self.is_working:
                 self.notify()
                 await self._unwound.wait()  # Running steps finish first.
@@ -191,8 +194,6 @@ class Conductor:
                 await asyncio.wait(self.branches, timeout=UNWIND_SECS)
             run.exchange.wants_flush = True
             await self.requests.wait_for_replies()
-            if error is not None:
-                await self.uncaught.prevent_futile_retries(error)
         finally:
             self._unwind()
             self.turns.close()

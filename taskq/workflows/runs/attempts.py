@@ -227,8 +227,12 @@ class Attempts:
             raise run.final(RunLost(page.fatal_error))
 
     def sees_cancel(self) -> bool:
-        """Returns whether the step's function should stop, because its workflow was cancelled."""
-        self._has_seen_cancel = self._can_be_cancelled and self._run.cancel_watch.is_requested()
+        """Returns whether the step should stop, because of a cancellation or a rollback."""
+        run = self._run
+        if run.undos.is_rolling_back and not self.is_shielded:
+            self._has_seen_cancel = True
+        else:
+            self._has_seen_cancel = self._can_be_cancelled and run.cancel_watch.is_requested()
         return self._has_seen_cancel
 
     def interrupt(self, how: Interrupted) -> None:
@@ -366,8 +370,8 @@ class Attempts:
         run = self._run
         error = self.error
         if error is not None and self._has_seen_cancel and not run.cancel.is_raised:
-            # The step has stopped because it saw the workflow's cancellation. Do not store its
-            # error. Start a new run instead, which raises CancelRequested at this step.
+            # The step has stopped because it was told to, so do not store its error. A rollback has
+            # already halted the run. Otherwise start a new run, which raises CancelRequested here.
             if not run.is_halted:
                 # `told=1` resumes the task once it has received one event. The cancellation is such
                 # an event, so the task resumes immediately.

@@ -81,7 +81,7 @@ class RunningStep(NamedTuple):
 
     @property
     def is_cancelled(self) -> bool:
-        """Whether the step should stop, because its workflow was cancelled."""
+        """Whether the step should stop, because its workflow was cancelled or rolls back."""
         return self.attempts.sees_cancel()
 
     @property

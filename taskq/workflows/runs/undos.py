@@ -64,6 +64,8 @@ class Undos:
         self.commit: Commit | None = None
         # How the function has ended in this run, if undos are to follow.
         self.ending: Ending | None = None
+        # Whether undos are about to reverse this run's work. Steps see that as `is_cancelled`.
+        self.is_rolling_back = False
 
     @cached_property
     def log(self) -> UndoLog:
@@ -152,7 +154,14 @@ class Undos:
     def end(self, ending: Ending) -> Suspended:
         """Halts the run, so that the undos follow."""
         self.ending = ending
+        self.is_rolling_back = True
         return self._run.halt(self._run.exchange.wait())
+
+    def stop_steps_if_failed(self, error: BaseException) -> None:
+        """Tells the running steps to stop if the function's exception leads to a rollback."""
+        is_failure = self._run.is_last and self.is_failure(error)
+        if is_failure and self.may_follow and not self.log.is_in_doubt:
+            self.is_rolling_back = True
 
     def fail(self, error: NoRetry) -> None:
         """Halts the run with a failure that the code does not see. Pending undos run first."""
