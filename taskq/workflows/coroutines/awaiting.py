@@ -23,6 +23,8 @@ _TASK_WAITS = frozenset({"_wait", "wait_for", "_cancel_and_wait"})
 # The methods of anyio that wait for other tasks, and those that wait for a lock.
 _GROUP_WAITS = frozenset({"TaskGroup.__aexit__", "TaskGroup.start"})
 _LOCK_WAITS = frozenset({"Lock.acquire", "Semaphore.acquire"})
+# The methods of anyio's handle for a task that wait until the task has ended.
+_HANDLE_WAITS = frozenset({"TaskHandle.__await__", "TaskHandle.wait"})
 # The types through which `async for`, `anext` and `async with` await an asynchronous generator.
 _GENERATOR_WRAPPERS = frozenset(
     {"async_generator_asend", "async_generator_athrow", "anext_awaitable"}
@@ -38,17 +40,27 @@ class WaitKind(Enum):
 
 
 def kind_of_wait(
-    coroutine: object, awaited: asyncio.Future[Any] | None, known: Container[object]
+    coroutine: object,
+    awaited: asyncio.Future[Any] | None,
+    known: Container[object],
+    *,
+    is_wait_durable: bool,
 ) -> WaitKind:
     """Classifies the wait of a coroutine that has yielded the future `awaited`.
 
-    `known` holds the futures and tasks that belong to the workflow.
+    - `known`: the futures and tasks that belong to the workflow.
+    - `is_wait_durable`: whether the workflow has been waiting for a result for about a second.
     """
     if awaited is None or awaited.done():
         return WaitKind.OTHER
     if _belongs_to_workflow(awaited, known):
         return WaitKind.KNOWN
-    frames = frames_of(coroutine)
+    all_frames = _frames_through_awaitables(coroutine)
+    if any(_task_of_handle(frame) in known for frame in all_frames):
+        return WaitKind.KNOWN
+    # A library's awaitable object may use an event or `asyncio.wait` for its I/O, which a
+    # suspension would cut off. So look inside only if that could end a long stay in the worker.
+    frames = all_frames if is_wait_durable else frames_of(coroutine)
     if not frames:
         return WaitKind.OTHER
     module = frames[-1].f_globals.get("__name__")
@@ -62,6 +74,16 @@ def kind_of_wait(
     is_for_tasks = module == "asyncio.tasks" and name in _TASK_WAITS
     is_for_group = module == "asyncio.taskgroups" or (module == _ANYIO and name in _GROUP_WAITS)
     return WaitKind.KNOWN if is_for_tasks or is_for_group else WaitKind.OTHER
+
+
+def _task_of_handle(frame: FrameType) -> object:
+    """Returns the asyncio task that a frame of anyio's `TaskHandle` waits for, or else None."""
+    is_in_anyio = frame.f_globals.get("__name__", "").startswith("anyio.")
+    if not is_in_anyio or frame.f_code.co_qualname not in _HANDLE_WAITS:
+        return None
+    # A handle does not refer to its task. But the task runs inside the handle's cancel scope.
+    scope = getattr(frame.f_locals.get("self"), "_cancel_scope", None)
+    return getattr(scope, "_host_task", None)
 
 
 def _is_agent_event(frames: list[FrameType], awaited: Any) -> bool:
@@ -143,6 +165,25 @@ def chain_of(coroutine: Any) -> list[Any]:
 def frames_of(coroutine: object) -> list[FrameType]:
     """Returns the frames of a suspended coroutine and of all that it awaits, outermost first."""
     return [getattr(link, "cr_frame", None) or link.ag_frame for link in chain_of(coroutine)]
+
+
+def _frames_through_awaitables(awaitable: Any) -> list[FrameType]:
+    """Returns the same frames as `frames_of`, and continues into `__await__` methods."""
+    frames: list[FrameType] = []
+    while True:
+        chain = chain_of(awaitable)
+        if chain:
+            frames += frames_of(awaitable)
+            innermost = chain[-1]
+            is_generator = isinstance(innermost, AsyncGeneratorType)
+            awaitable = innermost.ag_await if is_generator else innermost.cr_await
+        elif getattr(awaitable, "gi_frame", None) is not None:  # `__await__` is a generator.
+            frames.append(awaitable.gi_frame)
+            awaitable = awaitable.gi_yieldfrom
+        elif type(awaitable).__name__ == "coroutine_wrapper":  # From `coroutine.__await__()`.
+            awaitable = gc.get_referents(awaitable)[0]
+        else:
+            return frames
 
 
 def kept_results(coroutine: object, awaited: object) -> list[object]:

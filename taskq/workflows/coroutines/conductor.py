@@ -546,10 +546,10 @@ class Conductor:
         A wait is `WaitKind.KNOWN` if it is for a waiter, a branch, or a future in `more_known`.
         """
         known = {*self.waiters.waitables, *self.branches, *more_known}
+        is_wait_durable = self.has_waits and self.lookout.has_waited_long
+        kind_of = partial(kind_of_wait, known=known, is_wait_durable=is_wait_durable)
         branches = self.branches.values()
-        return {
-            branch: kind_of_wait(branch.coroutine, branch.awaited, known) for branch in branches
-        }
+        return {branch: kind_of(branch.coroutine, branch.awaited) for branch in branches}
 
     def _warn_of_steps(self, error: BaseException | None) -> None:
         """Warns of steps that other branches had not begun when the workflow's function ended.
