@@ -14,7 +14,7 @@
     +-- TaskError
         +-- TaskFailed            the task failed permanently; has the worker's error text
         +-- TaskCancelled
-        +-- TaskExpired           its time to live ended before a worker claimed it
+        +-- TaskExpired           its time to live ended while it was waiting
         +-- NotAnswered           a workflow will not answer a signal
 
 Inside a node and on the wire, an error is a `Refusal` value. The client converts it to an
@@ -222,7 +222,7 @@ class TaskCancelled(TaskError):
 
 
 class TaskExpired(TaskError):
-    """The task's time to live (TTL) ended before a worker claimed it."""
+    """The task's time to live (TTL) ended while it waited for a worker or for a retry."""
 
 
 class NotAnswered(TaskError):

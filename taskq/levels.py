@@ -242,6 +242,8 @@ SEPARATE_NAMES = 5
 PAGES = 6
 # A node stores payloads in separate databases, its volumes. This changes only the disk format.
 VOLUMES = 6
+# The reason of a task that expires after an unsuccessful attempt includes that attempt's error.
+ERROR_IN_EXPIRY = 6
 
 
 class Build(NamedTuple):

@@ -16,13 +16,16 @@ from taskq.machine.live.moves import leave_ready, make_ready, move, start_ttl, s
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.due import SPARED
-from taskq.machine.records.record import pack
+from taskq.machine.records.record import pack, unpack
 from taskq.machine.rules.schedule import leave_schedule
 from taskq.machine.store.task import BEGUN, CANCELLED, DEAD, EXPIRED, OWES_UNDOS, READY, Task, shown
+from taskq.text.error_text import REASON_SIZE_MAX, summary
 
 # The prefix of a task's `reason` if a later submit with the same unique key has cancelled the task.
 # Do not change this text, because `was_displaced` looks for it in stored tasks.
 REPLACED_BY = "replaced by "
+# The `reason` of an expired task begins with this text.
+_TTL_ENDED = "TTL ended before a worker took it"
 
 
 def finish(state: State, task: Task, to: int, reason: str, result: bytes | None = None) -> None:
@@ -92,9 +95,22 @@ def cancel_waiting(state: State, task: Task, reason: str) -> None:
 def expire(state: State, task: Task) -> None:
     """Ends a waiting task whose TTL has run out, and saves it."""
     leave_waiting(state, task)
-    finish(state, task, EXPIRED, "TTL ended before a worker took it")
+    finish(state, task, EXPIRED, _expiry_reason(state, task))
     state.counters.expired += 1
     state.tasks.save(task)
+
+
+def _expiry_reason(state: State, task: Task) -> str:
+    """Returns the reason for a task's expiry, with the error of its last attempt if it has run."""
+    record = None
+    if task.attempt and state.runs(levels.ERROR_IN_EXPIRY):
+        record = state.view.get(keys.attempt_key(task.id, task.attempt))
+    if record is None:
+        return _TTL_ENDED
+    *_, outcome, error = unpack(record)
+    # An attempt that has lost its lease has no error text.
+    reason = f"{_TTL_ENDED} again; attempt {task.attempt} ended with {summary(error) or outcome}"
+    return reason[:REASON_SIZE_MAX]
 
 
 def cancel_if_replaced(state: State, task: Task) -> bool:
