@@ -42,7 +42,7 @@ from taskq.typed.shape import Shape
 from taskq.typed.signature import Types
 from taskq.workflows.plan import RESULT_KEY, check_size, check_step, filled
 from taskq.workflows.runs.run import running_workflow
-from taskq.workflows.runs.size_limits import payload_size_max, too_large
+from taskq.workflows.runs.size_limits import cut_to_frame, payload_size_max, too_large
 from taskq.workflows.runs.values import Schema
 
 if TYPE_CHECKING:
@@ -573,7 +573,9 @@ class _PlanWriter:
             body = spec.body if codec is not None else {"payload": spec.body}
         elif codec is None or maker_of(spec) is None:
             # The payload is raw, or did not come from `task.spec()`. Copy its bytes unchanged.
-            spec.command()  # This validates the spec, which may have been constructed directly.
+            # Validate the spec, which may have been constructed directly. Its size is checked with
+            # that of the whole plan.
+            cut_to_frame(spec).command()
             return {"payload_base64": base64.b64encode(spec.payload).decode()}
         else:
             body = codec.decode(spec.payload) if spec.payload else {}

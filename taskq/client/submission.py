@@ -20,6 +20,7 @@ from taskq.client.submitting.options import OPTIONS, SubmitOptions, without_alia
 from taskq.client.submitting.terms import with_terms
 from taskq.commands import SubmitTask
 from taskq.errors import ErrorCode, InvalidRequest
+from taskq.limits import FRAME_SIZE_MAX
 from taskq.messages.flow import Enqueue, NewTask, Submit
 from taskq.primitives.exact import all_exact
 from taskq.registry import MESSAGE_OF
@@ -230,14 +231,18 @@ def make_command(queue: str, payload: bytes, name: str, options: Mapping[str, An
         checked = _SUBMIT_MESSAGE.make(*values)
         command: SubmitTask = checked or _SUBMIT_MESSAGE.parse(all_exact(values))
     except ValueError as error:
+        if len(payload) > FRAME_SIZE_MAX:
+            raise _invalid_submit(error, ErrorCode.PAYLOAD_TOO_LARGE) from None
         problem = _wrong_duration(values) or error
         raise _invalid_submit(problem) from None
     return with_terms(command, terms) if terms else command
 
 
-def _invalid_submit(problem: str | Exception) -> InvalidRequest:
+def _invalid_submit(
+    problem: str | Exception, code: ErrorCode = ErrorCode.INVALID_REQUEST
+) -> InvalidRequest:
     """Returns the error for a task that fails the client's validation."""
-    return InvalidRequest(ErrorCode.INVALID_REQUEST.value, f"{_ERROR_PREFIX}{problem}")
+    return InvalidRequest(code.value, f"{_ERROR_PREFIX}{problem}")
 
 
 def submit_problem(error: InvalidRequest) -> str:

@@ -56,6 +56,7 @@ from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.history import CHILD, FIRST, GATHER, NOTE, OK, note_of
 from taskq.workflows.runs.results import result_value
 from taskq.workflows.runs.run import Run, workflow_run
+from taskq.workflows.runs.size_limits import cut_to_frame
 from taskq.workflows.runs.values import Schema
 from taskq.workflows.runs.waits import Children, Choice
 
@@ -103,7 +104,10 @@ def start(
     repeatable = run.codec.repeatable
     schema_of = run.definition.schema_of
     try:
-        commands = [repeatable(spec, name, schema_of).command() for name, spec in specs.items()]
+        commands = [
+            cut_to_frame(repeatable(spec, name, schema_of)).command()
+            for name, spec in specs.items()
+        ]
     except (TypeError, ValueError, InvalidRequest) as error:
         raise run.final(error) from None
     undos_may_follow = run.undos.may_follow

@@ -26,7 +26,13 @@ from taskq.workflows.inferred.shields import Shield
 from taskq.workflows.runs.endings import Ending
 from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.run import Run, workflow_run
-from taskq.workflows.runs.size_limits import check_space, payload_size_max, step_size_max, too_large
+from taskq.workflows.runs.size_limits import (
+    check_space,
+    cut_to_frame,
+    payload_size_max,
+    step_size_max,
+    too_large,
+)
 from taskq.workflows.runs.undo_log import Happened
 from taskq.workflows.runs.undos import Commit
 
@@ -131,7 +137,8 @@ def _check_spec(run: Run, spec: object) -> None:
 
 def _pack(run: Run, spec: TaskSpec[Any], key: str) -> bytes:
     """Serializes a task for the undo log. Raises ValueError if it is too large."""
-    task = NewTask(*run.codec.repeatable(spec, key, run.definition.schema_of).command())
+    spec = run.codec.repeatable(spec, key, run.definition.schema_of)
+    task = NewTask(*cut_to_frame(spec).command())
     headers = {**task.headers, **_HEADERS}
     if len(headers) > HEADER_COUNT_MAX:
         raise ValueError(f"spec: an undo may have {HEADER_COUNT_MAX - len(_HEADERS)} headers")
@@ -140,7 +147,7 @@ def _pack(run: Run, spec: TaskSpec[Any], key: str) -> bytes:
     terms = {name: term for name, term in task.terms.items() if not name.startswith(_KEY_TERMS)}
     packed: bytes = msgpack.packb(task._replace(id=task_id, headers=headers, terms=terms))
     # The size limit applies to the payload, plus any bytes of options beyond `_OPTIONS_SIZE_MAX`.
-    size = max(len(task.payload), len(packed) - _OPTIONS_SIZE_MAX)
+    size = max(len(spec.payload), len(packed) - _OPTIONS_SIZE_MAX)
     # These functions take `size` so that they can refresh a cached limit that seems too low.
     size_max = min(step_size_max(run, size), payload_size_max(run, size))
     if size > size_max:

@@ -7,11 +7,13 @@ raised takes effect at once, without restarting the worker.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
 
+from taskq.client.submission import TaskSpec, as_bytes
 from taskq.functions.context import TaskContext, state_of
 from taskq.functions.rules import NoRetry
-from taskq.limits import KIB
+from taskq.limits import CONTENT_SIZE_MAX, KIB
 from taskq.messages import sealed
 from taskq.messages.steps import STEPS_SIZE_MAX, LoadSteps, StepPage
 from taskq.results import U63
@@ -33,6 +35,18 @@ def too_large(text: str) -> ValueError:
     error = ValueError(text)
     error.__cause__ = NoRetry("A value exceeds a size limit of the cluster.")
     return error
+
+
+def cut_to_frame(spec: TaskSpec[Any]) -> TaskSpec[Any]:
+    """Returns `spec`, or a copy with a truncated payload if no cluster could accept the payload.
+
+    The copy fits into a frame, and still exceeds the highest possible limit by one byte. So it is
+    valid, but is refused in the same way as any other task that is too large.
+    """
+    payload = as_bytes(spec.payload, "payload")
+    if len(payload) > CONTENT_SIZE_MAX:
+        return replace(spec, payload=payload[: CONTENT_SIZE_MAX + 1])
+    return spec
 
 
 def check_space(run: Run, title: str, size: int) -> None:

@@ -7,7 +7,7 @@ import pytest
 import taskq
 from taskq.client.features.steps import WHOLE_VALUES
 from taskq.commands import Configure
-from taskq.limits import CONTENT_SIZE_DEFAULT, MIB
+from taskq.limits import CONTENT_SIZE_DEFAULT, FRAME_SIZE_MAX, MIB
 from taskq.messages.steps import ReadSteps
 from taskq.testing import Broker
 from tests.integration.workflows.conftest import error_of, state_of
@@ -114,6 +114,52 @@ def test_a_value_that_does_not_fit_is_an_error_and_the_undo_runs(app, broker, un
     broker.run(app)
     assert error in error_of(handle)
     assert undone[-1:] == [0]
+
+
+@pytest.mark.parametrize("size", [4 * MIB, FRAME_SIZE_MAX - 1, FRAME_SIZE_MAX + 1])
+@pytest.mark.parametrize(
+    ("use", "error"),
+    [
+        (lambda spec: taskq.gather("alone", [spec]), "'alone/0' was refused: payload: "),
+        (taskq.undo, "ValueError: spec: has "),
+        (lambda spec: taskq.chain(spec).submit(), "ValueError: the plan has "),
+    ],
+)
+def test_arguments_of_any_excessive_size_let_the_undo_run(app, broker, undone, use, error, size):
+    scan = app.task(name="scan")(taskq.raw(lambda payload: None))
+
+    @app.workflow(max_retries=0)
+    def order():
+        taskq.undo(app.tasks["refund"].spec())
+        use(scan.spec(bytes(size)))
+
+    handle = order.submit()
+    broker.run(app)
+    assert error in error_of(handle)
+    assert undone == [0]
+
+
+def test_a_child_that_exceeds_a_frame_fails_alone(app, work):
+    measure = app.task(name="measure")(lambda text: len(text) + 1)
+
+    @app.workflow
+    def order():
+        specs = [measure.spec("x"), measure.spec("x" * FRAME_SIZE_MAX), measure.spec("xx")]
+        return [str(result) for result in taskq.gather("sizes", specs, errors="return")]
+
+    handle = order.submit()
+    work()
+    first, refused, last = handle.result(0)
+    assert first == "2"
+    assert refused.endswith("(payload_size_max) [PAYLOAD_TOO_LARGE]")
+    assert last == "3"
+
+
+@pytest.mark.parametrize("size", [4 * MIB, FRAME_SIZE_MAX - 1, FRAME_SIZE_MAX + 1])
+def test_a_submit_of_any_excessive_size_has_the_same_error_code(app, size):
+    with pytest.raises(taskq.InvalidRequest) as raised:
+        app.client.submit("scans", bytes(size))
+    assert raised.value.code == "PAYLOAD_TOO_LARGE"
 
 
 def test_a_result_that_is_too_large_leaves_the_undos_to_an_operator(app, broker, undone):
